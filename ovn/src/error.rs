@@ -1,5 +1,5 @@
-//! Errors of requests. Callers branch on them: a request that was not sent can be repeated; if the outcome is unknown,
-//! the database has to be checked first.
+//! Errors of OVSDB requests. Callers must distinguish them: a request that was not sent can be repeated, but if the
+//! outcome is unknown, the database has to be checked first.
 
 use std::fmt;
 
@@ -71,7 +71,7 @@ impl Error {
         }
     }
 
-    /// Whether a `wait` in the transaction failed because somebody else wrote first.
+    /// Whether a `wait` in the transaction failed because another client wrote first.
     pub fn is_conflict(&self) -> bool {
         self.refusal().is_some_and(|r| r.error == "timed out")
     }

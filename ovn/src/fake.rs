@@ -1,6 +1,6 @@
-//! An in-memory northbound database that follows the rules of the real one that we rely on: transactions are atomic,
-//! references point to existing rows, unreferenced rows of non-root tables are deleted, names are unique where the
-//! schema says so. `tests/northbound.rs` compares it with the real one.
+//! An in-memory northbound database for tests. It has the properties of the real database that Basalt relies on:
+//! transactions are atomic, references point to existing rows, unreferenced rows of non-root tables are deleted, and
+//! names are unique where the schema says so. `tests/northbound.rs` compares it with the real database.
 
 mod commit;
 mod execute;
@@ -19,7 +19,7 @@ use crate::ovsdb::op::{OpResult, Operation};
 use crate::ovsdb::value::Row;
 use crate::{Error, Refusal};
 
-/// Tables by UUID.
+/// The rows of each table, by UUID.
 pub type Tables = BTreeMap<Table, BTreeMap<Uuid, Row>>;
 
 /// How the database responds.
@@ -60,33 +60,33 @@ impl FakeNorthbound {
     /// The reason for the refusal, worded as in the real database.
     pub fn apply(&self, operations: &[Operation]) -> Result<Vec<OpResult>, String> {
         let mut inner = self.inner.lock();
-        let mut work = inner.tables.clone();
-        let mut next = inner.last_uuid;
-        let results = execute::run(&mut work, &mut next, operations)?;
-        commit::commit(&mut work)?;
-        inner.last_uuid = next;
+        let mut new_tables = inner.tables.clone();
+        let mut last_uuid = inner.last_uuid;
+        let results = execute::run(&mut new_tables, &mut last_uuid, operations)?;
+        commit::commit(&mut new_tables)?;
+        inner.last_uuid = last_uuid;
         inner.transactions += 1;
-        let changed = inner.tables != work;
-        inner.tables = work;
+        let has_changed = inner.tables != new_tables;
+        inner.tables = new_tables;
         drop(inner);
-        if changed {
+        if has_changed {
             self.version.send_modify(|version| *version += 1);
         }
         Ok(results)
     }
 
-    /// All rows, including those of others.
+    /// All rows, including those of other clients.
     pub fn tables(&self) -> Tables {
         self.inner.lock().tables.clone()
     }
 
     /// Changes rows directly, as another client would. Unreferenced rows are deleted; an invalid result is discarded.
-    pub fn modify_externally(&self, by: impl FnOnce(&mut Tables)) -> Result<(), String> {
+    pub fn modify_externally(&self, modify: impl FnOnce(&mut Tables)) -> Result<(), String> {
         let mut inner = self.inner.lock();
-        let mut work = inner.tables.clone();
-        by(&mut work);
-        commit::commit(&mut work)?;
-        inner.tables = work;
+        let mut new_tables = inner.tables.clone();
+        modify(&mut new_tables);
+        commit::commit(&mut new_tables)?;
+        inner.tables = new_tables;
         drop(inner);
         self.version.send_modify(|version| *version += 1);
         Ok(())
@@ -105,9 +105,9 @@ impl FakeNorthbound {
 }
 
 impl RowSource for Tables {
-    fn for_each_row<'a>(&'a self, table: Table, take: &mut dyn FnMut(Uuid, &'a Row)) {
+    fn for_each_row<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row)) {
         for (uuid, row) in self.get(&table).into_iter().flatten() {
-            take(*uuid, row);
+            visit(*uuid, row);
         }
     }
 }
@@ -118,8 +118,8 @@ fn unreachable_error() -> Error {
     Error::NotSent { database: DATABASE_NAME.into(), why: "no remote answers".into() }
 }
 
-fn refusal_error(why: String) -> Error {
-    let (error, details) = why.split_once(": ").map_or((why.as_str(), ""), |(error, details)| (error, details));
+fn refusal_error(reason: String) -> Error {
+    let (error, details) = reason.split_once(": ").map_or((reason.as_str(), ""), |(error, details)| (error, details));
     let refusal = Box::new(Refusal { error: error.into(), details: details.into(), ..Refusal::default() });
     Error::Refused { database: DATABASE_NAME.into(), refusal }
 }
@@ -151,7 +151,11 @@ impl Northbound for FakeNorthbound {
 
     async fn changed(&self, version: Option<u64>) {
         // The sender lives in `self`, so the channel cannot close while we wait.
-        let down = || self.inner.lock().availability == Availability::Down;
-        let _ = self.version.subscribe().wait_for(|now| (!down()).then_some(*now) != version).await;
+        let is_down = || self.inner.lock().availability == Availability::Down;
+        let _ = self
+            .version
+            .subscribe()
+            .wait_for(|current_version| (!is_down()).then_some(*current_version) != version)
+            .await;
     }
 }

@@ -11,16 +11,15 @@
 //!
 //! Invariants: a transaction is sent at most once, and ends in one of four ways that the caller can distinguish: done,
 //! not sent, refused, or unknown. A monitor's tables are always a consistent snapshot, and include a transaction's
-//! changes before its reply is returned. After a reconnect only the changes since then are requested, if the server
-//! still knows them. A server that does not meet the requirements (wrong schema, not the leader of its cluster) is
-//! never used.
+//! changes before its reply is returned. After a reconnect, only the missed changes are requested, if the server still
+//! has them. A server that does not meet the requirements (wrong schema, not the leader of its cluster) is never used.
 //!
-//! On failure: a link that closes, stops responding or sends invalid data is dropped, and the session connects to the
-//! next remote, with backoff, until its last handle is gone. Requests wait for a link until their deadline. Nothing
-//! that a server sends can cause a panic, or make us buffer more than [`session::SessionOptions::max_message_bytes`]
-//! bytes of one message.
+//! On failure: a link (a connection to one server) that closes, stops responding or sends invalid data is dropped, and
+//! the session connects to the next remote (server address), with backoff, until its last handle is dropped. Requests
+//! wait for a link until their deadline. Nothing that a server sends can cause a panic, or make the client buffer more
+//! than [`session::SessionOptions::max_message_bytes`] bytes of one message.
 //!
-//! It does not lock (`lock`, `steal`), convert or create databases.
+//! The client does not use locks (`lock`, `steal`), and does not convert or create databases.
 
 pub mod acl_log;
 pub mod diff;

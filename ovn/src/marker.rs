@@ -1,5 +1,6 @@
-//! The leader marker: a row that records the term of the leader that writes to the database. Each transaction of a
-//! leader begins with a `wait` for its own term in this row, so the late transactions of a former leader are refused.
+//! The leader marker: a northbound row that records the Raft term of the leader that writes to the database. Each
+//! transaction of a leader begins with a `wait` for its own term in this row, so the late transactions of a former
+//! leader are refused.
 //!
 //! ```text
 //!  no marker ------- term 3 inserts it; if two leaders do, the second violates the unique name
@@ -7,7 +8,7 @@
 //!  term 3, we are 5  wait for 3, then update to 5: from here on the leader of term 3 is refused
 //!  term 7, we are 5  we are no longer the leader, whatever we believe: write nothing
 //! ```
-//! It is an address set without addresses: northd copies it, and nothing uses it.
+//! The marker is an address set without addresses: northd copies it, and nothing uses it.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +21,14 @@ use crate::ovsdb::value::{Datum, Row};
 
 const TERM_KEY: &str = "basalt_term";
 
-/// Who holds the marker, from the view of one term.
+/// Which Raft term holds the marker, relative to the caller's term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder {
-    /// This term.
+    /// The caller's term.
     Ours,
     /// An earlier term, or none.
     Free,
-    /// This later term.
+    /// A later term, with its number.
     Later(u64),
 }
 
@@ -41,12 +42,12 @@ fn external_ids(cluster_id: Uuid, term: u64) -> Datum {
     Datum::map(entries)
 }
 
-/// Compares the marker that was found with `term`. An unreadable marker counts as free.
-pub fn holder(cluster_id: Uuid, term: u64, found: Option<&Row>) -> Holder {
-    let ids = found.and_then(|row| row.get("external_ids"));
-    let stored: Option<u64> = ids.and_then(|ids| ids.get(TERM_KEY)).and_then(|text| text.parse().ok());
-    match stored {
-        Some(stored) if stored > term => Holder::Later(stored),
+/// Compares the term in `marker` with `term`. An unreadable marker counts as free.
+pub fn holder(cluster_id: Uuid, term: u64, marker: Option<&Row>) -> Holder {
+    let ids = marker.and_then(|row| row.get("external_ids"));
+    let stored_term: Option<u64> = ids.and_then(|ids| ids.get(TERM_KEY)).and_then(|text| text.parse().ok());
+    match stored_term {
+        Some(stored_term) if stored_term > term => Holder::Later(stored_term),
         Some(_) if ids == Some(&external_ids(cluster_id, term)) => Holder::Ours,
         Some(_) | None => Holder::Free,
     }
@@ -64,22 +65,23 @@ pub fn guard_operation(cluster_id: Uuid, term: u64) -> Operation {
     }
 }
 
-/// The transaction that claims the database for `term`. `found` is the current marker.
-pub fn claim_operations(cluster_id: Uuid, term: u64, found: Option<&Row>) -> Vec<Operation> {
+/// The transaction that writes `term` to the marker, so that the transactions of earlier terms are refused. `marker` is
+/// the current row.
+pub fn claim_operations(cluster_id: Uuid, term: u64, marker: Option<&Row>) -> Vec<Operation> {
     let table = Table::AddressSet.name();
     let ids = ("external_ids".into(), external_ids(cluster_id, term));
-    let Some(found) = found else {
+    let Some(marker) = marker else {
         return vec![Operation::insert(table, BTreeMap::from([("name".into(), name(cluster_id).into()), ids]))];
     };
     let where_ = vec![Condition::equal("name", name(cluster_id))];
-    let stored = found.get("external_ids").cloned().unwrap_or_else(|| Datum::Map(BTreeMap::new()));
+    let stored_ids = marker.get("external_ids").cloned().unwrap_or_else(|| Datum::Map(BTreeMap::new()));
     vec![
         Operation::Wait {
             table: table.into(),
             where_: where_.clone(),
             columns: vec!["external_ids".into()],
             until: Until::Equal,
-            rows: vec![BTreeMap::from([("external_ids".into(), stored)])],
+            rows: vec![BTreeMap::from([("external_ids".into(), stored_ids)])],
             timeout: 0,
         },
         Operation::Update { table: table.into(), where_, row: BTreeMap::from([ids]) },

@@ -1,4 +1,4 @@
-//! Monitors: handles to the replicated tables of a session, which wait for changes.
+//! Monitors: handles to a session's local replica of database tables. A caller reads the tables or waits for changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::tables::{Feed, MonitorTable, Tables};
 pub struct Monitor {
     session: Session,
     feed: Arc<Feed>,
-    seen: watch::Receiver<u64>,
+    generation_receiver: watch::Receiver<u64>,
 }
 
 impl Session {
     /// Starts to replicate tables. They are loaded in the background: see [`Monitor::wait_until_loaded`].
     pub fn monitor(&self, tables: Vec<MonitorTable>) -> Monitor {
         let feed = self.add_feed(tables);
-        Monitor { session: self.clone(), seen: feed.generations(), feed }
+        Monitor { session: self.clone(), generation_receiver: feed.generations(), feed }
     }
 }
 
@@ -33,17 +33,18 @@ impl Monitor {
         self.feed.tables()
     }
 
-    /// The tables, if they are from the current link, so that no change is known to be missing.
+    /// The tables, if they were received over the session's current connection, so that no change is known to be
+    /// missing.
     pub fn current_tables(&self) -> Option<Arc<Tables>> {
         let epoch = self.session.status().borrow().epoch();
         self.snapshot().filter(|tables| epoch == Some(tables.epoch()))
     }
 
-    /// Waits for a change that this handle has not seen: of rows, or of the link (the first load after a reconnect).
+    /// Waits for a change that this handle has not seen: changed rows, or the first load after a reconnect.
     /// Cancel-safe.
     pub async fn changed(&mut self) {
-        // The sender is in the feed, which we own.
-        let _ = self.seen.changed().await;
+        // The channel cannot close: its sender is in `self.feed`.
+        let _ = self.generation_receiver.changed().await;
     }
 
     /// Waits until the tables are loaded.
@@ -51,10 +52,10 @@ impl Monitor {
     /// # Errors
     /// The database refuses the monitor, or the tables are not loaded before the deadline.
     pub async fn wait_until_loaded(&mut self, deadline: Duration) -> Result<Arc<Tables>, Error> {
-        let found = self.wait_for(deadline, |tables| Some(Arc::clone(tables))).await?;
-        match found {
+        let loaded_tables = self.wait_for(deadline, |tables| Some(Arc::clone(tables))).await?;
+        match loaded_tables {
             Some(tables) => Ok(tables),
-            // Without a link, this returns the errors of the remotes.
+            // If the session is not connected, this returns the connection error of each remote.
             None => match self.session.wait_until_connected(Duration::ZERO).await {
                 Ok(_) => Err(self.not_loaded_error(format!("no tables within {deadline:?}"))),
                 Err(error) => Err(error),
@@ -73,27 +74,27 @@ impl Monitor {
     ) -> Result<Option<T>, Error> {
         let search = async {
             loop {
-                self.seen.borrow_and_update();
+                self.generation_receiver.borrow_and_update();
                 if let Some(refusal) = self.feed.refusal() {
                     let database = self.session.database().to_owned();
                     let refusal = Box::new(refusal);
                     return Err(Error::Refused { database, refusal });
                 }
-                if let Some(found) = self.feed.tables().as_ref().and_then(&mut inspect) {
-                    return Ok(found);
+                if let Some(result) = self.feed.tables().as_ref().and_then(&mut inspect) {
+                    return Ok(result);
                 }
-                let _ = self.seen.changed().await;
+                let _ = self.generation_receiver.changed().await;
             }
         };
         match timeout(deadline, search).await {
-            Ok(found) => found.map(Some),
+            Ok(result) => result.map(Some),
             Err(_) => Ok(None),
         }
     }
 
-    /// Watches the generation of the tables, for callers that wait for several things at once.
+    /// Watches the generation (change counter) of the tables, for callers that wait for several things at once.
     pub fn generations(&self) -> watch::Receiver<u64> {
-        self.seen.clone()
+        self.generation_receiver.clone()
     }
 
     /// The session that the monitor belongs to.

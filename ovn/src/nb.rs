@@ -1,5 +1,5 @@
-//! The part of the northbound database that we write: tables and columns, desired rows by keys of our own, and our
-//! actual rows in a database.
+//! The part of the northbound database that Basalt writes: its tables and columns, the desired rows, identified by keys
+//! that Basalt assigns, and Basalt's actual rows in a database.
 
 pub mod actual;
 pub mod rows;

@@ -1,4 +1,4 @@
-//! The northbound database as the controller uses it.
+//! The interface through which the leader's network controller reads and writes the OVN northbound database.
 
 mod live;
 
@@ -41,7 +41,7 @@ impl Release {
 pub struct Snapshot {
     /// The version to pass to [`Northbound::changed`].
     pub version: u64,
-    /// The link to the database that it came from.
+    /// The number of the connection over which the snapshot was received. It is unrelated to an instance's epoch.
     pub epoch: u64,
     /// The release of the northd that reads the database, if known.
     pub northd_release: Option<Release>,
@@ -49,7 +49,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The rows of `owner`, indexed by key.
+    /// The rows of the cluster with the id `owner`, indexed by key.
     pub fn actual_rows(&self, owner: Uuid) -> ActualRows<'_> {
         let mut actual = ActualRows::new(owner);
         for table in Table::ALL {
@@ -58,16 +58,16 @@ impl Snapshot {
         actual
     }
 
-    /// The leader marker of `owner`.
+    /// The leader marker of the cluster with the id `owner`: the row that records the Raft term of the writing leader.
     pub fn marker(&self, owner: Uuid) -> Option<&Row> {
         let name = marker::name(owner);
-        let mut found = None;
+        let mut marker_row = None;
         self.tables.for_each_row(Table::AddressSet, &mut |_, row| {
             if row.get("name").and_then(Datum::as_str) == Some(name.as_str()) {
-                found = Some(row);
+                marker_row = Some(row);
             }
         });
-        found
+        marker_row
     }
 }
 
@@ -78,8 +78,8 @@ pub trait Northbound: Send + Sync + fmt::Debug {
     /// The current rows, or why they are not available.
     fn snapshot(&self) -> Result<Snapshot, Error>;
 
-    /// Executes a transaction that was planned from the snapshot `from`. Cancelling leaves the outcome unknown.
-    async fn transact(&self, from: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error>;
+    /// Executes a transaction that was planned from `snapshot`. Cancelling leaves the outcome unknown.
+    async fn transact(&self, snapshot: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error>;
 
     /// Waits until the snapshot has another version than `version`; `None` waits for any snapshot. Cancel-safe.
     async fn changed(&self, version: Option<u64>);

@@ -1,4 +1,5 @@
-//! The expected configuration of a network, for everything that is checked beside its rows.
+//! Derives the expected configuration of an OVN network from the replicated state, for the checks of `basalt doctor`
+//! other than the comparison of northbound rows.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +14,9 @@ use crate::topology;
 /// The expected configuration of one network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExpectedNetwork {
-    /// Prefix of the names of its rows.
+    /// The prefix of the names of the network's northbound rows.
     pub prefix: String,
-    /// The unit of its rows.
+    /// The name of the network's unit, the group of northbound rows that is written in one transaction: `net7`.
     pub unit: String,
     /// The MTU of guests, in bytes.
     pub mtu: u32,
@@ -33,11 +34,11 @@ pub struct ExpectedNetwork {
 /// An interface of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
-    /// The logical port.
+    /// The name of the logical switch port.
     pub name: String,
     /// A description for users, such as `eth0 of c1`.
     pub label: String,
-    /// Chassis where the port may be bound, its owner first.
+    /// The chassis on which the port may be bound. The chassis of the instance's owner is first.
     pub chassis: Vec<String>,
     /// Whether the instance runs; if not, the port is not bound anywhere.
     pub is_running: bool,
@@ -52,25 +53,25 @@ impl ExpectedNetwork {
 
 /// Derives the expected configuration from the replicated state.
 pub fn expected_network(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
-    let facts = topology::read(state);
-    let Some(net) = facts.networks.iter().find(|net| net.number == network.number) else {
+    let topology_facts = topology::read(state);
+    let Some(net) = topology_facts.networks.iter().find(|net| net.number == network.number) else {
         return ExpectedNetwork::default();
     };
     let chassis: BTreeMap<&str, &[String]> =
         net.ports.iter().map(|port| (port.name.as_str(), port.chassis.as_slice())).collect();
-    let mut unmet = router_findings(state, network);
+    let mut state_findings = router_findings(state, network);
     let mut ports = Vec::new();
     for port in port::all_logical_ports(state).into_iter().filter(|port| port.network.is_same_network(network)) {
         let label = label(&port);
-        if let Some(why) = address::describe_missing_address(state, port.instance.id, &port.device) {
-            unmet.push(Finding::error(
+        if let Some(reason) = address::describe_missing_address(state, port.instance.id, &port.device) {
+            state_findings.push(Finding::error(
                 Component::State,
-                format!("{label} cannot be used: {why}"),
+                format!("{label} cannot be used: {reason}"),
                 "enlarge its subnet or ipv4.dhcp.ranges, or remove instances",
             ));
         }
         let name = port.name();
-        let chassis = chassis.get(name.as_str()).map(|all| all.to_vec()).unwrap_or_default();
+        let chassis = chassis.get(name.as_str()).map(|names| names.to_vec()).unwrap_or_default();
         ports.push(Port { name, label, chassis, is_running: port.instance.runs() });
     }
     let members = state.members.values();
@@ -78,11 +79,15 @@ pub fn expected_network(state: &ClusterState, network: &model::Network) -> Expec
         prefix: net.prefix(),
         unit: format!("net{}", net.number),
         mtu: net.mtu,
-        uplink: net.uplink.as_ref().filter(|o| !o.addresses.is_empty()).map(|o| o.uplink.clone()),
+        uplink: net
+            .uplink
+            .as_ref()
+            .filter(|attachment| !attachment.addresses.is_empty())
+            .map(|attachment| attachment.uplink.clone()),
         gateways: topology::gateways(state, network),
         ports,
         members: members.filter_map(|m| Some((m.announced.chassis.clone()?, m.name.to_string()))).collect(),
-        state_findings: unmet,
+        state_findings,
     }
 }
 
@@ -96,33 +101,36 @@ fn label(port: &port::Port<'_>) -> String {
     }
 }
 
-/// Reports missing addresses of the router on its uplink, except those that the leader is about to allocate.
+/// Reports the addresses that the router lacks on its uplink, except those that the leader is about to allocate.
 fn router_findings(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
     let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { return Vec::new() };
     let router = &network.router;
     let name = &uplink.name;
-    let mut pending = (false, false);
+    let mut is_ipv4_pending = false;
+    let mut is_ipv6_pending = false;
     for command in address::allocation_commands(state) {
-        if let NetworkCommand::AllocateUplink { network: of, ipv4, ipv6 } = command
-            && network.has_id(&of)
+        if let NetworkCommand::AllocateUplink { network: network_id, ipv4, ipv6 } = command
+            && network.has_id(&network_id)
         {
-            pending = (ipv4.is_some(), ipv6.is_some());
+            is_ipv4_pending = ipv4.is_some();
+            is_ipv6_pending = ipv6.is_some();
         }
     }
+    let needs_ipv4 = network.subnet4().is_some() && uplink.subnet4().is_some();
+    let needs_ipv6 = network.subnet6().is_some() && uplink.subnet6().is_some();
     let families = [
-        ("IPv4", "ipv4", network.subnet4().is_some() && uplink.subnet4().is_some(), router.ipv4.is_some() || pending.0),
-        ("IPv6", "ipv6", network.subnet6().is_some() && uplink.subnet6().is_some(), router.ipv6.is_some() || pending.1),
+        ("IPv4", "ipv4", needs_ipv4 && router.ipv4.is_none() && !is_ipv4_pending),
+        ("IPv6", "ipv6", needs_ipv6 && router.ipv6.is_none() && !is_ipv6_pending),
     ];
-    let unmet = families.into_iter().filter(|(.., needs, has)| *needs && !has);
-    unmet
-        .map(|(family, word, ..)| {
-            Finding::error(
-                Component::State,
-                format!(
-                    "the router has no {family} address on {name}: no address in {word}.ovn.ranges of {name} is free"
-                ),
-                format!("enlarge {word}.ovn.ranges of {name}, or delete networks behind it"),
-            )
-        })
-        .collect()
+    families.into_iter().filter(|(.., lacks_address)| *lacks_address)
+.map(|(family, key_prefix, _)| {
+Finding::error(
+Component::State,
+format!(
+"the router has no {family} address on {name}: no address in {key_prefix}.ovn.ranges of {name} is free"
+),
+format!("enlarge {key_prefix}.ovn.ranges of {name}, or delete networks behind it"),
+)
+})
+.collect()
 }

@@ -1,4 +1,4 @@
-//! Compares a network with the switches of the hosts: ports, and MTU.
+//! Checks for `basalt doctor` that compare a network's ports and MTU with the Open vSwitch of each host.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub struct Host {
     pub chassis: Option<String>,
     /// The largest guest packet that fits through the tunnels between chassis, in bytes; `None` if unknown.
     pub max_mtu: Option<u32>,
-    /// Our ports, by logical port.
+    /// The ports that Basalt created, by the name of their logical port.
     pub ports: BTreeMap<String, HostPort>,
     /// Why the switch could not be inspected; empty if it could.
     pub lacking: String,
@@ -21,7 +21,7 @@ pub struct Host {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostPort {
     pub interface: String,
-    /// Whether the switch has attached it.
+    /// Whether the switch has attached the interface.
     pub plugged: bool,
     /// The error that the switch reports.
     pub error: String,
@@ -31,54 +31,56 @@ pub struct HostPort {
 
 /// Compares one network with the switches of `hosts`, which are keyed by member name.
 pub fn hosts(expected: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
-    let mut all = Vec::new();
+    let mut findings = Vec::new();
     for (member, host) in hosts {
         if !host.lacking.is_empty() {
-            let what = format!("cannot inspect its switch: {}", host.lacking);
-            all.push(
-                Finding::error(Component::Host, what, format!("are basaltd and ovsdb-server running on {member}?"))
+            let problem = format!("cannot inspect its switch: {}", host.lacking);
+            findings.push(
+                Finding::error(Component::Host, problem, format!("are basaltd and ovsdb-server running on {member}?"))
                     .on_host(member),
             );
             continue;
         }
         if let Some(max_mtu) = host.max_mtu.filter(|max_mtu| *max_mtu < expected.mtu) {
             let mtu = expected.mtu;
-            let what = format!("packets of {mtu} bytes do not fit between members: the maximum is {max_mtu}");
+            let problem = format!("packets of {mtu} bytes do not fit between members: the maximum is {max_mtu}");
             let remedy = format!("set the network's bridge.mtu to {max_mtu}, or increase the link MTU");
-            all.push(Finding::error(Component::Host, what, remedy).on_host(member));
+            findings.push(Finding::error(Component::Host, problem, remedy).on_host(member));
         }
-        all.extend(port_findings(expected, member, host));
+        findings.extend(port_findings(expected, member, host));
     }
-    all
+    findings
 }
 
 fn port_findings(expected: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
-    let belongs_here = |port: &&super::Port| {
+    let runs_on_host = |port: &&super::Port| {
         port.is_running && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref()
     };
-    let mut all = Vec::new();
-    for port in expected.ports.iter().filter(belongs_here) {
-        let what = match host.ports.get(&port.name) {
+    let mut findings = Vec::new();
+    for port in expected.ports.iter().filter(runs_on_host) {
+        let problem = match host.ports.get(&port.name) {
             None => format!("{} is not on any bridge of the switch", port.label),
-            Some(found) if !found.error.is_empty() => {
-                format!("the switch cannot attach {} ({}): {}", found.interface, port.label, found.error)
+            Some(host_port) if !host_port.error.is_empty() => {
+                format!("the switch cannot attach {} ({}): {}", host_port.interface, port.label, host_port.error)
             }
-            Some(found) if !found.plugged => {
-                format!("the switch has not attached {} ({})", found.interface, port.label)
+            Some(host_port) if !host_port.plugged => {
+                format!("the switch has not attached {} ({})", host_port.interface, port.label)
             }
-            Some(found) if found.off => {
-                let what = format!("{} ({}) is down", found.interface, port.label);
-                let remedy =
-                    format!("is basaltd running on {member}? If not, run there: ip link set {} up", found.interface);
-                all.push(Finding::error(Component::Port, what, remedy).on_host(member));
+            Some(host_port) if host_port.off => {
+                let problem = format!("{} ({}) is down", host_port.interface, port.label);
+                let remedy = format!(
+                    "is basaltd running on {member}? If not, run there: ip link set {} up",
+                    host_port.interface
+                );
+                findings.push(Finding::error(Component::Port, problem, remedy).on_host(member));
                 continue;
             }
             Some(_) => continue,
         };
         let remedy = format!("is ovs-vswitchd running on {member}? If it is, restart the instance to plug it in again");
-        all.push(Finding::error(Component::Port, what, remedy).on_host(member));
+        findings.push(Finding::error(Component::Port, problem, remedy).on_host(member));
     }
-    all
+    findings
 }
 
 #[cfg(test)]

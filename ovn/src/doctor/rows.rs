@@ -11,53 +11,55 @@ use crate::ovsdb::value::Datum;
 const REPAIR_REMEDY: &str =
     "the leader repairs this within seconds; if it persists, see `basalt warning list` and the leader's log";
 
-/// Compares the rows of one unit (`net7`).
+/// Compares the rows of one unit, the group of rows that is written in one transaction, such as `net7`.
 pub fn rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Finding> {
-    let mut found: BTreeMap<(Fault, Table), Vec<String>> = BTreeMap::new();
+    let mut names_by_fault: BTreeMap<(Fault, Table), Vec<String>> = BTreeMap::new();
     let changes = diff(desired, actual).into_iter().flat_map(|transaction| transaction.changes);
     for Change { row, fault } in changes.filter(|change| change.row.unit() == unit_name) {
-        let names = found.entry((fault, row.table)).or_default();
+        let names = names_by_fault.entry((fault, row.table)).or_default();
         let name = row.key.split_once('/').map_or(row.key.as_str(), |(_, rest)| rest).to_owned();
         if !names.contains(&name) {
             names.push(name);
         }
     }
-    let finding = |((fault, table), names): ((Fault, Table), Vec<String>)| {
-        let word = match fault {
+    let to_finding = |((fault, table), names): ((Fault, Table), Vec<String>)| {
+        let fault_text = match fault {
             Fault::Missing => "missing",
             Fault::Altered => "altered",
             Fault::Reference => "incorrectly linked to other rows",
             Fault::Surplus => "left over",
         };
-        let what = format!("rows of {} are {word}: {}", table.name(), abbreviated_list(&names));
-        Finding::error(Component::Northbound, what, REPAIR_REMEDY)
+        let problem = format!("rows of {} are {fault_text}: {}", table.name(), abbreviated_list(&names));
+        Finding::error(Component::Northbound, problem, REPAIR_REMEDY)
     };
-    found.into_iter().map(finding).chain(foreign_row_findings(unit_name, actual)).collect()
+    names_by_fault.into_iter().map(to_finding).chain(foreign_row_findings(unit_name, actual)).collect()
 }
 
-/// Reports rows that other clients have attached to ours. They are left alone, but may affect packets.
+/// Reports rows that other clients have attached to Basalt's rows. Basalt leaves them unchanged, but they may affect
+/// packets.
 fn foreign_row_findings(unit_name: &str, actual: &ActualRows<'_>) -> Vec<Finding> {
-    let mut found: BTreeMap<(Table, String, &'static str), usize> = BTreeMap::new();
+    let mut foreign_counts: BTreeMap<(Table, String, &'static str), usize> = BTreeMap::new();
     for (table, key, actual_row) in actual.iter().filter(|(_, key, _)| unit(key) == unit_name) {
         for column in table.columns() {
-            let Kind::Refs(to, _) = column.kind else { continue };
+            let Kind::Refs(target_table, _) = column.kind else { continue };
             let refs = actual_row.column(column.name).into_iter().flat_map(Datum::uuids);
-            let count = refs.filter(|uuid| actual.key(to, *uuid).is_none()).count();
+            let count = refs.filter(|uuid| actual.key(target_table, *uuid).is_none()).count();
             if count > 0 {
                 let name = actual_row.column("name").and_then(Datum::as_str).unwrap_or(key).to_owned();
-                *found.entry((to, name, column.name)).or_default() += count;
+                *foreign_counts.entry((target_table, name, column.name)).or_default() += count;
             }
         }
     }
-    let finding = |((to, holder, column), count): ((Table, String, &str), usize)| {
-        let what = format!("{count} rows of {} in {column} of {holder} were created externally", to.name());
+    let to_finding = |((target_table, parent_name, column), count): ((Table, String, &str), usize)| {
+        let problem =
+            format!("{count} rows of {} in {column} of {parent_name} were created externally", target_table.name());
         Finding::note(
             Component::Northbound,
-            what,
+            problem,
             "they are left unchanged; check them with ovn-nbctl if packets are lost",
         )
     };
-    found.into_iter().map(finding).collect()
+    foreign_counts.into_iter().map(to_finding).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Checks and clean-up at the end of a transaction.
+//! The fake northbound database's checks and garbage collection at the end of a transaction.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,14 @@ pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
         }
     }
     loop {
-        let referenced = strongly_referenced(tables);
-        let mut deleted = false;
+        let referenced_rows = strongly_referenced(tables);
+        let mut has_deleted = false;
         for (table, rows) in tables.iter_mut().filter(|(table, _)| !table.is_root()) {
-            let before = rows.len();
-            rows.retain(|uuid, _| referenced.contains(&(*table, *uuid)));
-            deleted |= rows.len() != before;
+            let count_before = rows.len();
+            rows.retain(|uuid, _| referenced_rows.contains(&(*table, *uuid)));
+            has_deleted |= rows.len() != count_before;
         }
-        if !deleted {
+        if !has_deleted {
             break;
         }
     }
@@ -32,22 +32,25 @@ pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
     check_unique_names(tables)
 }
 
-/// All references in a row.
+/// All references in a row, each with the table and the UUID of the row that it points to.
 fn references(table: Table, row: &Row) -> impl Iterator<Item = (Table, RefType, Uuid)> {
     table.columns().iter().flat_map(move |column| {
-        let (to, ref_type) = match column.kind {
-            Kind::Refs(to, ref_type) => (to, ref_type),
+        let (target_table, ref_type) = match column.kind {
+            Kind::Refs(target_table, ref_type) => (target_table, ref_type),
             Kind::Text | Kind::Integer | Kind::Boolean | Kind::Set | Kind::Map => (table, RefType::Weak),
         };
         let datum = if matches!(column.kind, Kind::Refs(..)) { row.get(column.name) } else { None };
-        datum.into_iter().flat_map(Datum::uuids).map(move |uuid| (to, ref_type, uuid))
+        datum.into_iter().flat_map(Datum::uuids).map(move |uuid| (target_table, ref_type, uuid))
     })
 }
 
 fn strongly_referenced(tables: &Tables) -> BTreeSet<(Table, Uuid)> {
     let rows = tables.iter().flat_map(|(table, rows)| rows.values().map(move |row| (*table, row)));
-    let all = rows.flat_map(|(table, row)| references(table, row));
-    all.filter(|(_, ref_type, _)| *ref_type == RefType::Strong).map(|(to, _, uuid)| (to, uuid)).collect()
+    let all_references = rows.flat_map(|(table, row)| references(table, row));
+    all_references
+        .filter(|(_, ref_type, _)| *ref_type == RefType::Strong)
+        .map(|(target_table, _, uuid)| (target_table, uuid))
+        .collect()
 }
 
 fn exists(tables: &Tables, table: Table, uuid: Uuid) -> bool {
@@ -55,14 +58,14 @@ fn exists(tables: &Tables, table: Table, uuid: Uuid) -> bool {
 }
 
 fn drop_dangling_weak(tables: &mut Tables) {
-    let existing: BTreeSet<(Table, Uuid)> =
+    let existing_rows: BTreeSet<(Table, Uuid)> =
         tables.iter().flat_map(|(table, rows)| rows.keys().map(move |uuid| (*table, *uuid))).collect();
     for (table, rows) in tables.iter_mut() {
         for column in table.columns() {
-            let Kind::Refs(to, RefType::Weak) = column.kind else { continue };
+            let Kind::Refs(target_table, RefType::Weak) = column.kind else { continue };
             for row in rows.values_mut() {
                 if let Some(Datum::Set(set)) = row.get_mut(column.name) {
-                    set.retain(|atom| atom.as_uuid().is_some_and(|uuid| existing.contains(&(to, uuid))));
+                    set.retain(|atom| atom.as_uuid().is_some_and(|uuid| existing_rows.contains(&(target_table, uuid))));
                 }
             }
         }

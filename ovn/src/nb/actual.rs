@@ -1,14 +1,15 @@
-//! Our actual rows in a database, indexed by key.
+//! Indexes the rows that this cluster owns in a snapshot of the northbound database. Such a row ("our row") has two
+//! tags in `external_ids`: the cluster's id, and a key that identifies the row's purpose.
 
 use std::collections::{BTreeMap, HashMap};
 
 use uuid::Uuid;
 
-use super::rows::{KEY_TAG, MARKER_KEY, OWNER_TAG, Row as DesiredKeys, RowId, Rows, Value};
+use super::rows::{KEY_TAG, MARKER_KEY, OWNER_TAG, Row as DesiredRow, RowId, Rows, Value};
 use super::table::{Kind, Table};
 use crate::ovsdb::value::{Datum, Row};
 
-/// An actual row.
+/// A row as it exists in the database.
 #[derive(Debug, Clone, Copy)]
 pub struct ActualRow<'a> {
     pub uuid: Uuid,
@@ -18,11 +19,13 @@ pub struct ActualRow<'a> {
 /// Our rows in one snapshot of the database. This is an index that borrows from the snapshot, not a copy.
 #[derive(Debug)]
 pub struct ActualRows<'a> {
+    /// The id of the cluster, as it appears in the owner tag.
     owner: String,
     /// A hash map, because there are many rows whose keys share long prefixes, and each is looked up several times in a
     /// pass.
     rows: HashMap<(Table, &'a str), ActualRow<'a>>,
-    /// Rows with the same key as another one. Of two such rows, the one with the lower UUID is the primary.
+    /// Rows whose key another row has too, each with that key. The row with the lowest UUID is the primary and is in
+    /// `rows`.
     duplicates: BTreeMap<(Table, Uuid), (&'a str, ActualRow<'a>)>,
     keys: HashMap<(Table, Uuid), &'a str>,
     /// Rows without an owner tag.
@@ -62,8 +65,8 @@ impl<'a> ActualRows<'a> {
         }
     }
 
-    /// Finds replacements for missing rows: our rows that have another key but a name that must be unique, and rows
-    /// that match in everything but the tag, which somebody has removed.
+    /// Adopts existing rows in place of missing ones: our rows that have another key but the missing row's unique name,
+    /// and rows that match but whose tags another client has removed.
     pub fn adopt(&mut self, desired: &'a Rows) {
         self.adopt_by_unique_name(desired);
         self.adopt_untagged(desired);
@@ -72,25 +75,26 @@ impl<'a> ActualRows<'a> {
     /// In tables with unique names, treats the row that has the name of a missing row as that row, whatever its key: a
     /// second one cannot be created, and foreign rows may refer to the existing one.
     fn adopt_by_unique_name(&mut self, desired: &'a Rows) {
-        let named = desired.iter().filter(|(id, _)| id.table.has_unique_name());
-        let missing = named.filter(|(id, _)| self.uuid(id.table, &id.key).is_none());
-        let missing: BTreeMap<(Table, &Datum), &'a str> =
-            missing.filter_map(|(id, row)| Some(((id.table, plain_value(row, "name")?), id.key.as_str()))).collect();
-        if missing.is_empty() {
+        let uniquely_named_rows = desired.iter().filter(|(id, _)| id.table.has_unique_name());
+        let missing_rows = uniquely_named_rows.filter(|(id, _)| self.uuid(id.table, &id.key).is_none());
+        let missing_rows: BTreeMap<(Table, &Datum), &'a str> = missing_rows
+            .filter_map(|(id, row)| Some(((id.table, plain_value(row, "name")?), id.key.as_str())))
+            .collect();
+        if missing_rows.is_empty() {
             return;
         }
-        let wanted = |table, key: &str| desired.get(&RowId { table, key: key.to_owned() }).is_some();
-        let found = self.iter().filter_map(|(table, key, actual_row)| {
-            let own = missing.get(&(table, actual_row.column("name")?))?;
-            if wanted(table, key) {
+        let is_desired = |table, key: &str| desired.get(&RowId { table, key: key.to_owned() }).is_some();
+        let adoptions = self.iter().filter_map(|(table, key, actual_row)| {
+            let new_key = missing_rows.get(&(table, actual_row.column("name")?))?;
+            if is_desired(table, key) {
                 return None;
             }
-            Some((table, key, actual_row, *own))
+            Some((table, key, actual_row, *new_key))
         });
-        for (table, key, actual_row, own) in found.collect::<Vec<_>>() {
+        for (table, key, actual_row, new_key) in adoptions.collect::<Vec<_>>() {
             self.rows.remove(&(table, key));
-            self.keys.insert((table, actual_row.uuid), own);
-            self.rows.insert((table, own), actual_row);
+            self.keys.insert((table, actual_row.uuid), new_key);
+            self.rows.insert((table, new_key), actual_row);
         }
     }
 
@@ -99,14 +103,16 @@ impl<'a> ActualRows<'a> {
         if self.untagged.is_empty() {
             return;
         }
-        let mut found: BTreeMap<(Table, Vec<&Datum>), ActualRow<'a>> = BTreeMap::new();
+        let mut untagged_by_signature: BTreeMap<(Table, Vec<&Datum>), ActualRow<'a>> = BTreeMap::new();
         for (table, actual_row) in std::mem::take(&mut self.untagged) {
             let signature = signature(table, |name| actual_row.columns.get(name));
-            found.entry((table, signature)).or_insert(actual_row);
+            untagged_by_signature.entry((table, signature)).or_insert(actual_row);
         }
-        let missing: Vec<_> = desired.iter().filter(|(id, _)| self.uuid(id.table, &id.key).is_none()).collect();
-        for (id, row) in missing {
-            let Some(actual_row) = found.remove(&(id.table, signature(id.table, |name| plain_value(row, name)))) else {
+        let missing_rows: Vec<_> = desired.iter().filter(|(id, _)| self.uuid(id.table, &id.key).is_none()).collect();
+        for (id, row) in missing_rows {
+            let Some(actual_row) =
+                untagged_by_signature.remove(&(id.table, signature(id.table, |name| plain_value(row, name))))
+            else {
                 continue;
             };
             self.keys.insert((id.table, actual_row.uuid), &id.key);
@@ -129,12 +135,12 @@ impl<'a> ActualRows<'a> {
         self.keys.get(&(table, uuid)).copied()
     }
 
-    /// All our rows except duplicates, in no particular order.
+    /// All our rows except duplicates, each with its table and key, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (Table, &'a str, ActualRow<'a>)> {
         self.rows.iter().map(|((table, key), actual_row)| (*table, *key, *actual_row))
     }
 
-    /// Rows with the same key as another one.
+    /// Rows whose key a primary row has too, each with its table and key.
     pub fn duplicates(&self) -> impl Iterator<Item = (Table, &'a str, ActualRow<'a>)> {
         self.duplicates.iter().map(|((table, _), (key, actual_row))| (*table, *key, *actual_row))
     }
@@ -149,7 +155,6 @@ impl<'a> ActualRows<'a> {
         self.keys.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -163,15 +168,17 @@ impl ActualRow<'_> {
 }
 
 /// The values that identify a row without a tag. Columns with their default value are left out.
-fn signature<'a>(table: Table, column: impl Fn(&str) -> Option<&'a Datum>) -> Vec<&'a Datum> {
-    let identifying = table.columns().iter().filter(|c| c.name != "external_ids" && !matches!(c.kind, Kind::Refs(..)));
-    let named = table.column("name").is_some() && table != Table::Acl;
-    let identifying = identifying.filter(|c| !named || c.name == "name");
-    let values = identifying.filter_map(|c| column(c.name).filter(|datum| **datum != c.kind.default_datum()));
+fn signature<'a>(table: Table, column_value: impl Fn(&str) -> Option<&'a Datum>) -> Vec<&'a Datum> {
+    let identifying_columns =
+        table.columns().iter().filter(|c| c.name != "external_ids" && !matches!(c.kind, Kind::Refs(..)));
+    let is_identified_by_name = table.column("name").is_some() && table != Table::Acl;
+    let identifying_columns = identifying_columns.filter(|c| !is_identified_by_name || c.name == "name");
+    let values =
+        identifying_columns.filter_map(|c| column_value(c.name).filter(|datum| **datum != c.kind.default_datum()));
     values.collect()
 }
 
-fn plain_value<'a>(row: &'a DesiredKeys, column: &str) -> Option<&'a Datum> {
+fn plain_value<'a>(row: &'a DesiredRow, column: &str) -> Option<&'a Datum> {
     match row.value(column) {
         Some(Value::Plain(datum)) => Some(datum),
         Some(Value::Refs(_)) | None => None,

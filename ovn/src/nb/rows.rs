@@ -1,7 +1,9 @@
-//! Desired rows, identified by our own keys: a key indicates the row's purpose, and never changes during its lifetime.
-//! References are keys too; they are resolved to UUIDs against the actual rows.
+//! The desired rows of the northbound database, identified by keys that Basalt assigns: a key indicates the row's
+//! purpose, and never changes during its lifetime. References are keys too; they are resolved to UUIDs against the
+//! actual rows.
 //!
-//! A key begins with the row's unit and a slash: `net7/lr`. The rows of a unit are written in one transaction.
+//! A unit is a group of rows that is written in one transaction, such as the rows of one network. A key begins with the
+//! name of the row's unit and a slash: `net7/lr`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +12,11 @@ use uuid::Uuid;
 use super::table::{Kind, Table};
 use crate::ovsdb::value::{Atom, Datum};
 
-/// The key of `external_ids` for a row's owner: the cluster's id.
+/// The entry of `external_ids` that holds the id of the cluster that owns the row.
 pub const OWNER_TAG: &str = "basalt_owner";
-/// The key of `external_ids` for a row's own key.
+/// The entry of `external_ids` that holds the row's key.
 pub const KEY_TAG: &str = "basalt_key";
-/// The own key of the leader marker ([`crate::marker`]), which belongs to no unit.
+/// The key of the leader marker ([`crate::marker`]), which belongs to no unit.
 pub const MARKER_KEY: &str = "leader";
 
 /// Identifies one of our rows, independently of its UUID.
@@ -59,7 +61,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// No rows, for the cluster `owner`.
+    /// An empty set of rows for the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
         Rows { owner, rows: BTreeMap::new() }
     }
@@ -81,7 +83,6 @@ impl Rows {
         })
     }
 
-    /// One row.
     pub fn get(&self, id: &RowId) -> Option<&Row> {
         self.rows.get(id)
     }
@@ -96,7 +97,6 @@ impl Rows {
         self.rows.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -139,8 +139,8 @@ impl Row {
 
     fn entry(&mut self, column: &'static str, key: String, value: Atom) -> &mut Self {
         self.check_kind(column, |kind| kind == Kind::Map);
-        let stored = self.columns.entry(column).or_insert_with(|| Value::Plain(Datum::Map(BTreeMap::new())));
-        if let Value::Plain(Datum::Map(entries)) = stored {
+        let column_value = self.columns.entry(column).or_insert_with(|| Value::Plain(Datum::Map(BTreeMap::new())));
+        if let Value::Plain(Datum::Map(entries)) = column_value {
             entries.insert(Atom::String(key), value);
         }
         self
@@ -161,8 +161,12 @@ impl Row {
         self
     }
 
-    fn check_kind(&self, column: &str, fits: impl Fn(Kind) -> bool) {
-        debug_assert!(self.table.column(column).is_some_and(|c| fits(c.kind)), "{}.{column}", self.table.name());
+    fn check_kind(&self, column: &str, is_expected_kind: impl Fn(Kind) -> bool) {
+        debug_assert!(
+            self.table.column(column).is_some_and(|c| is_expected_kind(c.kind)),
+            "{}.{column}",
+            self.table.name()
+        );
     }
 
     /// The value of a column, if it was set.

@@ -1,11 +1,11 @@
-//! The tables and columns of the northbound schema that we write. In our rows, these columns are kept at the desired
-//! values; all others belong to northd and to users.
+//! The tables and columns of the northbound schema that Basalt writes. In Basalt's rows, these columns are kept at the
+//! desired values; all other columns belong to northd and to users.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ovsdb::value::{Atom, Datum};
 
-/// A table that contains rows of ours.
+/// A table in which Basalt creates rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     HaChassis,
@@ -104,6 +104,7 @@ const fn strong(name: &'static str, table: Table) -> Column {
     Column { name, kind: Kind::Refs(table, RefType::Strong), is_single: false }
 }
 
+/// Limits a reference column to one reference.
 const fn single(column: Column) -> Column {
     Column { is_single: true, ..column }
 }

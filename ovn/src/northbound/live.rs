@@ -19,7 +19,7 @@ const DATABASE: &str = "OVN_Northbound";
 /// The table with one row, where northd writes its version.
 const GLOBAL_TABLE: &str = "NB_Global";
 
-/// The northbound database of an OVN.
+/// A connection to a real northbound database, with a replica of its tables.
 #[derive(Debug)]
 pub struct LiveNorthbound {
     session: Session,
@@ -32,16 +32,20 @@ impl LiveNorthbound {
     /// # Errors
     /// There is no remote, or a remote with TLS but no certificates.
     pub fn connect(remotes: Vec<Remote>, tls: Option<Tls>) -> Result<Self, Error> {
-        let names = |table: &Table| table.columns().iter().map(|column| Name::from(column.name)).collect::<Vec<_>>();
-        let needs = Table::ALL.iter().map(|table| (table.name().into(), names(table))).collect();
-        let options =
-            SessionOptions { leader_only: true, tls, required_columns: needs, ..SessionOptions::new(DATABASE) };
+        let column_names =
+            |table: &Table| table.columns().iter().map(|column| Name::from(column.name)).collect::<Vec<_>>();
+        let required_columns = Table::ALL.iter().map(|table| (table.name().into(), column_names(table))).collect();
+        let options = SessionOptions { leader_only: true, tls, required_columns, ..SessionOptions::new(DATABASE) };
         let session = Session::connect(remotes, options)?;
-        // All rows, not only those with our tag: a row whose tag was removed must still be found.
-        let table =
-            |table: &Table| MonitorTable { table: table.name().into(), columns: names(table), where_: Vec::new() };
-        let global = MonitorTable::new(GLOBAL_TABLE, &["options"]);
-        let monitor = session.monitor(Table::ALL.iter().map(table).chain([global]).collect());
+        // Monitors all rows, not only those with this cluster's owner tag: a row whose tag was removed must still be
+        // found.
+        let to_monitor_table = |table: &Table| MonitorTable {
+            table: table.name().into(),
+            columns: column_names(table),
+            where_: Vec::new(),
+        };
+        let global_table = MonitorTable::new(GLOBAL_TABLE, &["options"]);
+        let monitor = session.monitor(Table::ALL.iter().map(to_monitor_table).chain([global_table]).collect());
         Ok(LiveNorthbound { session, monitor })
     }
 
@@ -89,22 +93,22 @@ impl Northbound for LiveNorthbound {
         }
     }
 
-    async fn transact(&self, from: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
-        self.session.transact_on_link(from.epoch, operations).await
+    async fn transact(&self, snapshot: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
+        self.session.transact_on_link(snapshot.epoch, operations).await
     }
 
     async fn changed(&self, version: Option<u64>) {
-        let mut rows = self.monitor.generations();
+        let mut generations = self.monitor.generations();
         let mut status = self.session.status();
         loop {
-            rows.borrow_and_update();
+            generations.borrow_and_update();
             status.borrow_and_update();
             if self.version() != version {
                 return;
             }
-            // The senders live as long as the session, which we own.
+            // The channels cannot close: their senders live as long as `self.session`.
             tokio::select! {
-                _ = rows.changed() => {}
+                _ = generations.changed() => {}
                 _ = status.changed() => {}
             }
         }

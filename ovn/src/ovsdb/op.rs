@@ -55,7 +55,7 @@ pub enum Operation {
         until: Until,
         /// The rows to compare with.
         rows: Vec<Row>,
-        /// How long the server waits for that, in milliseconds; 0 checks only once.
+        /// How long the server waits for the expected result, in milliseconds; 0 checks only once.
         timeout: u32,
     },
     /// Reads all matching rows.
@@ -192,7 +192,7 @@ impl Operation {
         }
     }
 
-    /// The table that it refers to.
+    /// The table that the operation refers to.
     pub fn table(&self) -> Option<&Name> {
         match self {
             Operation::Insert { table, .. }

@@ -1,4 +1,4 @@
-//! Writes operations as JSON.
+//! Serializes OVSDB operations as JSON.
 
 use serde::ser::{SerializeMap, SerializeTuple};
 use serde::{Serialize, Serializer};
@@ -36,19 +36,19 @@ impl Mutator {
 }
 
 impl Serialize for Condition {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        write_triple(to, &self.column, self.function.symbol(), &self.value)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        write_triple(serializer, &self.column, self.function.symbol(), &self.value)
     }
 }
 
 impl Serialize for Mutation {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        write_triple(to, &self.column, self.mutator.symbol(), &self.value)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        write_triple(serializer, &self.column, self.mutator.symbol(), &self.value)
     }
 }
 
-fn write_triple<S: Serializer>(to: S, column: &Name, symbol: &str, value: &Datum) -> Result<S::Ok, S::Error> {
-    let mut parts = to.serialize_tuple(3)?;
+fn write_triple<S: Serializer>(serializer: S, column: &Name, symbol: &str, value: &Datum) -> Result<S::Ok, S::Error> {
+    let mut parts = serializer.serialize_tuple(3)?;
     parts.serialize_element(column)?;
     parts.serialize_element(symbol)?;
     parts.serialize_element(value)?;
@@ -56,8 +56,8 @@ fn write_triple<S: Serializer>(to: S, column: &Name, symbol: &str, value: &Datum
 }
 
 impl Serialize for Operation {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut map = to.serialize_map(None)?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("op", self.name())?;
         if let Some(table) = self.table() {
             map.serialize_entry("table", table)?;

@@ -1,4 +1,4 @@
-//! Parses the results of operations.
+//! Parses the results of OVSDB operations.
 
 use serde::Deserialize;
 use uuid::Uuid;
@@ -22,7 +22,7 @@ impl OpResult {
     /// The UUID of the inserted row.
     pub fn inserted_uuid(&self) -> Option<Uuid> {
         match self {
-            OpResult::Inserted(row) => Some(*row),
+            OpResult::Inserted(uuid) => Some(*uuid),
             OpResult::Count(_) | OpResult::Rows(_) | OpResult::Done => None,
         }
     }
@@ -49,7 +49,7 @@ pub(crate) struct Reply {
 impl Reply {
     pub(crate) fn into_result(self) -> OpResult {
         match (self.uuid.as_ref().and_then(Datum::as_uuid), self.count, self.rows) {
-            (Some(row), ..) => OpResult::Inserted(row),
+            (Some(uuid), ..) => OpResult::Inserted(uuid),
             (None, Some(count), _) => OpResult::Count(count),
             (None, None, Some(rows)) => OpResult::Rows(rows),
             (None, None, None) => OpResult::Done,
