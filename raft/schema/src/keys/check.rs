@@ -25,7 +25,7 @@ use crate::schedule::Schedule;
 
 pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};
-use network::{check_addresses, check_domain, check_family, check_ranges4, check_remotes, gateway, subnet};
+use network::{check_addresses, check_domain, check_family, check_gateway, check_ranges4, check_remotes, check_subnet};
 pub use vm::VmFormat;
 pub(super) use vm::{CPU_FLAGS, CPU_MODEL, HARDWARE_ID, NODES, PCI_ADDRESS};
 
@@ -35,9 +35,9 @@ pub enum Check {
     Text,
     /// Text without line breaks, which would end the value in a generated file.
     Line,
-    /// Value of an environment variable, which the key is named after.
+    /// Value of an environment variable whose name is part of the key.
     Variable,
-    /// Value of a setting of the kernel, which the key is named after.
+    /// Value of a sysctl whose name is part of the key.
     Sysctl,
     /// Lines of LXC's configuration file.
     Lxc,
@@ -46,7 +46,7 @@ pub enum Check {
     /// A format that only keys of virtual machines have.
     Vm(VmFormat),
     Bool,
-    /// A whole number in this range.
+    /// An integer between a minimum and a maximum, inclusive.
     Number(u64, u64),
     /// One of these words.
     OneOf(&'static [&'static str]),
@@ -117,7 +117,7 @@ pub enum Check {
     Span,
     /// Five cron fields, or aliases such as `@daily`; several with `, ` between them.
     Schedule,
-    /// Like `Schedule`, but with at least one time, and without `@startup`.
+    /// Like `Schedule`, but must contain at least one time, and may not contain `@startup`.
     Times,
     /// A pattern for names of snapshots.
     SnapshotPattern,
@@ -233,7 +233,9 @@ pub(super) const ARCHITECTURE: ValueFormat<&'static str> =
 /// Action for traffic that no rule matches.
 pub(super) const ACTION: ValueFormat<&'static str> = one_of(&["allow", "allow-stateless", "drop", "reject"]);
 pub(super) const COUNT: ValueFormat<u64> = number(0, 4_294_967_295);
+/// Whether a restricted project may use a feature.
 pub(super) const BLOCK: ValueFormat<&'static str> = one_of(&["allow", "block"]);
+/// Like `BLOCK`, with the additional value `managed`.
 pub(super) const MANAGED: ValueFormat<&'static str> = one_of(&["allow", "block", "managed"]);
 
 /// Text that is not checked: it is for users, or written by Basalt itself.
@@ -255,7 +257,7 @@ pub(super) const fn address_or_none<T: FromStr>() -> ValueFormat<T> {
     value_format(Check::AddressOrNone, from_text)
 }
 
-/// One of these numbers.
+/// One of the numbers that `words` lists.
 pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> ValueFormat<T> {
     value_format(Check::OneOf(words), from_text)
 }
@@ -298,12 +300,12 @@ impl Check {
             Check::Size => limit::parse_bytes(value).map(|_| ()),
             Check::Rate => limit::parse_rate(value).map(|_| ()),
             Check::DiskRate => limit::parse_disk_rate(value).map(|_| ()),
-            Check::Subnet4 => subnet::<Ipv4Net>(value, "10.0.0.1/24"),
-            Check::Subnet6 => subnet::<Ipv6Net>(value, "fd42::1/64"),
+            Check::Subnet4 => check_subnet::<Ipv4Net>(value, "10.0.0.1/24"),
+            Check::Subnet6 => check_subnet::<Ipv6Net>(value, "fd42::1/64"),
             Check::Ranges4 => check_ranges4(value),
             Check::Ranges6 => parse_ranges::<Ipv6Addr>(value).map(|_| ()),
-            Check::Gateway4 => gateway::<Ipv4Net>(value, "192.0.2.1/24"),
-            Check::Gateway6 => gateway::<Ipv6Net>(value, "2001:db8::1/64"),
+            Check::Gateway4 => check_gateway::<Ipv4Net>(value, "192.0.2.1/24"),
+            Check::Gateway6 => check_gateway::<Ipv6Net>(value, "2001:db8::1/64"),
             Check::AddressOrNone if value == "none" => Ok(()),
             Check::Address | Check::AddressOrNone => {
                 value.parse::<IpAddr>().map(|_| ()).map_err(|_| format!("{value:?} is not an address"))
@@ -332,8 +334,8 @@ impl Check {
             Check::Span => parse_span(value).map(|_| ()),
             Check::Schedule => Schedule::parse(value).map(|_| ()),
             Check::Times => match Schedule::parse(value)? {
-                found if found.at_start => Err("@startup is for snapshots of instances".into()),
-                found if !found.has_times() => Err(format!("{value:?} names no time: unset the key instead")),
+                schedule if schedule.at_start => Err("@startup is for snapshots of instances".into()),
+                schedule if !schedule.has_times() => Err(format!("{value:?} names no time: unset the key instead")),
                 _ => Ok(()),
             },
             Check::SnapshotPattern => check_snapshot_pattern(value),
@@ -346,21 +348,21 @@ impl Check {
 }
 
 fn check_rlimit(value: &str) -> Result<(), String> {
-    let bad = || format!("{value:?} is not a number, unlimited, or a soft and a hard limit such as 1024:4096");
-    let number = |text: &str| match text {
+    let invalid = || format!("{value:?} is not a number, unlimited, or a soft and a hard limit such as 1024:4096");
+    let parse_limit = |text: &str| match text {
         "unlimited" => Ok(u64::MAX),
-        digits => digits.parse::<u64>().map_err(|_| bad()),
+        digits => digits.parse::<u64>().map_err(|_| invalid()),
     };
     match value.split_once(':') {
-        None => number(value).map(|_| ()),
-        Some((soft, hard)) if number(soft)? <= number(hard)? => Ok(()),
+        None => parse_limit(value).map(|_| ()),
+        Some((soft, hard)) if parse_limit(soft)? <= parse_limit(hard)? => Ok(()),
         Some(_) => Err(format!("{value:?}: the soft limit is above the hard one")),
     }
 }
 
 fn check_mode(value: &str) -> Result<(), String> {
-    let digits = value.bytes().all(|b| (b'0'..=b'7').contains(&b));
-    if digits && u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) {
+    let is_octal = value.bytes().all(|b| (b'0'..=b'7').contains(&b));
+    if is_octal && u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) {
         Ok(())
     } else {
         Err(format!("{value:?} is not a mode such as 0660"))
@@ -368,8 +370,8 @@ fn check_mode(value: &str) -> Result<(), String> {
 }
 
 fn check_paths(value: &str) -> Result<(), String> {
-    let plain = |path: &str| path.starts_with('/') && path.split('/').all(|part| part != "..");
-    if value.split(',').map(str::trim).all(plain) {
+    let is_valid_path = |path: &str| path.starts_with('/') && path.split('/').all(|part| part != "..");
+    if value.split(',').map(str::trim).all(is_valid_path) {
         Ok(())
     } else {
         Err(format!("{value:?} is not a list of absolute paths such as /srv/a,/srv/b"))

@@ -1,4 +1,4 @@
-//! Rows of the tables.
+//! `Entry`, the description of one configuration key in a key table.
 
 use super::check::Check;
 use crate::kind::Kind;

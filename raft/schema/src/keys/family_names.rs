@@ -4,18 +4,20 @@ use super::check::Check;
 use crate::keys::Entry;
 
 impl Entry {
-    /// Checks the chosen part of `name`, as all members of a cluster at this feature level do.
+    /// Checks the part of `name` that matches the `*`, by the rules of this feature level.
     pub(in crate::keys) fn accepts_name(&self, name: &str, level: u32) -> Result<(), String> {
         if self.checked_since > level {
             return Ok(());
         }
-        let Some(chosen) = self.wildcard_part(name) else { return Ok(()) };
-        let in_sysctl = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
-        if self.check == Check::Variable && chosen.contains('=') {
-            return Err(format!("{chosen:?} is not the name of a variable: it contains ="));
+        let Some(wildcard_part) = self.wildcard_part(name) else { return Ok(()) };
+        let is_sysctl_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+        if self.check == Check::Variable && wildcard_part.contains('=') {
+            return Err(format!("{wildcard_part:?} is not the name of a variable: it contains ="));
         }
-        if self.check == Check::Sysctl && (!chosen.chars().all(in_sysctl) || chosen.contains("..")) {
-            return Err(format!("{chosen:?} is not the name of a setting such as net.ipv4.ip_forward"));
+        if self.check == Check::Sysctl
+            && (!wildcard_part.chars().all(is_sysctl_character) || wildcard_part.contains(".."))
+        {
+            return Err(format!("{wildcard_part:?} is not the name of a setting such as net.ipv4.ip_forward"));
         }
         Ok(())
     }

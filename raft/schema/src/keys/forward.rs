@@ -1,4 +1,4 @@
-//! Keys of forwards. On a bridge network, a forward is active on each member that has the listen address.
+//! Keys of network forwards. On a bridge network, a forward is active on each member that has the listen address.
 
 use std::net::IpAddr;
 

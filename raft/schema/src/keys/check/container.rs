@@ -1,4 +1,4 @@
-//! Formats that only keys of containers have.
+//! Value formats that only container keys use.
 
 use std::ops::RangeInclusive;
 
@@ -11,9 +11,9 @@ use crate::mount::{MountFlag, parse_flags};
 pub enum Format {
     /// `raw.idmap`.
     HostIds,
-    /// Comma-separated numbers of users or groups, and ranges of them.
+    /// Comma-separated user or group IDs, and ranges of IDs.
     IdRanges,
-    /// Comma-separated modules of the kernel.
+    /// Comma-separated kernel modules.
     Modules,
     /// Comma-separated options of mount(8).
     MountFlags,
@@ -61,13 +61,13 @@ impl Format {
 }
 
 fn parse_modules(text: &str) -> Result<Vec<String>, String> {
-    let name = |text: &str| {
-        let plain = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
-        if plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+    let parse_module = |text: &str| {
+        let has_valid_characters = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
+        if has_valid_characters && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             Ok(text.to_owned())
         } else {
             Err(format!("{text:?} is not the name of a module of the kernel"))
         }
     };
-    text.split(',').map(str::trim).map(name).collect()
+    text.split(',').map(str::trim).map(parse_module).collect()
 }

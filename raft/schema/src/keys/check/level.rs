@@ -1,4 +1,4 @@
-//! Values of keys that members of earlier releases treat differently.
+//! Checks of values whose validity depends on the feature level of the cluster.
 
 use super::Check;
 use crate::keys::parse::{Span, parse_span};
@@ -13,9 +13,9 @@ impl Check {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
         // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule.
-        let is_new = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
+        let needs_higher_level = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
-        if is_new {
+        if needs_higher_level {
             Err("some members run a release that does not know this value: upgrade them first".into())
         } else {
             Ok(())

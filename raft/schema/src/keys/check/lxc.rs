@@ -1,5 +1,5 @@
-//! Validation of `raw.lxc`, which has lines for LXC's configuration file. A container with a key that LXC does not know
-//! never starts. Only the keys are checked here; LXC checks the values.
+//! Validation of `raw.lxc`, which holds lines for LXC's configuration file. An unknown key prevents the container from
+//! starting. Only the keys are checked here; LXC checks the values.
 
 /// Keys after `lxc.`, from lxc.container.conf(5). The empty values of `hook` and `net` remove what was set before.
 const KEYS: &[&str] = &[
@@ -99,6 +99,6 @@ pub(super) fn check(text: &str) -> Result<(), String> {
 }
 
 fn is_known(key: &str) -> bool {
-    let is_of = |family: &&str| key.strip_prefix(*family).is_some_and(|rest| !rest.is_empty());
-    KEYS.contains(&key) || FAMILIES.iter().any(is_of)
+    let is_in_family = |family: &&str| key.strip_prefix(*family).is_some_and(|rest| !rest.is_empty());
+    KEYS.contains(&key) || FAMILIES.iter().any(is_in_family)
 }

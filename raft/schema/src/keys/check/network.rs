@@ -1,11 +1,11 @@
-//! Checks of addresses, ranges of them, and other names in networks.
+//! Checks of network-related values: addresses, address ranges, OVN database remotes and DNS domains.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
 use crate::keys::parse::parse_networks;
 
-pub(super) fn subnet<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
+pub(super) fn check_subnet<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
     if matches!(value, "auto" | "none") || value.parse::<T>().is_ok() {
         Ok(())
     } else {
@@ -16,8 +16,8 @@ pub(super) fn subnet<T: FromStr>(value: &str, example: &str) -> Result<(), Strin
 pub(super) fn check_ranges4(value: &str) -> Result<(), String> {
     for range in value.split(',') {
         let ends = range.trim().split_once('-');
-        let parsed = ends.and_then(|(a, b)| Some((a.parse::<Ipv4Addr>().ok()?, b.parse::<Ipv4Addr>().ok()?)));
-        match parsed {
+        let addresses = ends.and_then(|(a, b)| Some((a.parse::<Ipv4Addr>().ok()?, b.parse::<Ipv4Addr>().ok()?)));
+        match addresses {
             Some((first, last)) if first <= last => {}
             Some(_) | None => return Err(format!("{range:?} is not a range such as 10.0.0.10-10.0.0.99")),
         }
@@ -25,7 +25,7 @@ pub(super) fn check_ranges4(value: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn gateway<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
+pub(super) fn check_gateway<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
     if value == "none" || value.parse::<T>().is_ok() {
         Ok(())
     } else {
@@ -40,15 +40,16 @@ pub(super) fn check_addresses(value: &str) -> Result<(), String> {
     }
 }
 
-pub(super) fn check_family(value: &str, v4: bool) -> Result<(), String> {
-    match parse_networks(value)?.into_iter().find(|net| net.addr().is_ipv4() != v4) {
-        Some(net) => Err(format!("{net} is not of IPv{}", if v4 { 4 } else { 6 })),
+/// Checks that all networks in a list are IPv4 networks if `is_ipv4` is set, and IPv6 networks otherwise.
+pub(super) fn check_family(value: &str, is_ipv4: bool) -> Result<(), String> {
+    match parse_networks(value)?.into_iter().find(|net| net.addr().is_ipv4() != is_ipv4) {
+        Some(net) => Err(format!("{net} is not of IPv{}", if is_ipv4 { 4 } else { 6 })),
         None => Ok(()),
     }
 }
 
 pub(super) fn check_remotes(value: &str) -> Result<(), String> {
-    let one = |remote: &str| match remote.split_once(':') {
+    let is_valid_remote = |remote: &str| match remote.split_once(':') {
         Some(("unix", path)) => path.starts_with('/'),
         Some(("tcp" | "ssl", host)) => host.rsplit_once(':').is_some_and(|(address, port)| {
             let address = address.strip_circumfix('[', ']').unwrap_or(address);
@@ -56,15 +57,15 @@ pub(super) fn check_remotes(value: &str) -> Result<(), String> {
         }),
         Some(_) | None => false,
     };
-    match value.split(',').map(str::trim).find(|remote| !one(remote)) {
+    match value.split(',').map(str::trim).find(|remote| !is_valid_remote(remote)) {
         Some(remote) => Err(format!("{remote:?} is not unix:/path, tcp:address:port or ssl:address:port")),
         None => Ok(()),
     }
 }
 
 pub(super) fn check_domain(value: &str) -> Result<(), String> {
-    let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    if value.len() < 254 && value.split('.').all(label) {
+    let is_label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    if value.len() < 254 && value.split('.').all(is_label) {
         Ok(())
     } else {
         Err(format!("{value:?} is not a DNS domain"))

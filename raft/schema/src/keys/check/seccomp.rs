@@ -1,5 +1,5 @@
-//! Seccomp rules and profiles in LXC's format (see lxc.container.conf(5)). A container with a profile that LXC cannot
-//! read never starts. LXC ignores indented lines, so the indentation is removed here.
+//! Seccomp rules and profiles in LXC's format (see lxc.container.conf(5)). A profile that LXC cannot read prevents the
+//! container from starting. LXC ignores indented lines, so the indentation is removed here.
 
 /// Architectures that a section can be for.
 const SECTIONS: &[&str] = &[
@@ -48,10 +48,10 @@ pub(super) fn parse_rules(text: &str) -> Result<String, String> {
 /// Checks a profile of version 2, and returns it in LXC's form.
 pub(super) fn parse_profile(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '\n');
-    let mut part = || parts.next().unwrap_or_default();
-    let version = part().trim();
-    let policy = part().trim();
-    let rest = part();
+    let mut next_part = || parts.next().unwrap_or_default();
+    let version = next_part().trim();
+    let policy = next_part().trim();
+    let rest = next_part();
     let (kind, action) = policy.split_once(' ').unwrap_or((policy, ""));
     if version != "2" || !["allowlist", "denylist", "whitelist", "blacklist"].contains(&kind) {
         return Err("must begin with the line 2 and the line denylist or allowlist".into());
@@ -59,26 +59,31 @@ pub(super) fn parse_profile(text: &str) -> Result<String, String> {
     if !action.is_empty() {
         check_action(action).map_err(|why| format!("line 2: {why}"))?;
     }
-    let section_or_rule = |line: &str| match line.starts_with('[') {
+    let check_section_or_rule = |line: &str| match line.starts_with('[') {
         true if SECTIONS.contains(&line) => Ok(()),
         true => Err(format!("LXC knows no architecture {line}")),
         false => check_rule(line),
     };
-    Ok(format!("2\n{policy}\n{}", check_lines(rest, 3, section_or_rule)?))
+    Ok(format!("2\n{policy}\n{}", check_lines(rest, 3, check_section_or_rule)?))
 }
 
-/// Checks each line, without comments; blank ones are left out. `first` is the number of the first line.
-fn check_lines(text: &str, first: usize, check: impl Fn(&str) -> Result<(), String>) -> Result<String, String> {
-    let mut checked = String::new();
-    for (line, number) in text.lines().zip(first..) {
+/// Checks each line, and returns the text without comments, indentation and blank lines. Errors count lines from
+/// `first_line_number`.
+fn check_lines(
+    text: &str,
+    first_line_number: usize,
+    check: impl Fn(&str) -> Result<(), String>,
+) -> Result<String, String> {
+    let mut cleaned_text = String::new();
+    for (line, number) in text.lines().zip(first_line_number..) {
         let line = line.split('#').next().unwrap_or_default().trim();
         if !line.is_empty() {
             check(line).map_err(|why| format!("line {number}: {why}"))?;
-            checked.push_str(line);
-            checked.push('\n');
+            cleaned_text.push_str(line);
+            cleaned_text.push('\n');
         }
     }
-    Ok(checked)
+    Ok(cleaned_text)
 }
 
 fn check_rule(line: &str) -> Result<(), String> {
@@ -108,9 +113,9 @@ fn check_action(text: &str) -> Result<(), String> {
     }
 }
 
-/// Whether the text consists of conditions `[ARGUMENT,VALUE,OPERATOR]`, the last with an optional mask.
+/// Whether the text consists of conditions of the form `[ARGUMENT,VALUE,OPERATOR]` or `[ARGUMENT,VALUE,OPERATOR,MASK]`.
 fn are_conditions(text: &str) -> bool {
-    let number = |text: &str| match text.strip_prefix("0x") {
+    let is_number = |text: &str| match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16).is_ok(),
         None => text.parse::<u64>().is_ok(),
     };
@@ -118,8 +123,11 @@ fn are_conditions(text: &str) -> bool {
         let fields: Vec<&str> = text.trim_start().strip_prefix('[').unwrap_or_default().split(',').collect();
         match fields[..] {
             [argument, value, operator] | [argument, value, operator, _] => {
-                let mask = fields.get(3).is_none_or(|&mask| number(mask));
-                argument.parse::<u8>().is_ok_and(|n| n < 6) && number(value) && OPERATORS.contains(&operator) && mask
+                let is_mask_valid = fields.get(3).is_none_or(|&mask| is_number(mask));
+                argument.parse::<u8>().is_ok_and(|n| n < 6)
+                    && is_number(value)
+                    && OPERATORS.contains(&operator)
+                    && is_mask_valid
             }
             _ => false,
         }

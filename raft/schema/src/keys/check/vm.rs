@@ -1,4 +1,4 @@
-//! Formats that only keys of virtual machines have.
+//! Value formats that only VM keys use.
 
 use std::collections::BTreeMap;
 
@@ -55,9 +55,9 @@ fn is_qemu_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// Returns whether each feature is turned on.
+/// Parses a list such as `aes,-avx512f` into a map from each feature's name to whether it is enabled.
 fn parse_cpu_flags(text: &str) -> Result<BTreeMap<String, bool>, String> {
-    let flag = |word: &str| {
+    let parse_flag = |word: &str| {
         let name = word.trim_prefix(['+', '-']);
         if is_qemu_name(name) {
             Ok((name.to_ascii_lowercase(), !word.starts_with('-')))
@@ -65,5 +65,5 @@ fn parse_cpu_flags(text: &str) -> Result<BTreeMap<String, bool>, String> {
             Err(format!("{word:?} is not a CPU feature: write NAME to add one, and -NAME to remove one"))
         }
     };
-    text.split(',').map(str::trim).map(flag).collect()
+    text.split(',').map(str::trim).map(parse_flag).collect()
 }
