@@ -1,5 +1,5 @@
-//! Linker options that make `basaltd` smaller, and with it the agent's memory, most of which is mapped code; and
-//! its version.
+//! Build script of `basaltd`. It sets the version, and linker options that make the binary smaller. That also reduces
+//! the agent's memory, most of which is mapped code.
 
 #[path = "../api/cli/build.rs"]
 mod version;
@@ -8,17 +8,18 @@ use std::env::var;
 
 fn main() {
     version::main();
-    let is = |name: &str, expected: &str| var(name).is_ok_and(|value| value == expected);
+    let env_equals = |name: &str, expected: &str| var(name).is_ok_and(|value| value == expected);
     // Identical code folding needs LLD, which rustup's toolchains use on this target unless another linker is configured.
-    let other_linker =
+    let has_other_linker =
         var("RUSTC_LINKER").is_ok() || var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
-    let lld = is("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && !other_linker;
-    if is("PROFILE", "release") && lld {
+    let uses_lld =
+        env_equals("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && !has_other_linker;
+    if env_equals("PROFILE", "release") && uses_lld {
         // Packed relocations need glibc 2.36, which Debian 12 has.
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all,-z,pack-relative-relocs");
     }
-    if is("OPT_LEVEL", "0") {
-        // The test `file_calls` reads the call graph from the relocations that this keeps.
+    if env_equals("OPT_LEVEL", "0") {
+        // The test `file_calls` reads the call graph from the relocations that this option keeps in the binary.
         println!("cargo::rustc-link-arg-bins=-Wl,--emit-relocs");
     }
 }

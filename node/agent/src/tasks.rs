@@ -35,7 +35,8 @@ impl<K> Default for Tasks<K> {
 }
 
 impl<K: Ord + Copy> Tasks<K> {
-    /// Wakes the task of `id`. If there is none, returns the signal for a new one, which the caller has to [`run`].
+    /// Wakes the task of `id`. If there is no such task, registers one and returns its wake-up signal, which the caller
+    /// must pass to [`run`].
     pub(super) fn wake(&self, id: K) -> Option<Arc<Notify>> {
         let mut tasks = self.0.lock();
         if let Some(task) = tasks.get(&id) {
@@ -56,7 +57,7 @@ impl<K: Ord + Copy> Tasks<K> {
         if notify.notified().now_or_never().is_some() {
             return false;
         }
-        if tasks.get(&id).is_some_and(|registered| Arc::ptr_eq(registered, notify)) {
+        if tasks.get(&id).is_some_and(|registered_signal| Arc::ptr_eq(registered_signal, notify)) {
             tasks.remove(&id);
         }
         true
@@ -65,8 +66,13 @@ impl<K: Ord + Copy> Tasks<K> {
 
 /// Reconciles one object until shutdown, or until it no longer exists on this host. The `bool` argument of `pass` says
 /// whether a temporary failure may still be retried instead of being reported.
-pub(super) async fn run<K, W, F>(agent: Arc<Agent>, tasks: fn(&Agent) -> &Tasks<K>, id: K, notify: Arc<Notify>, pass: W)
-where
+pub(super) async fn run<K, W, F>(
+    agent: Arc<Agent>,
+    select_tasks: fn(&Agent) -> &Tasks<K>,
+    id: K,
+    notify: Arc<Notify>,
+    pass: W,
+) where
     K: Ord + Copy + Display,
     W: Fn(Arc<Agent>, K, bool) -> F,
     F: Future<Output = Pass>,
@@ -87,7 +93,7 @@ where
                 return;
             }
             let may_retry = failing_since.is_none_or(|since: Instant| since.elapsed() < RETRY_PERIOD);
-            // Boxed, or each idle task would keep the space of a pass: about 9 kB.
+            // Boxed, or each idle task would hold the memory of a pass's future: about 9 kB.
             match Box::pin(pass(Arc::clone(&agent), id, may_retry)).await {
                 Pass::Again => {
                     (failing_since, last_logged_error) = (None, None);
@@ -99,7 +105,7 @@ where
                     break;
                 }
                 Pass::Gone => {
-                    if tasks(&agent).try_retire(id, &notify) {
+                    if select_tasks(&agent).try_retire(id, &notify) {
                         return;
                     }
                 }
@@ -121,7 +127,8 @@ where
     }
 }
 
-/// Proposes a command. A rejection because the state has moved on is not an error: the next pass makes a new plan.
+/// Proposes a command. A rejection because the state has changed since the plan is not an error: the next pass makes a
+/// new plan.
 pub(super) async fn propose_ignoring_stale(ctx: &Context, command: Command) -> Result<(), StepError> {
     match ctx.cluster.propose(command).await {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),

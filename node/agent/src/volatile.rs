@@ -17,11 +17,11 @@ impl<'a> VolatileChanges<'a> {
     }
 
     /// Returns the instance's value, or generates a new one if it has none.
-    pub(super) fn get_or_generate(&mut self, key: &str, new: impl FnOnce() -> String) -> String {
+    pub(super) fn get_or_generate(&mut self, key: &str, generate: impl FnOnce() -> String) -> String {
         match self.instance.spec.config.get(key).filter(|value| !value.is_empty()) {
             Some(value) => value.clone(),
             None => {
-                let value = new();
+                let value = generate();
                 self.set(key, value.clone());
                 value
             }

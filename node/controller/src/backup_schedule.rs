@@ -1,11 +1,11 @@
-//! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The owner of
-//! each creates them: see `basalt_backup::sender`.
+//! Requests scheduled backups of instances and storage volumes (`backups.target` and `backups.schedule`). The member
+//! that owns a volume makes the backup: see `basalt_backup::sender`.
 //!
 //! **Invariants.** As with scheduled snapshots, a backup's id is derived from the volume, the target and the minute, so
 //! there are no duplicates. A failed backup is requested again after an hour. A backup that was missed because there
-//! was no leader runs later: otherwise a host that is powered off every night would never have any. So does one that is
-//! due while its instance is migrating, or while the log accepts no requests. After an hour, that raises a
-//! warning.
+//! was no leader runs later: otherwise a host that is powered off every night would never be backed up. A backup is
+//! also postponed while its instance is migrating or the Raft log accepts no proposals. A delay of more than an hour
+//! raises a warning.
 //!
 //! Restricted projects are backed up, too: see [`are_backups_blocked`].
 
@@ -38,12 +38,12 @@ const PERIOD: Duration = Duration::from_secs(5);
 const RETRY_DELAY_SECS: u64 = 3600;
 /// Minutes after which a backup that cannot begin raises a warning.
 const OVERDUE_MINUTES: u64 = 60;
-/// Number of minutes in which a new leader looks for backups that were missed: a week.
+/// How far back a new leader looks for missed backups: a week.
 const LOOK_BACK_MINUTES: u64 = 7 * 24 * 60;
 /// Seconds after which the leftovers of a backup verification are deleted even if its member is online: a week.
 const MAX_VERIFICATION_SECS: u64 = 7 * 86_400;
 
-/// A volume and its backup target.
+/// Identifies a series: the backups of one volume to one backup target.
 type SeriesKey = (VolumeId, BackupTargetName);
 
 /// Requests scheduled backups, and deletes the leftovers of interrupted backup verifications.
@@ -51,7 +51,7 @@ type SeriesKey = (VolumeId, BackupTargetName);
 pub struct BackupSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
-    /// The last minute already handled.
+    /// The last minute already handled. Minutes in this file are counted from the Unix epoch.
     last_minute: u64,
     /// Whether this member has just begun to lead.
     is_new_leader: bool,
@@ -82,11 +82,11 @@ impl BackupSchedule {
     /// Requests the backups that fell due between minutes `first_minute` and `current_minute`, and those that were
     /// postponed.
     pub async fn request_due(&mut self, view: &StateView, first_minute: u64, current_minute: u64) {
-        let postponed = std::mem::take(&mut self.postponed);
-        let since = |key: &SeriesKey| postponed.get(key).copied().unwrap_or(first_minute);
-        let mut overdue = Findings::new();
-        for (key, begin) in due_backups(view, since, current_minute) {
-            let why = match self.cluster.propose(Command::BackupTarget(begin)).await {
+        let postponed_backups = std::mem::take(&mut self.postponed);
+        let first_minute_of = |key: &SeriesKey| postponed_backups.get(key).copied().unwrap_or(first_minute);
+        let mut overdue_warnings = Findings::new();
+        for (key, begin_command) in due_backups(view, first_minute_of, current_minute) {
+            let why = match self.cluster.propose(Command::BackupTarget(begin_command)).await {
                 Ok(_) => continue,
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
                     tracing::info!(%why, "scheduled backup postponed");
@@ -102,13 +102,13 @@ impl BackupSchedule {
                     error.to_string()
                 }
             };
-            let since = since(&key);
-            if let Some(cause) = overdue_cause(view, &key, since, current_minute) {
-                overdue.insert(cause, format!("The backup to {} is overdue: {why}", key.1));
+            let since_minute = first_minute_of(&key);
+            if let Some(cause) = overdue_cause(view, &key, since_minute, current_minute) {
+                overdue_warnings.insert(cause, format!("The backup to {} is overdue: {why}", key.1));
             }
-            self.postponed.insert(key, since);
+            self.postponed.insert(key, since_minute);
         }
-        self.overdue.send_replace(overdue);
+        self.overdue.send_replace(overdue_warnings);
     }
 }
 
@@ -119,9 +119,9 @@ impl Controller for BackupSchedule {
         let minute = now.0 / MINUTE_MICROS;
         if minute > self.last_minute {
             self.last_minute = minute;
-            let first =
+            let first_minute =
                 if std::mem::take(&mut self.is_new_leader) { minute.saturating_sub(LOOK_BACK_MINUTES) } else { minute };
-            self.request_due(view, first, minute).await;
+            self.request_due(view, first_minute, minute).await;
             let is_abandoned = |node, created_at: Timestamp| {
                 !view.is_online(node) || created_at.plus_secs(MAX_VERIFICATION_SECS) < now
             };
@@ -146,28 +146,33 @@ impl Controller for BackupSchedule {
     }
 }
 
-/// Returns the backups to make that have fallen due until `now`. `since` returns the first minute that counts for each.
-fn due_backups(view: &StateView, since: impl Fn(&SeriesKey) -> u64, now: u64) -> Vec<(SeriesKey, BackupTargetCommand)> {
+/// Returns the commands for the backups that are due by `current_minute`. `first_minute_of` returns the earliest minute
+/// to consider for a series.
+fn due_backups(
+    view: &StateView,
+    first_minute_of: impl Fn(&SeriesKey) -> u64,
+    current_minute: u64,
+) -> Vec<(SeriesKey, BackupTargetCommand)> {
     if view.backup_targets.is_empty() {
         return Vec::new();
     }
     let command_if_due = |key: SeriesKey, schedule: Option<Schedule>| {
-        let minutes = since(&key)..=now;
+        let minutes = first_minute_of(&key)..=current_minute;
         begin_command_if_due(view, key, schedule, &minutes)
     };
-    let allowed = view.ready_volumes().filter(|volume| !are_backups_blocked(view, volume.project()));
-    let due = allowed.filter_map(|volume| {
+    let allowed_volumes = view.ready_volumes().filter(|volume| !are_backups_blocked(view, volume.project()));
+    let commands = allowed_volumes.filter_map(|volume| {
         let config = volume.config();
         command_if_due((volume.id, instance::BACKUPS_TARGET.of(&config)?), instance::BACKUPS_SCHEDULE.of(&config))
     });
-    due.collect()
+    commands.collect()
 }
 
 /// Returns the cause for a backup failure warning, if this backup was already due [`OVERDUE_MINUTES`] minutes ago.
-fn overdue_cause(view: &StateView, key: &SeriesKey, since: u64, now: u64) -> Option<Cause> {
+fn overdue_cause(view: &StateView, key: &SeriesKey, since_minute: u64, current_minute: u64) -> Option<Cause> {
     let volume = view.volume(key.0)?;
     let schedule = instance::BACKUPS_SCHEDULE.of(&volume.config());
-    begin_command_if_due(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE_MINUTES)?))?;
+    begin_command_if_due(view, key.clone(), schedule, &(since_minute..=current_minute.checked_sub(OVERDUE_MINUTES)?))?;
     Some(Cause {
         kind: Kind::BackupFailure,
         project: Some(volume.project().clone()),
@@ -180,7 +185,7 @@ fn overdue_cause(view: &StateView, key: &SeriesKey, since: u64, now: u64) -> Opt
 /// files, which users download: `restricted=true` alone must not end the protection of their data.
 pub(super) fn are_backups_blocked(view: &StateView, name: &ProjectName) -> bool {
     let key = &project::RESTRICTED_BACKUPS;
-    view.projects.get(name).is_some_and(|found| key.text(&found.config).is_some() && restriction::blocks(found, key))
+    view.projects.get(name).is_some_and(|record| key.text(&record.config).is_some() && restriction::blocks(record, key))
 }
 
 /// Returns the request for a backup, if one is due.
@@ -192,23 +197,26 @@ fn begin_command_if_due(
 ) -> Option<(SeriesKey, BackupTargetCommand)> {
     let target = view.backup_targets.get(&key.1)?;
     let series = view.series.get(&key);
-    if series.is_some_and(|one| one.current.is_some()) {
+    if series.is_some_and(|series_record| series_record.current.is_some()) {
         return None;
     }
-    let first = *minutes.start();
-    let now = *minutes.end();
+    let first_minute = *minutes.start();
+    let current_minute = *minutes.end();
     // Retention recognizes a scheduled backup by its time, which is an exact minute.
-    let at = Timestamp(now * MINUTE_MICROS);
-    let last = series.and_then(|series| series.last.as_ref());
-    let is_retry_due = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY_DELAY_SECS) <= at);
+    let scheduled_at = Timestamp(current_minute * MINUTE_MICROS);
+    let last_backup = series.and_then(|series| series.last.as_ref());
+    let is_retry_due = last_backup.is_some_and(|last_backup| {
+        last_backup.failed.is_some() && last_backup.at.plus_secs(RETRY_DELAY_SECS) <= scheduled_at
+    });
     let schedule = schedule.unwrap_or_else(|| target.schedule());
     let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
-    let since = first.max(last.map_or(created_at.0 / MINUTE_MICROS, |last| last.at.0 / MINUTE_MICROS + 1));
-    let is_due = is_retry_due || calendar::last_due(&schedule, since..=now).is_some();
+    let since_minute = first_minute
+        .max(last_backup.map_or(created_at.0 / MINUTE_MICROS, |last_backup| last_backup.at.0 / MINUTE_MICROS + 1));
+    let is_due = is_retry_due || calendar::last_due(&schedule, since_minute..=current_minute).is_some();
     let (volume, backup_target) = key.clone();
-    let id = snapshot_id(format!("{volume}/{backup_target}"), at);
-    is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at }))
+    let id = snapshot_id(format!("{volume}/{backup_target}"), scheduled_at);
+    is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at: scheduled_at }))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Proxies with `nat=true`: rules of this host's firewall, for as long as the instance runs.
+//! Implements proxy devices with `nat=true` as NAT rules in this host's firewall, which exist while the instance runs.
 //!
 //! ```text
 //!   devices of an instance that runs --> rules --> one table for all instances here
@@ -6,8 +6,8 @@
 //! An instance's rules are applied before it starts, and at each change of its configuration. Its task removes them
 //! when the guest has stopped.
 //!
-//! A port is not taken from a program of this host, nor from another proxy or a network forward: their clients would
-//! end up in the instance.
+//! A rule is refused if a program on this host, another proxy or a network forward uses its port: their clients would
+//! be redirected to the instance.
 //!
 //! **Failure.** The rules stay while no agent runs. The agent's first pass adopts the applied rules of the instances
 //! that ran at their last report. It never adds a rule that was refused, which could redirect the agent's own port. The
@@ -29,7 +29,7 @@ use tokio::sync::Mutex;
 
 use super::acl;
 
-/// A rule, and the device that it is for.
+/// The name of a proxy device, and one of its NAT rules.
 type Rule = (String, Translation);
 
 /// The rules of all instances that run here.
@@ -46,25 +46,26 @@ impl NatProxies {
     }
 
     /// Repairs the rules, which another program may have removed.
-    pub(super) async fn repair(&self, view: &ClusterState, me: NodeId) {
+    pub(super) async fn repair(&self, view: &ClusterState, local_member: NodeId) {
         let mut applied_rules = self.applied_rules.lock().await;
-        let rules = applied_rules.get_or_insert_with(|| adopt_applied_rules(&self.host, view, me));
+        let rules = applied_rules.get_or_insert_with(|| adopt_applied_rules(&self.host, view, local_member));
         if let Err(why) = self.load_rules(rules).await {
             tracing::warn!(%why, "cannot apply the firewall's proxy rules; trying again");
         }
     }
 
-    /// Whether an instance that runs has all of its rules, and no others.
+    /// Whether the applied rules of a running instance are exactly the rules that its devices need.
     pub(crate) async fn are_rules_current(&self, view: &ClusterState, instance: &Instance) -> bool {
         let applied_rules = self.applied_rules.lock().await;
-        let rules = applied_rules.as_ref().and_then(|all| all.get(&instance.id));
+        let rules = applied_rules.as_ref().and_then(|rules_by_instance| rules_by_instance.get(&instance.id));
         rules_for_instance(view, instance)
             .is_ok_and(|desired_rules| desired_rules == rules.map(Vec::as_slice).unwrap_or_default())
     }
 
-    /// Applies the rules of an instance that runs, or is about to.
+    /// Applies the rules of an instance that is running or about to start.
     pub(crate) async fn apply_for_instance(&self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-        // If the address is no longer fixed, remove the old rules: another instance may get the address.
+        // If the rules cannot be computed, as when the instance has no static address, remove the old rules: another
+        // instance may get the address.
         let (desired_rules, result) = match rules_for_instance(view, instance) {
             Ok(rules) => (rules, Ok(())),
             Err(why) => (Vec::new(), Err(why)),
@@ -72,48 +73,50 @@ impl NatProxies {
         let mut applied_rules = self.applied_rules.lock().await;
         // Before the first pass, the other instances must keep their rules too.
         let owner = instance.placement.owner();
-        let rules = applied_rules
-            .get_or_insert_with(|| owner.map(|(me, _)| adopt_applied_rules(&self.host, view, me)).unwrap_or_default());
-        let before = rules.get(&instance.id).cloned().unwrap_or_default();
-        if before == desired_rules {
+        let rules = applied_rules.get_or_insert_with(|| {
+            owner.map(|(local_member, _)| adopt_applied_rules(&self.host, view, local_member)).unwrap_or_default()
+        });
+        let previous_rules = rules.get(&instance.id).cloned().unwrap_or_default();
+        if previous_rules == desired_rules {
             return result;
         }
-        let others = rules.iter().filter(|(id, _)| **id != instance.id).flat_map(|(_, rules)| rules);
-        check_no_overlap(view, &desired_rules, others)?;
-        let added_rules = desired_rules.iter().filter(|rule| !before.contains(rule)).cloned().collect();
-        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_ports_unused(added_rules)).await;
-        checked.map_err(|panicked| StepError::Host(panicked.to_string()))??;
-        let mut after = rules.clone();
+        let other_rules = rules.iter().filter(|(id, _)| **id != instance.id).flat_map(|(_, rules)| rules);
+        check_no_overlap(view, &desired_rules, other_rules)?;
+        let added_rules = desired_rules.iter().filter(|rule| !previous_rules.contains(rule)).cloned().collect();
+        let check_result =
+            basalt_runtime::spawn_blocking("ports of proxies", move || check_ports_unused(added_rules)).await;
+        check_result.map_err(|panic| StepError::Host(panic.to_string()))??;
+        let mut updated_rules = rules.clone();
         if desired_rules.is_empty() {
-            after.remove(&instance.id)
+            updated_rules.remove(&instance.id)
         } else {
-            after.insert(instance.id, desired_rules)
+            updated_rules.insert(instance.id, desired_rules)
         };
-        self.load_rules(&after).await?;
-        *rules = after;
+        self.load_rules(&updated_rules).await?;
+        *rules = updated_rules;
         result
     }
 
-    /// Removes the rules of an instance that has ended, or is gone from here.
+    /// Removes the rules of an instance that has stopped or has left this host.
     pub(crate) async fn remove_for_instance(&self, id: InstanceId) -> Result<(), StepError> {
         let mut applied_rules = self.applied_rules.lock().await;
         let Some(rules) = applied_rules.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
-        let mut after = rules.clone();
-        after.remove(&id);
-        self.load_rules(&after).await?;
-        *rules = after;
+        let mut updated_rules = rules.clone();
+        updated_rules.remove(&id);
+        self.load_rules(&updated_rules).await?;
+        *rules = updated_rules;
         Ok(())
     }
 
     async fn load_rules(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
-        let all: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
-        let result = self.host.ensure_translations(&all).await;
+        let translations: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
+        let result = self.host.ensure_translations(&translations).await;
         result.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
     }
 }
 
 /// Returns the applied rules of all local instances that were running at their last report.
-fn adopt_applied_rules(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
+fn adopt_applied_rules(host: &Host, view: &ClusterState, local_member: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
     let is_applied = match host.last_translations() {
         Ok(is_applied) => is_applied,
         Err(error) => {
@@ -123,11 +126,15 @@ fn adopt_applied_rules(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap
         }
     };
     let was_running = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
-    let rules = |instance: &Instance| {
-        let all = rules_for_instance(view, instance).unwrap_or_default().into_iter();
-        (instance.id, all.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
+    let applied_rules_of = |instance: &Instance| {
+        let desired_rules = rules_for_instance(view, instance).unwrap_or_default().into_iter();
+        (instance.id, desired_rules.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
     };
-    view.undeleted_instances_on(me).filter(was_running).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
+    view.undeleted_instances_on(local_member)
+        .filter(was_running)
+        .map(applied_rules_of)
+        .filter(|(_, rules)| !rules.is_empty())
+        .collect()
 }
 
 /// Returns the rules that an instance needs while it runs.
@@ -139,67 +146,67 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
         let target = nat::target(view, &instance.project, &devices, proxy);
         let target = target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
         let Some(nat::Target { ip, subnet }) = target else { continue };
-        let rule = |forward| (name.clone(), Translation { forward, neighbours: subnet });
-        rules.extend(proxy_forwards(proxy, ip).into_iter().map(rule));
+        let make_rule = |forward| (name.clone(), Translation { forward, neighbours: subnet });
+        rules.extend(proxy_forwards(proxy, ip).into_iter().map(make_rule));
     }
     Ok(rules)
 }
 
 /// Returns the port forwards of a proxy whose instance has the address `target`.
 fn proxy_forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
-    let Some(from) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
-    let mapped = proxy.socket_pairs().into_iter().filter_map(|route| match route {
+    let Some(listen_ip) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
+    let port_mappings = proxy.socket_pairs().into_iter().filter_map(|route| match route {
         (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), target, to.port())),
         (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), target, to.port())),
         // NAT cannot change the protocol, and the model refuses such a proxy.
         (Socket::Tcp(_) | Socket::Udp(_) | Socket::Unix(_), _) => None,
     });
-    acl::merge_into_port_ranges(from, mapped.collect())
+    acl::merge_into_port_ranges(listen_ip, port_mappings.collect())
 }
 
 /// Refuses a port that another proxy or a network forward already uses.
 fn check_no_overlap<'a>(
     view: &ClusterState,
     desired_rules: &'a [Rule],
-    others: impl Iterator<Item = &'a Rule>,
+    other_rules: impl Iterator<Item = &'a Rule>,
 ) -> Result<(), StepError> {
     let bridges = view.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
-    let mut taken: Vec<Forward> = bridges.flat_map(|network| acl::forwards(view, network)).collect();
-    taken.extend(others.map(|(_, rule)| rule.forward.clone()));
+    let mut used_forwards: Vec<Forward> = bridges.flat_map(|network| acl::forwards(view, network)).collect();
+    used_forwards.extend(other_rules.map(|(_, rule)| rule.forward.clone()));
     for (device, Translation { forward, .. }) in desired_rules {
-        if taken.iter().any(|other| forwards_overlap(forward, other)) {
+        if used_forwards.iter().any(|other| forwards_overlap(forward, other)) {
             let why = "another proxy or a network forward uses it, or part of it";
             return Err(StepError::Refused(format!(
                 "device {device}: listen: {}: {why}",
                 format_listen_address(forward)
             )));
         }
-        taken.push(forward.clone());
+        used_forwards.push(forward.clone());
     }
     Ok(())
 }
 
-fn forwards_overlap(one: &Forward, other: &Forward) -> bool {
-    let ports_overlap = match (one.ports, other.ports) {
-        (Some((kind, first, last)), Some((other_kind, other_first, other_last))) => {
-            kind == other_kind && first <= other_last && other_first <= last
+fn forwards_overlap(forward: &Forward, other: &Forward) -> bool {
+    let ports_overlap = match (forward.ports, other.ports) {
+        (Some((transport, first_port, last_port)), Some((other_transport, other_first_port, other_last_port))) => {
+            transport == other_transport && first_port <= other_last_port && other_first_port <= last_port
         }
         (None, _) | (_, None) => true,
     };
-    one.listen == other.listen && ports_overlap
+    forward.listen == other.listen && ports_overlap
 }
 
 /// Refuses a port at which a program of this host listens.
 fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
     for (device, Translation { forward, .. }) in rules {
-        let Some((transport, first, last)) = forward.ports else { continue };
-        for port in first..=last {
+        let Some((transport, first_port, last_port)) = forward.ports else { continue };
+        for port in first_port..=last_port {
             let address = SocketAddr::new(forward.listen, port);
-            let bound = match transport {
+            let bind_result = match transport {
                 Transport::Tcp => TcpListener::bind(address).map(drop),
                 Transport::Udp => UdpSocket::bind(address).map(drop),
             };
-            match bound {
+            match bind_result {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
                     let why = format!("device {device}: listen: {}:{address}: {error}", transport.as_str());
                     return Err(StepError::Refused(why));
@@ -215,8 +222,8 @@ fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
 /// The address and ports of a forward, as users write them.
 fn format_listen_address(forward: &Forward) -> String {
     match forward.ports {
-        Some((transport, first, last)) => {
-            let ports = Ports { ip: forward.listen, ranges: vec![(first, last)] };
+        Some((transport, first_port, last_port)) => {
+            let ports = Ports { ip: forward.listen, ranges: vec![(first_port, last_port)] };
             format!("{}:{ports}", transport.as_str())
         }
         None => forward.listen.to_string(),

@@ -1,8 +1,8 @@
 //! Counts the bytes that the guests on this host send, by project and month.
 //!
 //! The counters are those of the interfaces' host ends, which a guest cannot change. A member counts only its own
-//! interfaces, so a move counts nothing twice. The last readings are saved together with the sums: an agent that starts
-//! again continues from both, and so counts what was sent while it was down, too.
+//! interfaces, so a migration counts nothing twice. The last readings are saved together with the monthly sums, so a
+//! restarted agent also counts what was sent while it was down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,69 +21,79 @@ use tokio::sync::Mutex;
 use crate::Agent;
 use crate::device::nic;
 
-/// Interval between readings, and the shorter one while a project has a limit: a guest's reboot resets its counters.
+/// Interval between readings of the counters.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while any project has a traffic limit. It is shorter because a guest's reboot resets its counters.
 const LIMITED_READ_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between writes of the file, while the interfaces stay the same.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Counter of one host interface. A new interface of the same name has another index.
+/// Byte counter of one host interface, with the kernel's interface index. A recreated interface has the same name and
+/// another index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Reading {
     index: u32,
     bytes: u64,
 }
 
+/// The last readings and the monthly sums, as saved in the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Counts {
-    /// The host's boot to which the readings belong. `None` before the first ones.
+    /// Boot id of the host at the last readings. `None` before the first readings.
     boot: Option<String>,
+    /// The last reading of each interface, by interface name.
     readings: BTreeMap<String, Reading>,
-    /// By month. Later months are kept, in case the clock is wrong for a while.
+    /// Bytes sent, by month and project. Future months are kept, in case the clock is wrong for a while.
     sent: BTreeMap<u32, Traffic>,
 }
 
 impl Counts {
-    /// Adds what the interfaces have sent since the last readings. `projects` has the project of each interface.
+    /// Adds what the interfaces have sent since the last readings. `projects` maps each interface name to its project,
+    /// which is identified by its creation time.
     fn add_readings(
         &mut self,
-        boot: &str,
+        boot_id: &str,
         month: u32,
         new_readings: BTreeMap<String, Reading>,
         projects: &BTreeMap<String, Timestamp>,
     ) {
-        let mut before = std::mem::take(&mut self.readings);
-        match self.boot.replace(boot.to_owned()) {
+        let mut previous_readings = std::mem::take(&mut self.readings);
+        match self.boot.replace(boot_id.to_owned()) {
             // Existing counters may include earlier months.
-            None => before.clone_from(&new_readings),
-            Some(previous_boot) if previous_boot != boot => before.clear(),
+            None => previous_readings.clone_from(&new_readings),
+            Some(previous_boot_id) if previous_boot_id != boot_id => previous_readings.clear(),
             Some(_) => {}
         }
         self.sent.retain(|counted_month, _| *counted_month >= month);
         for (name, reading) in new_readings {
-            let last = before.get(&name).filter(|last| last.index == reading.index).map_or(0, |last| last.bytes);
-            let mut bytes = last;
+            let previous_bytes = previous_readings
+                .get(&name)
+                .filter(|previous| previous.index == reading.index)
+                .map_or(0, |previous| previous.bytes);
+            let mut bytes = previous_bytes;
             // A veth shows zero while it is being deleted.
             if let Some(project) = projects.get(&name)
-                && reading.bytes > last
+                && reading.bytes > previous_bytes
             {
                 let sum = self.sent.entry(month).or_default().entry(*project).or_default();
-                *sum = sum.saturating_add(reading.bytes - last);
+                *sum = sum.saturating_add(reading.bytes - previous_bytes);
                 bytes = reading.bytes;
             }
             self.readings.insert(name, Reading { bytes, ..reading });
         }
     }
 
-    /// Whether the file must be written at once: the sums are all that is left of an interface that is gone.
-    fn have_interfaces_changed(&self, saved: &Counts) -> bool {
-        let indexes = |counts: &Counts| counts.readings.values().map(|reading| reading.index).collect::<Vec<_>>();
-        self.boot != saved.boot || indexes(self) != indexes(saved)
+    /// Whether the set of interfaces differs from the saved one. The file must then be written at once, because the
+    /// traffic of a removed interface cannot be read again.
+    fn have_interfaces_changed(&self, saved_counts: &Counts) -> bool {
+        let interface_indexes =
+            |counts: &Counts| counts.readings.values().map(|reading| reading.index).collect::<Vec<_>>();
+        self.boot != saved_counts.boot || interface_indexes(self) != interface_indexes(saved_counts)
     }
 
     fn load(file: &Path) -> Counts {
-        let read = fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?));
-        read.unwrap_or_else(|error| {
+        let read_result = fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        read_result.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, file = %file.display(), "cannot read the traffic sums; starting at zero");
             }
@@ -101,7 +111,8 @@ impl Counts {
 pub(crate) struct TrafficMeter {
     file: PathBuf,
     counts: Mutex<Counts>,
-    /// Content of the file, and when it was written. Locked for a whole count, so that readings are added in order.
+    /// Content of the file, and when it was written. The lock is held from reading the counters until saving them, so
+    /// that readings are added in order.
     last_saved: Mutex<(Counts, Instant)>,
 }
 
@@ -117,9 +128,9 @@ fn has_traffic_limit(project: &Project) -> bool {
 }
 
 /// Maps the host end of each device on this member to its project, which is identified by its creation time.
-fn project_by_interface(state: &ClusterState, me: NodeId) -> BTreeMap<String, Timestamp> {
+fn project_by_interface(state: &ClusterState, local_member: NodeId) -> BTreeMap<String, Timestamp> {
     let mut projects = BTreeMap::new();
-    for instance in state.instances_on_or_moving_to(me) {
+    for instance in state.instances_on_or_moving_to(local_member) {
         let Some(project) = state.projects.get(&instance.project) else { continue };
         let devices = state.expanded_devices(&instance.project, &instance.spec).into_keys();
         projects.extend(devices.map(|device| (nic::host_interface_name(instance.id, &device), project.created_at)));
@@ -167,7 +178,7 @@ impl Agent {
     async fn read_and_save_counters(&self) -> io::Result<()> {
         let ctx = &self.ctx;
         let meter = &self.traffic_meter;
-        let mut saved = meter.last_saved.lock().await;
+        let mut last_saved = meter.last_saved.lock().await;
         let links = ctx.networks.host.list_links().await.map_err(io::Error::other)?;
         let guest_links = links.into_iter().filter(|link| link.name.starts_with(nic::HOST_INTERFACE_PREFIX));
         // The host end receives what the guest sends.
@@ -176,13 +187,18 @@ impl Agent {
         let projects = project_by_interface(&ctx.cluster.view(), ctx.me);
         let mut counts = meter.counts.lock().await;
         counts.add_readings(&ctx.boot.id, clock::month(ctx.clock.now()), new_readings, &projects);
-        if *counts == saved.0 || saved.1.elapsed() < SAVE_INTERVAL && !counts.have_interfaces_changed(&saved.0) {
+        if *counts == last_saved.0
+            || last_saved.1.elapsed() < SAVE_INTERVAL && !counts.have_interfaces_changed(&last_saved.0)
+        {
             return Ok(());
         }
-        let copy = counts.clone();
+        let counts_to_save = counts.clone();
         let file = meter.file.clone();
         drop(counts);
-        *saved = (tokio::task::spawn_blocking(move || copy.save(&file).map(|()| copy)).await??, Instant::now());
+        *last_saved = (
+            tokio::task::spawn_blocking(move || counts_to_save.save(&file).map(|()| counts_to_save)).await??,
+            Instant::now(),
+        );
         Ok(())
     }
 }

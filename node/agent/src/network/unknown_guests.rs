@@ -1,5 +1,5 @@
-//! Guests that run here although the cluster does not know them: its state was lost or restored, and they wait for
-//! `basalt recover`.
+//! Protects unknown guests: guests that run on this host but are missing from the cluster's state, because the state
+//! was lost or restored from a backup. `basalt recover` adds them to the state again.
 //!
 //! Bridges and firewall tables are built from the state, so any update would remove the filters of these guests. The
 //! host's networking stays as it is until they are recovered or have stopped, and the API refuses to change networks.
@@ -17,7 +17,8 @@ use crate::Context;
 /// Interval at which the engines are asked whether unknown guests still run.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Remembers the last answer of the engines. Guests become unknown only while no agent runs, or by a recovery.
+/// Caches the engines' last list of unknown guests. Guests become unknown only while no agent runs, or when the
+/// cluster's state is recovered.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownGuests {
     listing: Mutex<Option<Listing>>,
@@ -30,7 +31,7 @@ struct Listing {
     version: Version,
     /// Whether all engines have answered.
     is_complete: bool,
-    /// The running guests that have been unknown ever since.
+    /// The guests that were running at `listed_at` and have been unknown at every check since.
     guests: Vec<(InstanceId, Epoch)>,
 }
 
@@ -43,15 +44,16 @@ impl Listing {
                 listing.is_complete = false;
                 continue;
             };
-            let running = guests.iter().filter(|guest| guest.state != State::Stopped);
-            listing.guests.extend(running.map(|guest| (guest.id, guest.epoch)));
+            let running_guests = guests.iter().filter(|guest| guest.state != State::Stopped);
+            listing.guests.extend(running_guests.map(|guest| (guest.id, guest.epoch)));
         }
         listing
     }
 
     fn is_outdated(&self, version: Version) -> bool {
-        let is_settled = self.is_complete && self.guests.is_empty();
-        version.may_be_recovered_since(self.version) || !is_settled && self.listed_at.elapsed() >= CHECK_INTERVAL
+        let has_no_unknown_guests = self.is_complete && self.guests.is_empty();
+        version.may_be_recovered_since(self.version)
+            || !has_no_unknown_guests && self.listed_at.elapsed() >= CHECK_INTERVAL
     }
 }
 
@@ -70,12 +72,12 @@ impl UnknownGuests {
 
     /// Refuses a change of the host's networking while unknown guests run.
     pub(crate) async fn require_none(&self, ctx: &Context) -> Result<(), StepError> {
-        let mut cached = self.listing.lock().await;
-        let listing = match cached.take() {
+        let mut cached_listing = self.listing.lock().await;
+        let listing = match cached_listing.take() {
             Some(listing) if !listing.is_outdated(ctx.cluster.view().version) => listing,
             Some(_) | None => Listing::read(ctx).await,
         };
-        let guests = &mut cached.insert(listing).guests;
+        let guests = &mut cached_listing.insert(listing).guests;
         let view = ctx.cluster.view();
         guests.retain(|(id, epoch)| {
             !view.instances.contains_key(id) && !view.may_remove_volume_data((*id).into(), *epoch)

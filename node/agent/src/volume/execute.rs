@@ -1,4 +1,4 @@
-//! Executes the planner's steps in the pool of a volume. Each can be repeated.
+//! Executes the planner's steps for a volume in its storage pool. Every step is idempotent.
 
 use basalt_driver::State;
 use basalt_model::instance::Instance;
@@ -35,15 +35,15 @@ pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: Snapsho
 /// A disk quota does not count the data that snapshots retain. So a tenant with such a quota gets no snapshot, scheduled
 /// or not, unless the pool has space for all of the volume's data to be overwritten afterwards.
 pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
-    let Some(requested) = volume.state.snapshot((volume.id, id)) else { return Ok(()) };
-    let is_scheduled = snapshot_schedule::snapshot_id(volume.id, requested.created_at) == id;
+    let Some(requested_snapshot) = volume.state.snapshot((volume.id, id)) else { return Ok(()) };
+    let is_scheduled = snapshot_schedule::snapshot_id(volume.id, requested_snapshot.created_at) == id;
     let pool = require_pool_name(volume)?;
     let pool_label = format!("storage pool {pool}");
     let project = volume.state.projects.get(volume.project());
     if project.is_some_and(|project| restriction::is_restricted(project) && quota::has_disk_quota(project, &pool)) {
         let store = store_of(ctx, volume)?;
-        let retained = store.volumes.usage(volume.id).await?;
-        store.volumes.space().await?.check_reserve(&pool_label, retained).map_err(|_| {
+        let retained_bytes = store.volumes.usage(volume.id).await?;
+        store.volumes.space().await?.check_reserve(&pool_label, retained_bytes).map_err(|_| {
             StepError::NoSpace(format!(
                 "{pool_label} is too full for a snapshot of {volume}: delete older snapshots, or ask an administrator to \
                  enlarge the pool"
@@ -79,11 +79,11 @@ pub(crate) fn defer_removals(
     requests: &mut Vec<SnapshotRequest>,
 ) {
     // The leader decided on the expiry by its own clock.
-    let now = ctx.clock.now().plus_secs(MAX_CLOCK_SKEW_SECS);
+    let latest_expiry = ctx.clock.now().plus_secs(MAX_CLOCK_SKEW_SECS);
     let has_expired = |id| {
         state
             .snapshot((volume, id))
-            .is_some_and(|record| record.expires_at != Timestamp::NEVER && record.expires_at <= now)
+            .is_some_and(|record| record.expires_at != Timestamp::NEVER && record.expires_at <= latest_expiry)
     };
     requests.retain(|request| match *request {
         SnapshotRequest::Remove(id) => !has_expired(id) || !standby::is_being_sent(&ctx.pools, id),
@@ -91,26 +91,29 @@ pub(crate) fn defer_removals(
     });
 }
 
-/// Returns the users of a volume whose guests run, or are paused.
+/// Returns the instances that use a volume and whose guests are running or paused.
 pub(crate) async fn running_users<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec<&'a Instance>, StepError> {
-    let mut running = Vec::new();
+    let mut running_instances = Vec::new();
     for user in volume.users() {
         let Some(driver) = ctx.drivers.for_instance(user) else { continue };
         if driver.inspect(user.id).await?.is_some_and(|guest| guest.state != State::Stopped) {
-            running.push(user);
+            running_instances.push(user);
         }
     }
-    Ok(running)
+    Ok(running_instances)
 }
 
-/// Replaces the content of a volume, as the job with this number requests.
+/// Runs the volume's job with this number: a restore or a refresh, which replaces the volume's content.
 pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
     let store = store_of(ctx, volume)?;
     // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
     let _guard = ctx.pools.lock(volume.id).write().await;
     // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
     let latest_state = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let job = latest_state.volume(volume.id).filter(|now| now.owner() == volume.owner()).and_then(Volume::job);
+    let job = latest_state
+        .volume(volume.id)
+        .filter(|latest_volume| latest_volume.owner() == volume.owner())
+        .and_then(Volume::job);
     let job = job.filter(|job| job.number == number).ok_or(StepError::Superseded)?;
     if let Some(user) = running_users(ctx, volume).await?.first() {
         return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
@@ -137,30 +140,32 @@ async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Res
     Ok(())
 }
 
-/// Refuses a snapshot that is larger than the size that a tenant's quota counts for the volume. A volume may have shrunk
-/// since, or be a smaller copy, and a backup file can claim any size: only the pool knows.
+/// Refuses to restore a snapshot that is larger than the volume size that counts for a tenant's quota. The volume may
+/// have shrunk since the snapshot or be a smaller copy, and a backup file can state any size, so the size is read from
+/// the pool.
 async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
     if !volume.state.must_enforce_disk_sizes(volume.project(), &require_pool_name(volume)?) {
         return Ok(());
     }
     let Some(size) = refresh_target(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
-    let needed = store.snapshots.size(volume.id, snapshot).await?;
+    let needed_bytes = store.snapshots.size(volume.id, snapshot).await?;
     // File systems let a full volume exceed its limit slightly, and disks are rounded up.
-    if needed <= size.saturating_add(size / 10 + (1 << 20)) {
+    if needed_bytes <= size.saturating_add(size / 10 + (1 << 20)) {
         return Ok(());
     }
     Err(StepError::Refused(format!(
         "the snapshot needs {}MiB, more than the size that counts for the project's disk quota: raise the size of {volume} first",
-        needed.div_ceil(1 << 20)
+        needed_bytes.div_ceil(1 << 20)
     )))
 }
 
-/// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
+/// Whether a refresh completed before the agent was killed. The received snapshots appear together with the new
+/// content, so their presence shows completion.
 async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepError> {
     let snapshots_in_pool = store.snapshots.list(volume.id).await?;
     let snapshots = volume.state.snapshots_of_any(volume.id);
-    let mut incoming = snapshots.filter(|record| record.stage == snapshot::Stage::Receiving).peekable();
-    Ok(incoming.peek().is_some() && incoming.all(|record| snapshots_in_pool.contains(&record.id)))
+    let mut incoming_snapshots = snapshots.filter(|record| record.stage == snapshot::Stage::Receiving).peekable();
+    Ok(incoming_snapshots.peek().is_some() && incoming_snapshots.all(|record| snapshots_in_pool.contains(&record.id)))
 }
 
 /// Describes an existing volume as the target of a refresh.
@@ -168,7 +173,7 @@ async fn refresh_target(store: &Store, volume: Volume<'_>) -> Result<NewVolume, 
     Ok(match volume.record {
         Record::Custom(custom) => layout::custom_volume(store, custom),
         Record::Root(instance) => {
-            // After a failed rebuild, it has an earlier epoch than its instance.
+            // After a failed rebuild, the root volume has an earlier epoch than its instance.
             let epoch = store.volumes.find(volume.id).await?.ok_or(MISSING_VOLUME_MESSAGE)?.epoch;
             layout::root_volume(volume.state, instance, epoch, &layout::root_disk(volume.state, instance)?)
         }
@@ -183,22 +188,28 @@ pub(crate) async fn copy_volume(
     target: &NewVolume,
 ) -> Result<(), StepError> {
     let gone_message = "the source of the copy no longer exists";
-    let from = volume.state.volume(copy_spec.source).ok_or(gone_message)?;
-    let (node, epoch) = from.owner().ok_or(gone_message)?;
+    let source_volume = volume.state.volume(copy_spec.source).ok_or(gone_message)?;
+    let (node, epoch) = source_volume.owner().ok_or(gone_message)?;
     let selection = Selection {
         point: copy_spec.point.map_or(Point::Now, Point::Snapshot),
         snapshots: copy_spec.snapshots.clone(),
     };
-    let source =
-        Source { node, pool: require_pool_name(from)?, volume: from.id, epoch, selection, is_guest_running: false };
+    let source = Source {
+        node,
+        pool: require_pool_name(source_volume)?,
+        volume: source_volume.id,
+        epoch,
+        selection,
+        is_guest_running: false,
+    };
     let is_refresh = volume.job().is_some();
-    tracing::info!(source = %from, copy = %volume, owner = %node, refresh = is_refresh, "copying");
+    tracing::info!(source = %source_volume, copy = %volume, owner = %node, refresh = is_refresh, "copying");
     let store = store_of(ctx, volume)?;
     let pool = require_pool_name(volume)?;
     let transfers = ctx.transfer_context();
     let progress = Progress::new();
     tokio::select! {
-        copied = copy_or_fetch(&transfers, &source, &store, &pool, target, is_refresh, &progress) => copied.map(drop),
+        copy_result = copy_or_fetch(&transfers, &source, &store, &pool, target, is_refresh, &progress) => copy_result.map(drop),
         () = wait_for_deletion_request(ctx, volume.id) => Err(StepError::Superseded),
     }
 }

@@ -1,7 +1,7 @@
-//! Planner of one volume: compares its record with what its pool has, and returns the next steps. Pure.
+//! Plans the next steps for one volume by comparing its record with the volume in the pool. The functions do no I/O.
 //!
-//! **Invariants.** Every step can be repeated after a crash, and is reported only after it is done. A volume that was created
-//! once is never created again: it may be on a disk that is missing now.
+//! **Invariants.** Every step can be repeated after a crash, and is reported only after it is done. A volume that was
+//! created once is never created again: its data may be on a disk that is temporarily missing.
 
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::Job;
@@ -14,7 +14,7 @@ pub(crate) const MISSING_VOLUME_MESSAGE: &str = "its volume is missing from the 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Desired<'a> {
     pub(crate) epoch: Epoch,
-    /// An earlier epoch that is valid too, after a failed rebuild.
+    /// The epoch of the previous volume, which remains valid after a failed rebuild.
     pub(crate) kept_epoch: Option<Epoch>,
     /// Whether its creation has been reported.
     pub(crate) is_created: bool,
@@ -57,7 +57,7 @@ pub(crate) enum Plan {
     Stale,
     /// Requests fail for this reason.
     Unusable(&'static str),
-    /// These steps precede all other work.
+    /// These steps must complete before any other work on the volume or its instance.
     BeforeOtherWork(Vec<VolumeStep>),
     /// The volume can be used. These steps follow all other work, so that their failure blocks nothing.
     AfterOtherWork(Vec<VolumeStep>),
@@ -68,7 +68,7 @@ pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<Snapshot
     let snapshots = state.snapshots_of_any(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
     let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
-        // The task of the instance takes all snapshots of a group.
+        // The snapshots of an instance group are all taken by the task of the instance.
         Stage::Pending => state.group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
         Stage::Deleting => Some(SnapshotRequest::Remove(id)),
         Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => None,
@@ -77,8 +77,7 @@ pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<Snapshot
 }
 
 pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -> Plan {
-    match volume_on_disk.filter(|volume_on_disk| volume_on_disk.is_complete).map(|volume_on_disk| volume_on_disk.epoch)
-    {
+    match volume_on_disk.filter(|volume| volume.is_complete).map(|volume| volume.epoch) {
         Some(epoch) if epoch > desired.epoch => Plan::Stale,
         Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept_epoch => plan_existing_volume(desired),
         Some(_) if desired.is_created || !desired.replaces_earlier_epoch => {
@@ -95,17 +94,17 @@ pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -
 
 /// Plans for an existing volume. Snapshots are taken before a job, which was requested after them.
 fn plan_existing_volume(desired: &Desired<'_>) -> Plan {
-    let mut take = Vec::new();
-    let mut remove = Vec::new();
+    let mut take_steps = Vec::new();
+    let mut remove_steps = Vec::new();
     for request in desired.snapshots {
         match *request {
-            SnapshotRequest::Take(id) => take.push(VolumeStep::TakeSnapshot(id)),
-            SnapshotRequest::Remove(id) => remove.push(VolumeStep::RemoveSnapshot(id)),
+            SnapshotRequest::Take(id) => take_steps.push(VolumeStep::TakeSnapshot(id)),
+            SnapshotRequest::Remove(id) => remove_steps.push(VolumeStep::RemoveSnapshot(id)),
         }
     }
     match desired.job {
-        _ if !take.is_empty() => Plan::BeforeOtherWork(take),
+        _ if !take_steps.is_empty() => Plan::BeforeOtherWork(take_steps),
         Some(job) => Plan::BeforeOtherWork(vec![VolumeStep::RunJob(job.number)]),
-        None => Plan::AfterOtherWork(remove),
+        None => Plan::AfterOtherWork(remove_steps),
     }
 }

@@ -1,4 +1,5 @@
-//! Identity of this host as a chassis: written to the switch's database if it is configured, read from there otherwise.
+//! Identity of this host as an OVN chassis. Configured values are written to the Open vSwitch database; the others are
+//! read from it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,15 +10,16 @@ use basalt_runtime::{Backoff, Shutdown, chain};
 use super::{DATAPATH_TYPE_KEY, Overlay};
 
 impl Overlay {
-    /// Keeps the host's identity in the switch equal to the configuration, and publishes it. Ends at shutdown.
+    /// Keeps the chassis settings in Open vSwitch equal to the configuration, and publishes the chassis name. Ends at
+    /// shutdown.
     pub async fn run(&self, shutdown: Shutdown) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
         let mut watch = self.switch.watch();
         loop {
-            let retry_delay = match self.write_identity_and_read_facts().await {
-                Ok(facts) => {
+            let retry_delay = match self.write_identity_and_read_settings().await {
+                Ok(settings) => {
                     backoff.reset();
-                    self.publish_chassis_name(&facts);
+                    self.publish_chassis_name(&settings);
                     None
                 }
                 Err(error) => {
@@ -34,7 +36,7 @@ impl Overlay {
         }
     }
 
-    async fn write_identity_and_read_facts(&self) -> Result<SwitchSettings, Error> {
+    async fn write_identity_and_read_settings(&self) -> Result<SwitchSettings, Error> {
         let options = &self.options;
         let external_ids = [
             ("system-id", options.chassis.clone()),
@@ -43,7 +45,7 @@ impl Overlay {
             ("ovn-remote", options.southbound.clone()),
             (DATAPATH_TYPE_KEY, options.datapath.clone()),
         ];
-        // Values that are not configured are not ours to remove.
+        // A key that is not configured keeps its value, which an administrator may have set.
         let external_ids: BTreeMap<_, _> = external_ids
             .into_iter()
             .filter(|(_, value)| value.is_some())
@@ -54,16 +56,17 @@ impl Overlay {
     }
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
-    fn publish_chassis_name(&self, facts: &SwitchSettings) {
-        let chassis = if facts.encap_ip.is_some() && facts.remote.is_some() { facts.system_id.clone() } else { None };
-        self.chassis.send_if_modified(|published| {
-            let has_changed = chassis.is_some() && *published != chassis;
+    fn publish_chassis_name(&self, settings: &SwitchSettings) {
+        let chassis =
+            if settings.encap_ip.is_some() && settings.remote.is_some() { settings.system_id.clone() } else { None };
+        self.chassis.send_if_modified(|published_name| {
+            let has_changed = chassis.is_some() && *published_name != chassis;
             if has_changed {
                 tracing::info!(
                     chassis = chassis.as_deref().unwrap_or_default(),
                     "this host is ready for logical networks"
                 );
-                published.clone_from(&chassis);
+                published_name.clone_from(&chassis);
             }
             has_changed
         });

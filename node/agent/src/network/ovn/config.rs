@@ -1,4 +1,4 @@
-//! `[ovn]`: this host as an OVN chassis.
+//! The `[ovn]` section of the agent's configuration file, which sets up this host as an OVN chassis.
 //!
 //! Every key is optional. Unset keys leave the host's own setup unchanged: Debian's packages give a switch its
 //! `system-id`, and an administrator may have set the rest with `ovs-vsctl`.
@@ -12,13 +12,13 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawOvn {
-    /// The switch's database, `unix:/path`.
+    /// Socket of the Open vSwitch database, as `unix:/path`.
     pub switch: Option<String>,
     /// Integration bridge, which has the guests' interfaces as ports.
     pub integration_bridge: Option<String>,
     /// This host's chassis name (`system-id`).
     pub chassis: Option<String>,
-    /// Tunnel protocol between chassis: `geneve`, or `vxlan` with its limits.
+    /// Tunnel protocol between chassis: `geneve` or `vxlan`.
     pub encap_type: Option<String>,
     /// This host's tunnel address.
     pub encap_address: Option<String>,
@@ -30,7 +30,7 @@ pub struct RawOvn {
     pub log: Option<String>,
 }
 
-/// Validated settings.
+/// The validated section with defaults applied. `RawOvn` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OvnConfig {
     /// Whether the section exists. Without it, a host that has no switch is not an error.
@@ -48,40 +48,40 @@ pub struct OvnConfig {
 
 impl OvnConfig {
     /// Validates the section and adds every mistake to `mistakes`.
-    pub fn resolve(raw: Option<RawOvn>, mistakes: &mut Vec<String>) -> Self {
-        let is_configured = raw.is_some();
-        let raw = raw.unwrap_or_default();
+    pub fn resolve(section: Option<RawOvn>, mistakes: &mut Vec<String>) -> Self {
+        let is_configured = section.is_some();
+        let section = section.unwrap_or_default();
         let mut add_mistake =
             |key: &str, value: &str, problem: &str| mistakes.push(format!("ovn.{key}: {value:?} is {problem}"));
-        let switch = raw.switch.unwrap_or_else(|| "unix:/run/openvswitch/db.sock".into());
+        let switch = section.switch.unwrap_or_else(|| "unix:/run/openvswitch/db.sock".into());
         let socket = switch.strip_prefix("unix:").map(PathBuf::from).filter(|path| path.is_absolute());
         if socket.is_none() {
             add_mistake("switch", &switch, "not unix: followed by an absolute path");
         }
-        let integration_bridge = raw.integration_bridge.unwrap_or_else(|| "br-int".into());
+        let integration_bridge = section.integration_bridge.unwrap_or_else(|| "br-int".into());
         if !is_interface_name(&integration_bridge) {
             add_mistake("integration_bridge", &integration_bridge, "not a valid interface name");
         }
-        if let Some(chassis) = raw.chassis.as_ref().filter(|name| !is_chassis_name(name)) {
+        if let Some(chassis) = section.chassis.as_ref().filter(|name| !is_chassis_name(name)) {
             add_mistake("chassis", chassis, "not a name of letters, digits, '-', '_', '.' and ':'");
         }
-        if let Some(kind) = raw.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
+        if let Some(kind) = section.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
             add_mistake("encap_type", kind, "neither geneve nor vxlan");
         }
-        let encap_address = raw.encap_address.as_ref().and_then(|text| match text.parse::<IpAddr>() {
+        let encap_address = section.encap_address.as_ref().and_then(|text| match text.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() && !address.is_multicast() => Some(address),
             Ok(_) | Err(_) => {
                 add_mistake("encap_address", text, "not an address of this host");
                 None
             }
         });
-        if let Some(remotes) = raw.southbound.as_ref().filter(|text| !text.split(',').all(is_remote)) {
+        if let Some(remotes) = section.southbound.as_ref().filter(|text| !text.split(',').all(is_remote)) {
             add_mistake("southbound", remotes, "not a list of remotes such as tcp:10.0.0.1:6642");
         }
-        if let Some(datapath) = raw.datapath.as_ref().filter(|kind| !matches!(kind.as_str(), "system" | "netdev")) {
+        if let Some(datapath) = section.datapath.as_ref().filter(|kind| !matches!(kind.as_str(), "system" | "netdev")) {
             add_mistake("datapath", datapath, "neither system nor netdev");
         }
-        let log = raw.log.map_or_else(|| PathBuf::from("/var/log/ovn/ovn-controller.log"), PathBuf::from);
+        let log = section.log.map_or_else(|| PathBuf::from("/var/log/ovn/ovn-controller.log"), PathBuf::from);
         if !log.is_absolute() {
             add_mistake("log", &log.display().to_string(), "not an absolute path");
         }
@@ -89,12 +89,12 @@ impl OvnConfig {
             is_configured,
             switch_socket: socket.unwrap_or_default(),
             integration_bridge,
-            chassis: raw.chassis,
+            chassis: section.chassis,
             // A chassis with an address also needs a type.
-            encap_type: raw.encap_type.or_else(|| encap_address.map(|_| "geneve".into())),
+            encap_type: section.encap_type.or_else(|| encap_address.map(|_| "geneve".into())),
             encap_address,
-            southbound: raw.southbound,
-            datapath: raw.datapath,
+            southbound: section.southbound,
+            datapath: section.datapath,
             controller_log: log,
         }
     }
@@ -112,10 +112,10 @@ fn is_chassis_name(name: &str) -> bool {
 /// Whether `text` is `tcp:host:port`, `ssl:host:port` or `unix:/path`; IPv6 hosts are in brackets.
 fn is_remote(text: &str) -> bool {
     let text = text.trim();
-    let Some((kind, rest)) = text.split_once(':') else { return false };
+    let Some((kind, address)) = text.split_once(':') else { return false };
     match kind {
-        "unix" => rest.starts_with('/'),
-        "tcp" | "ssl" => rest
+        "unix" => address.starts_with('/'),
+        "tcp" | "ssl" => address
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && !host.contains(' ') && port.parse::<u16>().is_ok()),
         _ => false,

@@ -15,14 +15,15 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Overlay {
-    /// Returns why the switch does not work, with the remedy; `None` if it works or is not needed.
+    /// Subscribes to a message that says why Open vSwitch does not work and how to repair it. The value is `None` if
+    /// the switch works or is not needed.
     pub fn subscribe_to_fault(&self) -> watch::Receiver<Option<String>> {
         self.fault.subscribe()
     }
 
     /// Keeps [`Overlay::subscribe_to_fault`] current until shutdown.
     pub async fn watch_health(&self, cluster: &dyn Cluster, shutdown: Shutdown) {
-        let probing = async {
+        let probe_loop = async {
             loop {
                 self.fault.send_replace(self.probe_for_fault(cluster).await);
                 tokio::time::sleep(PROBE_INTERVAL).await;
@@ -30,7 +31,7 @@ impl Overlay {
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = probing => {}
+            () = probe_loop => {}
         }
     }
 
@@ -41,8 +42,8 @@ impl Overlay {
         }
         let error = self.switch.probe(PROBE_TIMEOUT).await.err()?;
         tracing::warn!(error = chain(&error), "the host's switch does not respond");
-        let why = "Open vSwitch does not respond, so this member's guests have no connection to OVN networks: run \
+        let message = "Open vSwitch does not respond, so this member's guests have no connection to OVN networks: run \
                    `systemctl restart openvswitch-switch` there";
-        Some(why.to_owned())
+        Some(message.to_owned())
     }
 }

@@ -1,5 +1,5 @@
-//! Detection of ports that another program removes from the switch or takes down: their instances are checked at once,
-//! instead of on the timer.
+//! Detects instance ports that another program removes from Open vSwitch or takes down. The affected instances are
+//! reconciled at once, without waiting for the periodic check.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use tokio::sync::mpsc;
 
 use super::{Overlay, instance_of_port};
 
-/// Part of the switch's database in which losses are detected.
+/// The part of the Open vSwitch database that is compared to detect lost ports.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct PortSnapshot {
-    /// Bridge and logical port of each interface of an instance.
+    /// Maps the name of each instance interface to its bridge and its logical port.
     ports: BTreeMap<String, (Option<String>, String)>,
-    /// Interfaces that are administratively down, with their logical ports.
+    /// Maps the name of each interface that is administratively down to its logical port.
     down_interfaces: BTreeMap<String, String>,
     bridges: BTreeSet<String>,
 }
@@ -25,14 +25,14 @@ impl PortSnapshot {
     fn of(ports: Vec<BoundPort>, bridges: BTreeSet<String>) -> Self {
         let instance_ports: Vec<BoundPort> =
             ports.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect();
-        let off = instance_ports
+        let down_interfaces = instance_ports
             .iter()
             .filter(|port| port.is_down)
             .map(|port| (port.interface.clone(), port.iface_id.clone()));
-        let off = off.collect();
+        let down_interfaces = down_interfaces.collect();
         PortSnapshot {
             ports: instance_ports.into_iter().map(|port| (port.interface, (port.bridge, port.iface_id))).collect(),
-            down_interfaces: off,
+            down_interfaces,
             bridges,
         }
     }
@@ -42,12 +42,14 @@ impl PortSnapshot {
         PortSnapshot::of(ports(tables), bridges.collect())
     }
 
-    /// Returns the instances whose ports have disappeared or changed, or have gone down since.
-    fn instances_that_lost_ports(&self, now: &PortSnapshot) -> BTreeSet<InstanceId> {
-        let gone = self.ports.iter().filter(|(interface, port)| now.ports.get(*interface) != Some(*port));
-        let off = now.down_interfaces.iter().filter(|(interface, _)| !self.down_interfaces.contains_key(*interface));
-        gone.map(|(_, (_, port))| port)
-            .chain(off.map(|(_, port)| port))
+    /// Returns the instances whose ports have disappeared, changed or gone down between `self` and `current`.
+    fn instances_that_lost_ports(&self, current: &PortSnapshot) -> BTreeSet<InstanceId> {
+        let lost_ports = self.ports.iter().filter(|(interface, port)| current.ports.get(*interface) != Some(*port));
+        let downed_ports =
+            current.down_interfaces.iter().filter(|(interface, _)| !self.down_interfaces.contains_key(*interface));
+        lost_ports
+            .map(|(_, (_, port))| port)
+            .chain(downed_ports.map(|(_, port)| port))
             .filter_map(|port| instance_of_port(port))
             .collect()
     }
@@ -59,18 +61,18 @@ impl Overlay {
     /// wake instances, which then find nothing to do.
     pub(crate) async fn watch_lost_ports(&self, wake_sender: mpsc::Sender<InstanceId>, shutdown: Shutdown) {
         let mut watch = self.switch.watch();
-        let mut before = PortSnapshot::default();
-        let mut awaiting_bridge = BTreeSet::new();
+        let mut previous_snapshot = PortSnapshot::default();
+        let mut instances_awaiting_bridge = BTreeSet::new();
         loop {
             if let Some(tables) = watch.snapshot() {
-                let now = PortSnapshot::read(&tables);
-                let mut to_wake = before.instances_that_lost_ports(&now);
-                awaiting_bridge.extend(&to_wake);
-                if !now.bridges.is_subset(&before.bridges) {
-                    to_wake.append(&mut awaiting_bridge);
+                let current_snapshot = PortSnapshot::read(&tables);
+                let mut instances_to_wake = previous_snapshot.instances_that_lost_ports(&current_snapshot);
+                instances_awaiting_bridge.extend(&instances_to_wake);
+                if !current_snapshot.bridges.is_subset(&previous_snapshot.bridges) {
+                    instances_to_wake.append(&mut instances_awaiting_bridge);
                 }
-                before = now;
-                for id in to_wake {
+                previous_snapshot = current_snapshot;
+                for id in instances_to_wake {
                     tracing::debug!(instance = %id, "an instance port disappeared from the switch");
                     if wake_sender.send(id).await.is_err() {
                         return;

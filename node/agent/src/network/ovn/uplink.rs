@@ -1,4 +1,5 @@
-//! Uplinks of logical networks: a bridge of the switch for each, and the mapping by which OVN finds it.
+//! Connects logical (OVN) networks to their uplinks. Each uplink gets an Open vSwitch bridge, and a bridge mapping by
+//! which OVN finds that bridge.
 //!
 //! ```text
 //!   physical, parent an Open vSwitch bridge     that bridge
@@ -6,7 +7,8 @@
 //!   physical, parent a Linux bridge, or bridge  a bridge of ours, with a veth pair between the two
 //! ```
 //!
-//! The name of our bridge is `bsu` and a digest of the network's name; the veth pair is `bsa` (Linux bridge) and `bsb`.
+//! A bridge that the agent creates is named `bsu` plus a digest of the network's name. The ends of the veth pair have
+//! the prefixes `bsa` (on the Linux bridge) and `bsb` (on the Open vSwitch bridge).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -31,31 +33,32 @@ const BRIDGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Where a network's packets leave this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Uplink {
-    /// An existing bridge of the switch.
+    /// An existing Open vSwitch bridge.
     SwitchBridge(String),
-    /// An interface that becomes a port.
+    /// A host interface, which becomes a port of the uplink bridge.
     HostInterface(String),
     /// A Linux bridge.
     LinuxBridge(String),
 }
 
 impl Overlay {
-    /// Creates the uplinks that are needed, and removes others of ours. Errors are returned after everything was tried.
+    /// Creates the needed uplink bridges, and removes the agent's unused ones. An error for one uplink does not stop
+    /// the others.
     pub(super) async fn reconcile_uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
-        let wanted = uplink_networks(view);
-        let facts = match self.switch.facts().await {
-            Ok(facts) => facts,
-            Err(_) if wanted.is_empty() => return Ok(()),
+        let needed_uplinks = uplink_networks(view);
+        let settings = match self.switch.facts().await {
+            Ok(settings) => settings,
+            Err(_) if needed_uplinks.is_empty() => return Ok(()),
             Err(error) => return Err(chain(&error)),
         };
-        let datapath_type = match datapath(&facts).as_deref() {
+        let datapath_type = match datapath(&settings).as_deref() {
             Some("netdev") => Datapath::Netdev,
             Some(_) | None => Datapath::System,
         };
         let mut errors = Vec::new();
         let links = self.list_host_links().await?;
         let bridges = self.list_switch_bridges().await?;
-        for (name, network) in &wanted {
+        for (name, network) in &needed_uplinks {
             let connect_result = match classify_uplink(network, &links, &bridges) {
                 Ok(uplink) => self.connect_uplink(name, &uplink, datapath_type).await,
                 Err(why) => Err(why),
@@ -65,16 +68,17 @@ impl Overlay {
             }
             errors.extend(connect_result.err().map(|why| format!("network {name}: {why}")));
         }
-        let needed_bridges: BTreeSet<String> = wanted.keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
-        let strays: Vec<&String> =
-            bridges.iter().filter(|b| is_our_bridge(b) && !needed_bridges.contains(*b)).collect();
-        if !strays.is_empty()
+        let needed_bridges: BTreeSet<String> =
+            needed_uplinks.keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
+        let unused_bridges: Vec<&String> =
+            bridges.iter().filter(|b| is_agent_created_bridge(b) && !needed_bridges.contains(*b)).collect();
+        if !unused_bridges.is_empty()
             && let Ok(latest_state) = ctx.cluster.linearizable().await
         {
             let needed_bridges: BTreeSet<String> =
                 uplink_networks(&latest_state).keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
-            for bridge in strays.into_iter().filter(|b| !needed_bridges.contains(*b)) {
-                errors.extend(self.remove_uplink_bridge(bridge, &facts.mappings).await.err());
+            for bridge in unused_bridges.into_iter().filter(|b| !needed_bridges.contains(*b)) {
+                errors.extend(self.remove_uplink_bridge(bridge, &settings.mappings).await.err());
             }
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
@@ -108,14 +112,14 @@ impl Overlay {
         };
         let bridge = derived_name(BRIDGE_PREFIX, network);
         let mapped_bridge = match uplink {
-            Uplink::SwitchBridge(existing) => existing.clone(),
+            Uplink::SwitchBridge(parent_bridge) => parent_bridge.clone(),
             Uplink::HostInterface(port) => {
                 ensure_switch_bridge().await?;
                 add_port(port.clone()).await?;
                 self.host.ensure_up(&parse_interface_name(port)?).await.map_err(|e| chain(&e))?;
                 bridge
             }
-            Uplink::LinuxBridge(existing) => {
+            Uplink::LinuxBridge(parent_bridge) => {
                 let linux_end = parse_interface_name(&derived_name("bsa", network))?;
                 let switch_end = parse_interface_name(&derived_name("bsb", network))?;
                 self.host.ensure_veth_pair(&linux_end, &switch_end).await.map_err(|e| chain(&e))?;
@@ -123,7 +127,7 @@ impl Overlay {
                     self.disable_offload(&linux_end).await?;
                 }
                 self.host
-                    .ensure_port(&parse_interface_name(existing)?, &linux_end, None)
+                    .ensure_port(&parse_interface_name(parent_bridge)?, &linux_end, None)
                     .await
                     .map_err(|e| chain(&e))?;
                 ensure_switch_bridge().await?;
@@ -134,46 +138,46 @@ impl Overlay {
         self.switch.set_mapping(network.as_str(), Some(&mapped_bridge)).await.map_err(|e| chain(&e))
     }
 
-    /// Turns off checksum offload on a link: the switch reads packets of the host's own programs as they were written,
-    /// so they must contain their checksums.
+    /// Turns off transmit checksum offload on a link. The userspace datapath forwards the host's packets unchanged, so
+    /// the kernel must compute their checksums.
     async fn disable_offload(&self, link: &IfName) -> Result<(), String> {
         let invocation = Invocation::new("ethtool").args(["-K", link.as_str(), "tx", "off"]);
         self.runner.run(invocation).await.map(drop).map_err(|e| chain(&e))
     }
 
-    /// Removes one of our bridges and the link that led to it. The mapping is removed first: OVN must not use a
-    /// half-removed bridge.
+    /// Removes an uplink bridge that the agent created, and its veth pair. The mapping is removed first: OVN must not
+    /// use a half-removed bridge.
     async fn remove_uplink_bridge(&self, bridge: &str, mappings: &BTreeMap<String, String>) -> Result<(), String> {
-        for (network, _) in mappings.iter().filter(|(_, to)| *to == bridge) {
+        for (network, _) in mappings.iter().filter(|(_, mapped_bridge)| *mapped_bridge == bridge) {
             self.switch.set_mapping(network, None).await.map_err(|e| chain(&e))?;
         }
         self.switch.remove_bridge(bridge).await.map_err(|e| chain(&e))?;
-        let pair = parse_interface_name(&bridge.replacen(BRIDGE_PREFIX, "bsa", 1))?;
-        self.host.remove_port(&pair).await.map_err(|e| chain(&e))
+        let veth_end = parse_interface_name(&bridge.replacen(BRIDGE_PREFIX, "bsa", 1))?;
+        self.host.remove_port(&veth_end).await.map_err(|e| chain(&e))
     }
 }
 
 /// Returns the physical networks, and the bridges that are uplinks of other networks.
 fn uplink_networks(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
-    let used: BTreeSet<NetworkName> =
+    let uplink_names: BTreeSet<NetworkName> =
         view.networks.values().filter_map(Network::uplink).map(|uplink| uplink.name).collect();
     let is_uplink = |n: &&Network| match n.kind {
         NetworkKind::Physical => true,
-        NetworkKind::Bridge => used.contains(&n.name),
+        NetworkKind::Bridge => uplink_names.contains(&n.name),
         NetworkKind::Ovn => false,
     };
     view.networks.values().filter(is_uplink).map(|n| (n.name.clone(), n.clone())).collect()
 }
 
 /// Makes the kernel resolve the routers behind a bridge, so that they learn the bridge's MAC address from the request.
-/// OVN never expires a learned address, such as another member's from before an upgrade.
+/// OVN never expires a learned MAC address, so a router could otherwise keep an outdated one, such as another member's.
 fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
     let logical_networks =
         view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
     for router in logical_networks.map(|network| &network.router) {
-        let v4 = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
-        let v6 = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
-        for (bind_address, address) in v4.into_iter().chain(v6) {
+        let ipv4_endpoints = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
+        let ipv6_endpoints = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
+        for (bind_address, address) in ipv4_endpoints.into_iter().chain(ipv6_endpoints) {
             if let Err(error) =
                 UdpSocket::bind((bind_address, 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD_PORT)))
             {
@@ -209,7 +213,7 @@ fn derived_name(prefix: &str, network: &NetworkName) -> String {
     format!("{prefix}{hex}")
 }
 
-fn is_our_bridge(bridge: &str) -> bool {
+fn is_agent_created_bridge(bridge: &str) -> bool {
     bridge.strip_prefix(BRIDGE_PREFIX).is_some_and(|hex| hex.len() == 10 && hex.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
