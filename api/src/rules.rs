@@ -1,4 +1,4 @@
-//! Rules that apply to a request before its handler runs.
+//! The authorization and consistency requirements of a route, which are applied before its handler runs.
 
 mod access;
 mod consistency;
@@ -17,10 +17,12 @@ pub(crate) enum ServedWithoutCluster {
     Everybody,
 }
 
-/// Rules that apply to a request before its handler runs.
+/// The requirements of one route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
+    /// The kinds of callers that may use the route.
     pub(crate) access: Access,
+    /// The permission that the caller must have.
     pub(crate) need: Need,
     pub(crate) consistency: Consistency,
     pub(crate) without_cluster: ServedWithoutCluster,

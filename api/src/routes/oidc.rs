@@ -1,5 +1,5 @@
-//! The login of a browser through the OpenID Connect provider. It ends at the console's login page, with a one-time link
-//! or an error.
+//! Browser login through the OpenID Connect provider. The login ends with a redirect to the web console's login page,
+//! which receives a one-time login link or an error.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Adds the headers that clients need to log in at the provider, if there is one.
+/// Adds the headers that clients need to log in at the OpenID Connect provider, if one is configured.
 pub(crate) fn add_challenge_headers(state: &ClusterState, headers: &mut HeaderMap) {
     for (name, value) in oidc::challenge_headers(state) {
         if let Ok(value) = HeaderValue::try_from(value) {
@@ -41,9 +41,10 @@ async fn login(call: HttpCall) -> Reply {
         Ok(url) => url,
         Err(error) => return redirect_with_error(&error),
     };
-    // The cookie must be set for the host of the callback. The flag prevents a loop behind a proxy that changes `Host`.
+    // The cookie must be set for the host of the callback, so the browser is first redirected there. The `moved`
+    // parameter prevents a redirect loop behind a proxy that changes `Host`.
     let host = call.headers.get(HOST).and_then(|host| host.to_str().ok());
-    if url.split_once("://").map(|(_, public)| public) != host && !call.flag("moved") {
+    if url.split_once("://").map(|(_, public_host)| public_host) != host && !call.flag("moved") {
         return redirect(&format!("{url}{LOGIN_PATH}?moved=1"), None);
     }
     match call.api.oidc.begin_browser_login(&call.service).await {
@@ -63,7 +64,7 @@ async fn callback(call: HttpCall) -> Reply {
     let state = call.query("state").unwrap_or_default();
     match call.api.oidc.finish_browser_login(&call.service, cookie.unwrap_or_default(), state, code).await {
         Ok(secret) => redirect(&format!("{CONSOLE_LOGIN_PATH}?via=oidc#{secret}"), None),
-        // A success is recorded when the page redeems the link.
+        // The audit log records a successful login later, when the login page redeems the link.
         Err(error) => {
             let login = audit::LoginOutcome {
                 method: "oidc",
@@ -81,7 +82,7 @@ fn redirect_with_error(error: &Error) -> Reply {
     redirect(&format!("{CONSOLE_LOGIN_PATH}?error={}", text.replace('+', "%20")), None)
 }
 
-/// Returns a redirect that sets the cookie, or deletes it.
+/// Returns a redirect that sets the login cookie, or deletes it if `cookie` is `None`.
 fn redirect(location: &str, cookie: Option<&str>) -> Reply {
     let (value, seconds) = cookie.map_or(("", 0), |value| (value, LOGIN_TIMEOUT_SECONDS));
     Response::builder()

@@ -1,4 +1,5 @@
-//! Operations of all members, and tokens, which clients see as operations.
+//! Routes of `/1.0/operations`: the background operations of all members, and unredeemed tokens, which the API presents
+//! as operations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,7 +65,7 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// Lists operations by status; `recursion=1` returns objects.
 async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
-    let mut all: Vec<Operation> = call
+    let mut operations: Vec<Operation> = call
         .tasks
         .operations
         .list()
@@ -77,7 +78,7 @@ async fn list(call: HttpCall) -> Reply {
         .collect();
     if !call.caller.is_from_member {
         if call.caller.has_full_access() {
-            all.extend(
+            operations.extend(
                 call.view
                     .tokens
                     .values()
@@ -85,11 +86,11 @@ async fn list(call: HttpCall) -> Reply {
                     .map(|t| token_operation(&call, t, None)),
             );
         }
-        all.extend(list_on_other_members(&call).await?);
+        operations.extend(list_on_other_members(&call).await?);
     }
-    all.sort_by(|a, b| a.created_at.cmp(&b.created_at));
+    operations.sort_by(|a, b| a.created_at.cmp(&b.created_at));
     let mut by_status: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for operation in all {
+    for operation in operations {
         let operation = redact_operation(&call.caller, operation);
         let value = match call.recursion() {
             0 => json!(format!("/1.0/operations/{}", operation.id)),
@@ -124,7 +125,8 @@ fn locate_operation(call: &HttpCall, id: &str) -> Result<OperationLocation, Erro
     let not_found_error = || Error::NotFound("Operation".into());
     let id = Uuid::parse_str(id).map_err(|_| not_found_error())?;
     if let Some(handle) = call.tasks.operations.get(id) {
-        // Any caller that knows the secret may use streams and waits; others must see the project.
+        // A caller that knows an operation's secret may wait for it and use its streams. Other callers must have access
+        // to its project.
         let is_visible = match handle.project() {
             Some(project) => call.caller.is_trusted() && call.caller.is_allowed_in(project),
             None => call.caller.rights.has_on_server(Need::View) || is_started_by_caller(call, &handle),
@@ -162,7 +164,8 @@ async fn get(call: HttpCall, id: String) -> Reply {
     }
 }
 
-/// Returns the final operation, whether it succeeded or failed: scripts read the result from it.
+/// Waits for an operation to end or for the timeout, and returns the operation even if it failed: scripts read the
+/// result from it.
 async fn wait(call: HttpCall, id: String) -> Reply {
     if !call.caller.is_trusted() && call.query("secret").is_none() {
         return Err(Error::NotTrusted);
@@ -180,11 +183,11 @@ async fn wait(call: HttpCall, id: String) -> Reply {
         Some(Ok(seconds)) => seconds,
         Some(Err(_)) => return Err(Error::invalid("timeout", "must be a whole number of seconds")),
     };
-    let ended = match u64::try_from(seconds) {
+    let final_state = match u64::try_from(seconds) {
         Err(_) => Some(handle.wait_until_done().await),
         Ok(seconds) => tokio::time::timeout(Duration::from_secs(seconds), handle.wait_until_done()).await.ok(),
     };
-    reply::sync(redact_operation(&call.caller, ended.unwrap_or_else(|| handle.current_state())))
+    reply::sync(redact_operation(&call.caller, final_state.unwrap_or_else(|| handle.current_state())))
 }
 
 async fn delete(call: HttpCall, id: String) -> Reply {
@@ -213,7 +216,7 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
         OperationLocation::Token(_) => return Err(Error::Refused("a token has no stream".into())),
         OperationLocation::OnMember(node) => return Err(Error::Elsewhere(node)),
     };
-    if !handle.stream_owner().is_none_or(|owner| call.caller.is_requestor(owner)) {
+    if !handle.stream_owner().is_none_or(|requestor| call.caller.is_requestor(requestor)) {
         return Err(Error::NotTrusted);
     }
     if !handle.accepts_secret(secret) {
@@ -229,11 +232,11 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
         .map_err(|e| Error::invalid("websocket", e.body_text()))?
         // noVNC may request this subprotocol, and browsers close the socket unless the server selects it.
         .protocols(["binary"]);
-    // Redeemed only now: a request that is not a WebSocket must not use up the secret.
-    let waiting = handle.redeem_socket_secret(secret).ok_or(Error::NotTrusted)?;
-    // If the operation has ended meanwhile, the client learns it from the end of the socket.
+    // The secret is redeemed after the upgrade check: a request that is not a WebSocket must not use it up.
+    let socket_sender = handle.redeem_socket_secret(secret).ok_or(Error::NotTrusted)?;
+    // If the operation has ended meanwhile, the socket is closed, which tells the client.
     Ok(upgrade
         .max_message_size(MAX_MESSAGE_BYTES)
         .max_frame_size(MAX_MESSAGE_BYTES)
-        .on_upgrade(|socket| waiting.send(socket)))
+        .on_upgrade(|socket| socket_sender.send(socket)))
 }

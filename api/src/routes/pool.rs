@@ -1,4 +1,4 @@
-//! Storage pools.
+//! Routes of storage pools.
 
 pub(super) mod volume;
 

@@ -1,4 +1,4 @@
-//! Profiles.
+//! Routes of profiles.
 
 use basalt_service::profile::{create, delete, get, list, patch, put, rename};
 use basalt_types::network::Rename;

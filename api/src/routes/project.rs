@@ -1,4 +1,4 @@
-//! Projects.
+//! Routes of projects.
 
 use basalt_service::access;
 use basalt_service::project::{create, delete, get, list, patch, put, rename, state};
@@ -9,7 +9,7 @@ use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // `incus remote add` fails without this list, also for a new user of a provider, who has no rights yet.
+        // `incus remote add` fails without this list, so it needs no rights: a new OpenID Connect user has none yet.
         Route::get("/1.0/projects", Access::Projects, Need::Nothing, list, "Projects that the caller may view.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Project>(),

@@ -40,7 +40,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .in_project()
             .with_target()
             .returns_editable::<Server>(),
-        // Keys missing from the request are unset one by one, so this too starts from the current configuration.
+        // Keys missing from the request are unset one by one, so `PUT`, like `PATCH`, starts from the current
+        // configuration.
         Route::put("/1.0", Access::Admin, Need::Cluster, put, "Replaces the configuration of the cluster.")
             .merges_changes()
             .served_while_joining()
@@ -152,17 +153,17 @@ fn join_with_bars<'a>(words: impl Iterator<Item = &'a String>) -> String {
 }
 
 fn flags_as_text(features: &BTreeMap<String, bool>) -> BTreeMap<String, String> {
-    features.iter().map(|(name, on)| (name.clone(), on.to_string())).collect()
+    features.iter().map(|(name, is_enabled)| (name.clone(), is_enabled.to_string())).collect()
 }
 
 /// Returns the drivers that clients may choose as a default.
 fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
-    let driver = |(name, version): (&String, &String)| StorageDriver {
+    let to_wire_driver = |(name, version): (&String, &String)| StorageDriver {
         name: name.clone(),
         version: version.clone(),
         remote: PoolKind::from_name(name).is_some_and(PoolKind::is_shared),
     };
-    host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(driver).collect()
+    host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(to_wire_driver).collect()
 }
 
 async fn put(call: HttpCall) -> Reply {
@@ -173,8 +174,8 @@ async fn patch(call: HttpCall) -> Reply {
     update(call, false).await
 }
 
-/// Changes keys of this member in the same way as any update of a member: the command replaces all editable fields, so
-/// the leader runs such changes one at a time.
+/// Changes this member's configuration keys through the regular update of a member. That command replaces all editable
+/// fields, so the leader runs such updates one at a time.
 async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
     let name = call.local_member_name();
     let change = MemberPut { config: Some(member_keys), ..MemberPut::default() };
@@ -196,18 +197,19 @@ async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
     merge::run_serialized_on_leader(&call.api, MEMBERS_LOCK, request, patch_locally).await
 }
 
+/// Handles `PUT` (if `replace` is set) or `PATCH` of the server configuration.
 async fn update(mut call: HttpCall, replace: bool) -> Reply {
     if !call.view.is_initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
         return Err(Error::NotInitialised);
     }
     call.forward_to_target()?;
     let body = call.read_json_body().await?;
-    let (member_keys, moved) = set_config(&mut call, body, replace).await?;
+    let (member_keys, address_change) = set_config(&mut call, body, replace).await?;
     if !member_keys.is_empty() {
         let response = set_member_keys(&call, member_keys).await?;
         if !response.status().is_success() {
             return Ok(response);
         }
     }
-    reply::from_done(finish_config_update(&call, moved).await?)
+    reply::from_done(finish_config_update(&call, address_change).await?)
 }

@@ -1,4 +1,5 @@
-//! `/1.0/instance-watch` streams the table of instances. `/1.0/instance-plan` previews the placement of a new instance.
+//! `/1.0/instance-watch` streams the list of instances and its changes. `/1.0/instance-plan` previews the placement of
+//! a new instance.
 
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ async fn plan(call: HttpCall) -> ObjectResult<Plan> {
 }
 
 async fn watch(call: HttpCall) -> Reply {
+    // Fails if the caller may not view the requested projects.
     call.projects()?;
     let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())

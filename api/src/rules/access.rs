@@ -1,9 +1,10 @@
-//! Access rules of routes.
+//! Authorization of routes: which kinds of callers may use a route.
 
 use basalt_model::access::Need;
 use basalt_service::identity::{Identity, Trust};
 
-/// Kind of object that a project can own. Without the feature, a project shares the objects of the default project.
+/// Kind of object for which a project can have a namespace of its own. Without that feature, the project shares the
+/// objects of the default project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProjectFeature {
     Images,
@@ -14,8 +15,8 @@ pub(crate) enum ProjectFeature {
     Volumes,
 }
 
-/// Callers that may use a route. Restricted clients, which have the route's [`Need`] only in some projects, see only
-/// objects in these projects. Handlers enforce this by finding objects through `Call::project`.
+/// Callers that may use a route. A restricted client has the route's required permission (`Need`) only in some
+/// projects, and sees only the objects in those. Handlers enforce this by finding objects through `Call::project`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// All callers, even without a certificate. The handler shows untrusted callers only public objects and those that
@@ -27,9 +28,11 @@ pub(crate) enum Access {
     Projects,
     /// [`Access::Projects`], and untrusted callers with a secret, which the handler checks.
     ProjectsOrSecret,
-    /// Unrestricted clients, and restricted ones if their project has the feature.
+    /// Unrestricted clients, and restricted ones whose project owns objects of this kind instead of sharing those of
+    /// the default project.
     Owner(ProjectFeature),
-    /// Unrestricted clients; with [`Need::Tenancy`] also project managers, whom the handler confines.
+    /// Unrestricted clients. If the route needs `Need::Tenancy`, also project managers, whom the handler limits to
+    /// their projects.
     Admin,
     /// [`Access::Admin`], and untrusted callers with a token, which the handler checks.
     AdminOrToken,
@@ -38,12 +41,14 @@ pub(crate) enum Access {
 impl Access {
     /// Whether a caller reaches the handler. [`Access::Owner`] also depends on the request's project, which
     /// [`crate::call::HttpCall`] checks.
-    pub(crate) fn permits(self, who: &Identity, are_metrics_public: bool) -> bool {
-        match (&who.principal.access, self) {
+    pub(crate) fn permits(self, identity: &Identity, are_metrics_public: bool) -> bool {
+        match (&identity.principal.access, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
-            (Trust::Projects(_), Access::Metrics) if who.rights.metrics || are_metrics_public => true,
-            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if who.required_right != Need::Tenancy => false,
-            (Trust::Projects(_), _) => who.rights.has_anywhere(who.required_right),
+            (Trust::Projects(_), Access::Metrics) if identity.rights.metrics || are_metrics_public => true,
+            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if identity.required_right != Need::Tenancy => {
+                false
+            }
+            (Trust::Projects(_), _) => identity.rights.has_anywhere(identity.required_right),
             (Trust::Metrics, Access::Metrics) => true,
             (Trust::Untrusted, Access::Metrics) => are_metrics_public,
             (Trust::Metrics | Trust::Untrusted, access) => {

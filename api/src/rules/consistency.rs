@@ -1,6 +1,7 @@
-//! Consistency rules: the state that a request is answered from, and the handling of concurrent changes to one object.
+//! Consistency modes of routes: the state that a request is answered from, and the handling of concurrent changes to
+//! one object.
 
-/// Rule for reading and changing the replicated state.
+/// How a route reads and changes the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
     /// Answers from this member's copy, which may be slightly outdated.
@@ -13,6 +14,7 @@ pub(crate) enum Consistency {
     /// [`Consistency::Merged`], but the first attempt starts from this member's copy. The command names the generation
     /// that it was based on, and is refused if that generation is outdated.
     Optimistic,
-    /// Changes an object whose commands name no generation: the leader runs changes to one collection one at a time.
+    /// Changes an object whose commands carry no generation. The leader runs such changes one at a time, under the lock
+    /// with the given name, which covers one collection of objects.
     Serialized(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Network zones.
+//! Routes of DNS zones for networks: `/1.0/network-zones`.
 
 mod record;
 

@@ -1,4 +1,4 @@
-//! Storage volumes.
+//! Routes of the volumes in a storage pool.
 
 mod backup;
 mod files;
@@ -13,15 +13,15 @@ use basalt_types::volume as wire;
 use crate::call::HttpCall;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route, has_file_body};
 
-/// Requests that change volumes. Restricted clients may change those of their own projects.
-const OWNER: Access = Access::Owner(ProjectFeature::Volumes);
+/// Access rule of requests that change volumes. A restricted client may change the volumes of its own projects.
+const VOLUME_EDITORS: Access = Access::Owner(ProjectFeature::Volumes);
 
 pub(crate) fn routes() -> Vec<Route> {
     let relative_routes = vec![
         Route::get("", Access::Projects, Need::View, list::list, "Volumes of a pool, with their snapshots.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
-        Route::post("", OWNER, Need::Edit, post, "Creates a storage volume.")
+        Route::post("", VOLUME_EDITORS, Need::Edit, post, "Creates a storage volume.")
             .takes::<wire::Post>()
             .takes_raw(OCTET_STREAM)
             .returns_nothing()
@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Volume>(),
         Route::post(
             "/{kind}",
-            OWNER,
+            VOLUME_EDITORS,
             Need::Edit,
             post,
             "Creates a storage volume: empty, as a copy (local or from another server), or from a backup file or \
@@ -45,19 +45,19 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_editable::<wire::Volume>(),
         Route::put(
             "/{kind}/{volume}",
-            OWNER,
+            VOLUME_EDITORS,
             Need::Protect,
             edit::put,
             "Replaces a volume's configuration, or restores a snapshot.",
         )
         .takes::<wire::Put>()
         .edits(),
-        Route::patch("/{kind}/{volume}", OWNER, Need::Edit, edit::patch, "Changes a volume.")
+        Route::patch("/{kind}/{volume}", VOLUME_EDITORS, Need::Edit, edit::patch, "Changes a volume.")
             .takes::<wire::Put>()
             .edits(),
         Route::post(
             "/{kind}/{volume}",
-            OWNER,
+            VOLUME_EDITORS,
             Need::Edit,
             relocate::post,
             "Renames a volume, or moves it to another pool, project, member or server.",
@@ -65,13 +65,20 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes::<wire::Change>()
         .creates()
         .starts_operation(),
-        Route::delete("/{kind}/{volume}", OWNER, Need::Edit, edit::delete, "Deletes a volume with its snapshots.")
-            .returns_nothing(),
+        Route::delete(
+            "/{kind}/{volume}",
+            VOLUME_EDITORS,
+            Need::Edit,
+            edit::delete,
+            "Deletes a volume with its snapshots.",
+        )
+        .returns_nothing(),
         Route::get("/{kind}/{volume}/state", Access::Projects, Need::View, state::get, "Space that a volume takes.")
             .returns::<wire::State>(),
     ];
-    let all = relative_routes.into_iter().chain(backup::routes()).chain(files::routes()).chain(snapshot::routes());
-    all.map(|route| route.with_prefix("/1.0/storage-pools/{name}/volumes").in_project().with_target()).collect()
+    let all_routes =
+        relative_routes.into_iter().chain(backup::routes()).chain(files::routes()).chain(snapshot::routes());
+    all_routes.map(|route| route.with_prefix("/1.0/storage-pools/{name}/volumes").in_project().with_target()).collect()
 }
 
 /// Creates a volume, with or without `{kind}` in the path. The request is forwarded to the member that will own it.
@@ -81,7 +88,7 @@ async fn post(call: HttpCall, volume_path: VolumeParams) -> Outcome {
     if has_file_body(&call.headers) {
         return upload::post(call, &pool).await;
     }
-    let _reservation = call.buffer_body().await?;
+    let _memory_reservation = call.buffer_body().await?;
     let body = call.read_json_body().await?;
     create::post(call.into(), volume_path, pool, body).await
 }

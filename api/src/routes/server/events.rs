@@ -1,4 +1,5 @@
-//! `/1.0/events`.
+//! `/1.0/events`: streams events over a WebSocket, to clients and to the relays of other members. A relay is the task
+//! by which a member collects the other members' events for its own clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Number of unanswered pings after which a listener counts as gone.
-const MAX_SILENT_PINGS: u32 = 2;
+/// Number of unanswered pings after which a listener is disconnected.
+const MAX_UNANSWERED_PINGS: u32 = 2;
 
 /// Events that a listener wants and may see.
 struct EventFilter {
@@ -47,11 +48,11 @@ struct EventFilter {
 
 impl EventFilter {
     fn accepts(&self, view: &StateView, event: &SerializedEvent) -> bool {
-        let project = match event.project.as_str() {
+        let is_project_visible = match event.project.as_str() {
             "" => self.has_full_access || self.uses_shared_object(view, &event.source),
             name => self.projects.as_ref().is_none_or(|projects| projects.iter().any(|p| p.as_str() == name)),
         };
-        project && self.kinds.contains(&event.kind)
+        is_project_visible && self.kinds.contains(&event.kind)
     }
 
     /// Whether one of the listener's projects uses an object of the default project. Events of such images and networks
@@ -67,17 +68,19 @@ impl EventFilter {
         // Only events of the network itself: the URLs of its forwards and other parts name objects of other projects.
         let name = source.strip_prefix("/1.0/networks/").and_then(|name| NetworkName::new(name).ok());
         let network = name.and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
-        projects
-            .any(|project| project.is_default() || network.is_some_and(|found| view.may_use_network(project, found)))
+        projects.any(|project| {
+            project.is_default() || network.is_some_and(|network_record| view.may_use_network(project, network_record))
+        })
     }
 }
 
 /// Connection to a listener.
 struct Listener {
     socket: WebSocket,
-    /// Last version sent to a member's relay; `None` for a client, which gets only events.
+    /// Version of the replicated state that was last sent to a member's relay; `None` for a client, which gets only
+    /// events.
     reported_version: Option<Version>,
-    /// The stream ends when this lease ends.
+    /// The stream ends with this lease on the caller's access rights.
     lease: RightsLease,
     who: Identity,
 }
@@ -101,13 +104,13 @@ fn redacted_text(event: &SerializedEvent, who: &Identity) -> String {
     if who.has_full_access() {
         return event.json.to_string();
     }
-    let mut shown: Value = serde_json::from_str(&event.json).unwrap_or_default();
-    match (event.kind, shown.get_mut("metadata")) {
+    let mut event_json: Value = serde_json::from_str(&event.json).unwrap_or_default();
+    match (event.kind, event_json.get_mut("metadata")) {
         (Kind::Lifecycle, Some(Value::Object(metadata))) => {
-            let is_own = |value: &Value| {
-                serde_json::from_value::<Requestor>(value.clone()).is_ok_and(|by| who.is_requestor(&by))
+            let is_caller = |value: &Value| {
+                serde_json::from_value::<Requestor>(value.clone()).is_ok_and(|requestor| who.is_requestor(&requestor))
             };
-            metadata.retain(|key, value| key != "requestor" || is_own(value));
+            metadata.retain(|key, value| key != "requestor" || is_caller(value));
         }
         (Kind::Operation, Some(metadata)) => {
             let operation = serde_json::from_value(metadata.take()).ok();
@@ -115,11 +118,11 @@ fn redacted_text(event: &SerializedEvent, who: &Identity) -> String {
         }
         (Kind::Lifecycle | Kind::Operation | Kind::Logging | Kind::NetworkAcl, _) => {}
     }
-    shown.to_string()
+    event_json.to_string()
 }
 
 async fn listen(call: HttpCall) -> Reply {
-    let interest = parse_filter(&call)?;
+    let event_filter = parse_filter(&call)?;
     let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
@@ -128,20 +131,21 @@ async fn listen(call: HttpCall) -> Reply {
     // response only after the subscriptions are up.
     let from_all_members = !call.caller.is_from_member;
     let events = call.tasks.events.subscribe(from_all_members);
-    let listening = if from_all_members { Some(call.api.event_relay.listen().await) } else { None };
-    let missed = if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
+    let relay_guard = if from_all_members { Some(call.api.event_relay.listen().await) } else { None };
+    let missed_events =
+        if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();
     let lease = call.rights_lease();
     let who = call.caller.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let mut listener =
             Listener { socket, reported_version: (!from_all_members).then(Version::default), lease, who };
-        for event in missed.iter().filter(|event| interest.accepts(&api.latest_view(), event)) {
+        for event in missed_events.iter().filter(|event| event_filter.accepts(&api.latest_view(), event)) {
             if listener.notify(&api, event).await.is_err() {
                 return;
             }
         }
-        stream_events(api, listener, events, interest, listening).await;
+        stream_events(api, listener, events, event_filter, relay_guard).await;
     }))
 }
 
@@ -174,8 +178,8 @@ async fn stream_events(
     api: Arc<Api>,
     mut listener: Listener,
     mut events: Receiver<Arc<SerializedEvent>>,
-    interest: EventFilter,
-    _listening: Option<ListenerGuard>,
+    event_filter: EventFilter,
+    _relay_guard: Option<ListenerGuard>,
 ) {
     let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     let mut unanswered_pings = 0;
@@ -185,11 +189,11 @@ async fn stream_events(
     tokio::pin!(lease_ended);
     loop {
         // Every arm is cancel-safe: a channel, an interval, and a stream of whole messages.
-        let sent = tokio::select! {
+        let send_result = tokio::select! {
             () = shutdown.cancelled() => break,
             () = &mut lease_ended => break,
             event = events.recv() => match event {
-                Ok(event) if interest.accepts(&api.latest_view(), &event) => listener.notify(&api, &event).await,
+                Ok(event) if event_filter.accepts(&api.latest_view(), &event) => listener.notify(&api, &event).await,
                 Ok(_) => continue,
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "disconnecting an event listener that is too slow");
@@ -199,7 +203,7 @@ async fn stream_events(
             },
             _ = ping.tick() => {
                 unanswered_pings += 1;
-                if unanswered_pings > MAX_SILENT_PINGS {
+                if unanswered_pings > MAX_UNANSWERED_PINGS {
                     break;
                 }
                 listener.socket.send(Message::Ping(bytes::Bytes::new())).await
@@ -212,7 +216,7 @@ async fn stream_events(
                 }
             },
         };
-        if sent.is_err() {
+        if send_result.is_err() {
             break;
         }
     }

@@ -30,12 +30,12 @@ async fn get(call: HttpCall) -> Reply {
             NamingScheme::parse(word).ok_or_else(|| Error::invalid("format", "is not lxd, incus or basalt"))?
         }
     };
-    let me = call.local_member_id();
+    let local_member = call.local_member_id();
     let requested_project = call.query("project").map(|_| call.project()).transpose()?;
-    let restriction = call.caller.metrics_projects(&call.view);
-    let is_visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
-    let live = call.ports.telemetry.local_live_states();
-    let local_instances = call.view.assigned_to(me);
+    let allowed_projects = call.caller.metrics_projects(&call.view);
+    let is_visible = |project: &_| allowed_projects.is_none_or(|projects| projects.contains(project));
+    let live_states = call.ports.telemetry.local_live_states();
+    let local_instances = call.view.assigned_to(local_member);
     let local_instances: Vec<_> = local_instances
         .filter(|i| is_visible(&i.project) && requested_project.as_ref().is_none_or(|p| *p == i.project))
         .collect();
@@ -46,12 +46,12 @@ async fn get(call: HttpCall) -> Reply {
                 name: i.name.to_string(),
                 project: i.project.to_string(),
                 kind: i.spec.kind.as_str(),
-                live: live.get(&i.id)?.clone(),
+                live: live_states.get(&i.id)?.clone(),
             })
         })
         .collect();
     // Metrics of the program are not for callers that see only some projects.
-    let is_unrestricted = restriction.is_none();
+    let is_unrestricted = allowed_projects.is_none();
     let daemon = is_unrestricted.then(|| DaemonSample {
         uptime_secs: call.api.started_at.elapsed().as_secs_f64(),
         operations: call.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),

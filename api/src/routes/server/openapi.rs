@@ -1,10 +1,9 @@
-//! `GET /1.0/openapi.json`: the checked-in document. It is the same for every caller, because it describes only the
-//! program, not the cluster. A test keeps it up to date, see `crate::openapi`.
+//! `GET /1.0/openapi.json`: the OpenAPI document from the repository. It is the same for every caller, because it
+//! describes only the program, not the cluster. A test in `crate::openapi` keeps it up to date.
 
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
-/// The checked-in document.
 pub(crate) const DOCUMENT: &str = include_str!("../../../openapi.json");
 
 pub(crate) fn routes() -> Vec<Route> {

@@ -1,4 +1,4 @@
-//! Warnings that the cluster stores, see `basalt_model::warning`.
+//! Routes of the warnings that the cluster stores; see `basalt_model::warning`.
 
 use basalt_service::server::warning::{delete, get, list, put};
 use basalt_types::warning as wire;

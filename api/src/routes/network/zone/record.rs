@@ -1,4 +1,4 @@
-//! Records of a network zone that users add to those generated for instances.
+//! Routes of the DNS records that users add to a network zone, besides those generated for instances.
 
 use basalt_service::network::zone::record::{create, delete, get, list, patch, put};
 use basalt_types::zone as wire;

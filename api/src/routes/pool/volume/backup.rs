@@ -1,9 +1,9 @@
-//! Backups of custom volumes. Root volumes are backed up with their instances.
+//! Routes of the backups of custom volumes. Root volumes are backed up with their instances.
 
 use basalt_service::volume::{Kind, VolumeParams, find};
 use basalt_types::backup as wire;
 
-use super::OWNER;
+use super::VOLUME_EDITORS;
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Route};
@@ -11,25 +11,40 @@ use crate::routes::backup::{self, create, delete, export, get, rename};
 use crate::volume_path::VolumePath;
 
 pub(super) fn routes() -> Vec<Route> {
-    const ALL: &str = "/{kind}/{volume}/backups";
-    const ONE: &str = "/{kind}/{volume}/backups/{backup}";
+    const COLLECTION_PATH: &str = "/{kind}/{volume}/backups";
+    const ITEM_PATH: &str = "/{kind}/{volume}/backups/{backup}";
     vec![
-        Route::get(ALL, Access::Projects, Need::View, list, "Backups of a volume.").lists::<wire::Backup>(),
-        Route::post(ALL, OWNER, Need::Protect, create, "Creates a backup of a volume for download.")
-            .takes::<wire::Post>()
+        Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Backups of a volume.").lists::<wire::Backup>(),
+        Route::post(
+            COLLECTION_PATH,
+            VOLUME_EDITORS,
+            Need::Protect,
+            create,
+            "Creates a backup of a volume for download.",
+        )
+        .takes::<wire::Post>()
+        .starts_operation(),
+        Route::get(ITEM_PATH, Access::Projects, Need::View, get, "A backup of a volume.").returns::<wire::Backup>(),
+        Route::post(ITEM_PATH, VOLUME_EDITORS, Need::Protect, rename, "Renames a backup.")
+            .takes::<wire::Rename>()
             .starts_operation(),
-        Route::get(ONE, Access::Projects, Need::View, get, "A backup of a volume.").returns::<wire::Backup>(),
-        Route::post(ONE, OWNER, Need::Protect, rename, "Renames a backup.").takes::<wire::Rename>().starts_operation(),
-        Route::delete(ONE, OWNER, Need::Protect, delete, "Deletes a backup.").starts_operation(),
-        Route::get("/{kind}/{volume}/backups/{backup}/export", OWNER, Need::Guest, export, "The file of a backup.")
-            .returns_raw(OCTET_STREAM),
+        Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::Protect, delete, "Deletes a backup.").starts_operation(),
+        Route::get(
+            "/{kind}/{volume}/backups/{backup}/export",
+            VOLUME_EDITORS,
+            Need::Guest,
+            export,
+            "The file of a backup.",
+        )
+        .returns_raw(OCTET_STREAM),
     ]
 }
 
-async fn list(call: HttpCall, place: VolumeParams) -> Reply {
-    match place.kind()? {
-        Kind::Custom => return backup::list(call, VolumePath::Pool(place)).await,
-        Kind::Root(kind) => drop(find::instance_of_root(&call, &place, kind)?),
+/// Lists a volume's backups. The list is empty for images and for the root volumes of existing instances.
+async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
+    match volume_path.kind()? {
+        Kind::Custom => return backup::list(call, VolumePath::Pool(volume_path)).await,
+        Kind::Root(kind) => drop(find::instance_of_root(&call, &volume_path, kind)?),
         Kind::Image => {}
     }
     reply::sync([""; 0])

@@ -1,28 +1,34 @@
-//! Files of file system volumes, over HTTP and SFTP, as for instances. They are on the volume's owner.
+//! Routes for the files in file system volumes, over HTTP and SFTP. The member that owns the volume serves them.
 
-use super::OWNER;
+use super::VOLUME_EDITORS;
 use crate::route::{Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 
 pub(super) fn routes() -> Vec<Route> {
-    const FILES: &str = "/{kind}/{volume}/files";
+    const FILES_PATH: &str = "/{kind}/{volume}/files";
     vec![
-        Route::get(FILES, OWNER, Need::Guest, get, "A file, the target of a link, or the names in a directory.")
-            .with_parameters(&[Parameter::Path, Parameter::Follow])
-            .returns_raw(OCTET_STREAM)
-            .returns::<Vec<String>>(),
-        Route::post(FILES, OWNER, Need::Guest, post, "Writes a file, a link or a directory.")
+        Route::get(
+            FILES_PATH,
+            VOLUME_EDITORS,
+            Need::Guest,
+            get,
+            "A file, the target of a link, or the names in a directory.",
+        )
+        .with_parameters(&[Parameter::Path, Parameter::Follow])
+        .returns_raw(OCTET_STREAM)
+        .returns::<Vec<String>>(),
+        Route::post(FILES_PATH, VOLUME_EDITORS, Need::Guest, post, "Writes a file, a link or a directory.")
             .without_quorum()
             .with_parameters(&[Parameter::Path])
             .takes_raw(OCTET_STREAM)
             .returns_nothing(),
-        Route::delete(FILES, OWNER, Need::Guest, delete, "Removes a file or an empty directory.")
+        Route::delete(FILES_PATH, VOLUME_EDITORS, Need::Guest, delete, "Removes a file or an empty directory.")
             .without_quorum()
             .with_parameters(&[Parameter::Path])
             .returns_nothing(),
         Route::get(
             "/{kind}/{volume}/snapshots/{snapshot}/files",
-            OWNER,
+            VOLUME_EDITORS,
             Need::Guest,
             get_in_snapshot,
             "A file, link or directory in a snapshot.",
@@ -30,6 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
         .with_parameters(&[Parameter::Path, Parameter::Follow])
         .returns_raw(OCTET_STREAM)
         .returns::<Vec<String>>(),
-        Route::get("/{kind}/{volume}/sftp", OWNER, Need::Guest, sftp, "The volume's files by SFTP.").upgrades("SFTP"),
+        Route::get("/{kind}/{volume}/sftp", VOLUME_EDITORS, Need::Guest, sftp, "The volume's files by SFTP.")
+            .upgrades("SFTP"),
     ]
 }

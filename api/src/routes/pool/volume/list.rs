@@ -1,4 +1,5 @@
-//! Volumes as clients list them. Snapshots are entries of their own, called `volume/snapshot`.
+//! Lists and shows the volumes of a pool: custom volumes, root volumes and unpacked images. Each snapshot is a separate
+//! list entry, named `volume/snapshot`.
 
 use std::collections::BTreeSet;
 
@@ -28,12 +29,12 @@ struct Scope {
 
 impl Scope {
     fn from_call(call: &HttpCall) -> Result<Self, Error> {
-        let on = match call.query("target") {
+        let member = match call.query("target") {
             Some(_) => Some(call.remote_target_member()?.unwrap_or_else(|| call.local_member_id())),
             None => None,
         };
-        let users = call.recursion() > 0 || call.query("filter").is_some();
-        Ok(Scope { projects: call.projects()?, member: on, with_used_by: users })
+        let with_used_by = call.recursion() > 0 || call.query("filter").is_some();
+        Ok(Scope { projects: call.projects()?, member, with_used_by })
     }
 
     fn includes_member(&self, owner: Option<NodeId>) -> bool {
@@ -67,10 +68,10 @@ pub(super) async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
 }
 
 fn volume_url(pool: &Pool, volume: &wire::Volume) -> String {
-    let in_url = |name: &str| VolumeName::new(name).map_or_else(|_| name.to_owned(), |name| name.url_encoded());
+    let url_encode = |name: &str| VolumeName::new(name).map_or_else(|_| name.to_owned(), |name| name.url_encoded());
     let name = match volume.name.split_once('/') {
-        Some((name, snapshot)) => format!("{}/snapshots/{}", in_url(name), in_url(snapshot)),
-        None => in_url(&volume.name),
+        Some((name, snapshot)) => format!("{}/snapshots/{}", url_encode(name), url_encode(snapshot)),
+        None => url_encode(&volume.name),
     };
     let suffix = ProjectName::new(volume.project.as_str()).map(|project| project.query_suffix()).unwrap_or_default();
     format!("/1.0/storage-pools/{}/volumes/{}/{name}{suffix}", pool.name, volume.kind)
@@ -90,9 +91,9 @@ pub(super) async fn get(call: HttpCall, volume_path: VolumeParams) -> Reply {
         Kind::Image => {
             let pool = call.find_pool(&volume_path.pool_name)?;
             let scope = Scope::from_call(&call)?;
-            let found =
+            let matching_image =
                 list_images(&call, &pool, &scope).await.into_iter().find(|image| image.name == volume_path.volume);
-            found.ok_or_else(|| Error::NotFound("Storage volume".into()))?
+            matching_image.ok_or_else(|| Error::NotFound("Storage volume".into()))?
         }
     };
     let etag = etag::of(&(&image_volume.name, &image_volume.config));
@@ -117,7 +118,7 @@ pub(super) fn render_custom_volume(call: &HttpCall, volume: &CustomVolume, with_
     }
 }
 
-/// Converts a snapshot of a volume to an entry of its own.
+/// Converts a snapshot of a volume to a separate list entry.
 fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Volume {
     wire::Volume {
         name: format!("{}/{name}", parent.name),
@@ -130,27 +131,27 @@ fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> 
 fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
-    let shown = |volume: &&CustomVolume| {
+    let is_listed = |volume: &&CustomVolume| {
         volume.pool == pool.name
             && volume.holds_name()
             && !volume.is_move_target()
             && projects.contains(&volume.project)
             && scope.includes_member(Some(volume.owner))
     };
-    let with_snapshots = |volume: &CustomVolume| {
-        let shown = render_custom_volume(call, volume, scope.with_used_by);
+    let render_with_snapshots = |volume: &CustomVolume| {
+        let volume_entry = render_custom_volume(call, volume, scope.with_used_by);
         let snapshots = view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
-        let mut all: Vec<wire::Volume> = snapshots
+        let mut entries: Vec<wire::Volume> = snapshots
             .map(|snapshot| wire::Volume {
                 description: snapshot.spec.description.clone(),
                 config: snapshot.spec.config.clone(),
-                ..render_snapshot(&shown, snapshot.name.as_str(), snapshot.created_at)
+                ..render_snapshot(&volume_entry, snapshot.name.as_str(), snapshot.created_at)
             })
             .collect();
-        all.push(shown);
-        all
+        entries.push(volume_entry);
+        entries
     };
-    view.volumes.values().filter(shown).flat_map(with_snapshots).collect()
+    view.volumes.values().filter(is_listed).flat_map(render_with_snapshots).collect()
 }
 
 fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
@@ -178,45 +179,47 @@ fn content_type_of(kind: instance::Kind) -> &'static str {
 
 fn list_root_volumes(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> Vec<wire::Volume> {
     let view = &call.view;
-    let shown = |i: &&Instance| {
+    let is_listed = |i: &&Instance| {
         scope.projects.contains(&i.project)
             && kind.is_none_or(|kind| kind == Kind::Root(i.spec.kind))
             && scope.includes_member(i.placement.owner().map(|(node, _)| node))
             && view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name)
     };
-    let with_snapshots = |instance: &Instance| {
-        let shown = render_root_volume(call, instance);
+    let render_with_snapshots = |instance: &Instance| {
+        let volume_entry = render_root_volume(call, instance);
         let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready());
-        let mut all: Vec<wire::Volume> =
-            snapshots.map(|s| render_snapshot(&shown, s.name.as_str(), s.created_at)).collect();
-        all.push(shown);
-        all
+        let mut entries: Vec<wire::Volume> =
+            snapshots.map(|s| render_snapshot(&volume_entry, s.name.as_str(), s.created_at)).collect();
+        entries.push(volume_entry);
+        entries
     };
-    view.instances.values().filter(shown).flat_map(with_snapshots).collect()
+    view.instances.values().filter(is_listed).flat_map(render_with_snapshots).collect()
 }
 
 /// Returns the images that are unpacked in the pool, on every member that answers.
 async fn list_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
-    let me = call.local_member_id();
-    let mut all = if scope.includes_member(Some(me)) { list_local_images(call, pool, scope).await } else { Vec::new() };
-    let projects = if call.flag("all-projects") {
+    let local_member = call.local_member_id();
+    let mut images =
+        if scope.includes_member(Some(local_member)) { list_local_images(call, pool, scope).await } else { Vec::new() };
+    let project_query = if call.flag("all-projects") {
         "all-projects=true".to_owned()
     } else {
         format!("project={}", call.query("project").unwrap_or_default())
     };
-    let path = |node: NodeId| {
+    let path_for_member = |node: NodeId| {
         let target = &call.view.members.get(&node)?.name;
-        let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={target}&{projects}", pool.name);
+        let path =
+            format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={target}&{project_query}", pool.name);
         scope.includes_member(Some(node)).then_some(path)
     };
-    let responses = call.query_other_members(path, metadata::<Vec<wire::Volume>>).await;
-    all.extend(responses.into_iter().flatten());
-    all
+    let responses = call.query_other_members(path_for_member, metadata::<Vec<wire::Volume>>).await;
+    images.extend(responses.into_iter().flatten());
+    images
 }
 
 async fn list_local_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
-    let convert = |fingerprint: Fingerprint| {
+    let render_image = |fingerprint: Fingerprint| {
         let mut keys = scope.projects.iter().map(|project| view.image_key(project, &fingerprint));
         let image = keys.find_map(|key| view.images.get(&key))?;
         Some(wire::Volume {
@@ -229,5 +232,5 @@ async fn list_local_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<w
             ..wire::Volume::default()
         })
     };
-    call.ports.volumes.unpacked_images(&pool.name).await.into_iter().filter_map(convert).collect()
+    call.ports.volumes.unpacked_images(&pool.name).await.into_iter().filter_map(render_image).collect()
 }

@@ -1,4 +1,4 @@
-//! Uploads of volumes.
+//! Creates a volume from an uploaded backup file or ISO image.
 
 use basalt_model::pool::Pool;
 use basalt_service::outcome::Outcome;
@@ -19,33 +19,37 @@ pub(super) async fn post(call: HttpCall, pool: &Pool) -> Outcome {
         "iso" if !is_iso_backup(&call).await? => upload_iso(call, pool).await,
         "" | "backup" | "iso" => {
             let name = prefixed_utf8_header(&call.headers, "name")?.to_owned();
-            backup_file::receive(&call, |file, arrived| import::restore((*call).clone(), pool, name, file, arrived))
-                .await
+            backup_file::receive(&call, |file, upload_complete| {
+                import::restore((*call).clone(), pool, name, file, upload_complete)
+            })
+            .await
         }
         other => {
-            let why = format!("{other:?} is not a file type for a volume: backup, iso");
-            Err(Error::invalid("X-Incus-type", why))
+            let reason = format!("{other:?} is not a file type for a volume: backup, iso");
+            Err(Error::invalid("X-Incus-type", reason))
         }
     }
 }
 
-/// Whether the body is a backup file of an ISO volume. Clients declare the type by the file's name, which the user chose.
+/// Whether the body is a backup file of an ISO volume. Clients derive the declared type from the file name, so it may
+/// be wrong.
 async fn is_iso_backup(call: &HttpCall) -> Result<bool, Error> {
     let volume = peek::backup_index(call).await?.and_then(|index| index.config.volume);
     Ok(volume.is_some_and(|volume| volume.content_type == "iso"))
 }
 
-/// Creates a volume from an ISO image. The whole body is read before the response, which would end the upload.
+/// Creates a volume from an ISO image. The whole body is read even after an error, because an early response would
+/// abort the upload.
 async fn upload_iso(call: HttpCall, pool: &Pool) -> Outcome {
     let announced_size =
         call.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
     let mut body = call.request.take()?.into_body().into_data_stream();
-    let made = match prefixed_utf8_header(&call.headers, "name") {
+    let result = match prefixed_utf8_header(&call.headers, "name") {
         Ok(name) => create_from_iso((*call).clone(), pool, name, announced_size, &mut body).await,
         Err(error) => Err(error),
     };
-    if made.is_err() {
+    if result.is_err() {
         discard(&mut body).await;
     }
-    made
+    result
 }
