@@ -1,4 +1,4 @@
-//! Which scheduled backups are overdue.
+//! Determines which scheduled backups are overdue.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use basalt_model::{BackupTargetName, Timestamp};
 
 use crate::calendar::{self, MINUTE_MICROS};
 
-/// Minutes that a backup may take to begin.
+/// Minutes after its scheduled time before a backup that has not begun is overdue.
 const GRACE_MINUTES: u64 = 60;
-/// The minutes of 32 days, which is enough to contain one time of a monthly schedule.
+/// The minutes of 32 days. A monthly schedule is due at least once in this period.
 pub const MONTH_MINUTES: u64 = 32 * 24 * 60;
 
 /// The times at which backups were last due. Many volumes share few schedules, so each is evaluated once.
@@ -26,12 +26,12 @@ impl DueTimes {
         DueTimes { now, cache: BTreeMap::new() }
     }
 
-    /// Whether a backup of a volume should have begun since its last one, or since its creation. `own_schedule` is the
-    /// value of its key `backups.schedule`.
+    /// Whether a backup of a volume should have begun since its last backup, or since its creation. `volume_schedule`
+    /// is the volume's key `backups.schedule`, and `series` is the record of its backups on `target`.
     pub fn is_overdue(
         &mut self,
         target: &BackupTarget,
-        own_schedule: Option<&str>,
+        volume_schedule: Option<&str>,
         series: Option<&Series>,
         created_at: Timestamp,
     ) -> bool {
@@ -39,12 +39,12 @@ impl DueTimes {
             return false;
         }
         let last_minute = (self.now.0 / MINUTE_MICROS).saturating_sub(GRACE_MINUTES);
-        let key = (target.name.clone(), own_schedule.map(str::to_owned));
-        let due = self.cache.entry(key).or_insert_with(|| {
-            let schedule = BACKUPS_SCHEDULE.read(own_schedule).unwrap_or_else(|| target.schedule());
+        let key = (target.name.clone(), volume_schedule.map(str::to_owned));
+        let last_due_at = self.cache.entry(key).or_insert_with(|| {
+            let schedule = BACKUPS_SCHEDULE.read(volume_schedule).unwrap_or_else(|| target.schedule());
             calendar::last_due(&schedule, last_minute.saturating_sub(MONTH_MINUTES)..=last_minute)
         });
-        let since = series.and_then(|series| series.last.as_ref()).map_or(created_at, |run| run.at);
-        due.is_some_and(|due| due > since)
+        let last_backup_at = series.and_then(|series| series.last.as_ref()).map_or(created_at, |run| run.at);
+        last_due_at.is_some_and(|last_due_at| last_due_at > last_backup_at)
     }
 }

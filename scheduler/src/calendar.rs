@@ -12,33 +12,35 @@ pub const MINUTE_MICROS: u64 = 60_000_000;
 
 /// Returns the last time at which a schedule was due within `minutes`, which count from the Unix epoch.
 pub fn last_due(schedule: &Schedule, minutes: RangeInclusive<u64>) -> Option<Timestamp> {
-    minutes.rev().map(|number| Timestamp(number * MINUTE_MICROS)).find(|at| schedule.matches(minute(*at)))
+    minutes.rev().map(|number| Timestamp(number * MINUTE_MICROS)).find(|time| schedule.matches(minute(*time)))
 }
 
-/// Adds a calendar span to `at`. Days past the end of a month run over into the next one, as in Go.
-pub fn add_span(at: Timestamp, span: &Span) -> Timestamp {
-    let Some(from) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).ok() else {
+/// Adds a calendar span to `start`. Days past the end of a month run over into the next one, as in Go.
+pub fn add_span(start: Timestamp, span: &Span) -> Timestamp {
+    let Some(start_time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(start.0) * 1000).ok() else {
         return Timestamp::NEVER;
     };
-    let months = u32::from(u8::from(from.month())) - 1 + span.months;
-    let year = i64::from(from.year()) + i64::from(span.years) + i64::from(months / 12);
-    let first = i32::try_from(year).ok().and_then(|year| {
+    let months = u32::from(u8::from(start_time.month())) - 1 + span.months;
+    let year = i64::from(start_time.year()) + i64::from(span.years) + i64::from(months / 12);
+    let first_of_month = i32::try_from(year).ok().and_then(|year| {
         let month = time::Month::try_from(u8::try_from(months % 12 + 1).ok()?).ok()?;
         time::Date::from_calendar_date(year, month, 1).ok()
     });
-    let days = i64::from(from.day()) - 1 + i64::from(span.days) + 7 * i64::from(span.weeks);
-    let date = first.and_then(|first| first.checked_add(time::Duration::days(days)));
+    let days = i64::from(start_time.day()) - 1 + i64::from(span.days) + 7 * i64::from(span.weeks);
+    let date = first_of_month.and_then(|first_of_month| first_of_month.checked_add(time::Duration::days(days)));
     let seconds = i64::from(span.seconds) + 60 * (i64::from(span.minutes) + 60 * i64::from(span.hours));
-    let whole =
-        date.map(|date| from.replace_date(date)).and_then(|day| day.checked_add(time::Duration::seconds(seconds)));
+    let end_time = date
+        .map(|date| start_time.replace_date(date))
+        .and_then(|day| day.checked_add(time::Duration::seconds(seconds)));
     // Times outside the calendar's range become "never".
-    let micros = whole.map(|time| time.unix_timestamp_nanos() / 1000);
+    let micros = end_time.map(|time| time.unix_timestamp_nanos() / 1000);
     micros.and_then(|micros| u64::try_from(micros).ok()).map_or(Timestamp::NEVER, Timestamp)
 }
 
 /// Returns the calendar minute, in UTC.
-fn minute(at: Timestamp) -> Minute {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+fn minute(timestamp: Timestamp) -> Minute {
+    let time =
+        OffsetDateTime::from_unix_timestamp_nanos(i128::from(timestamp.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     Minute {
         minute: time.minute(),
         hour: time.hour(),

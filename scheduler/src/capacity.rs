@@ -37,9 +37,9 @@ pub(crate) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Returns the request's memory in bytes, if it were placed on this member.
-    pub(crate) fn memory_of(&self, wanted: Option<Memory>) -> u64 {
-        wanted.map_or(0, |m| m.on_host(self.member.announced.memory))
+    /// Returns the bytes that a memory limit, which may be a percentage, amounts to on this member.
+    pub(crate) fn memory_of(&self, limit: Option<Memory>) -> u64 {
+        limit.map_or(0, |m| m.on_host(self.member.announced.memory))
     }
 
     /// Returns how much memory may be committed for `bytes` of physical memory on this member.
@@ -47,10 +47,11 @@ impl Candidate<'_> {
         u64::try_from(u128::from(bytes) * u128::from(self.overcommit_percent) / 100).unwrap_or(u64::MAX)
     }
 
-    fn commit_memory(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
-        let bytes = self.memory_of(wanted);
+    /// Counts one more instance with this memory limit, and returns the limit in bytes.
+    fn commit_memory(&mut self, limit: Option<Memory>, in_huge_pages: bool) -> u64 {
+        let bytes = self.memory_of(limit);
         self.instances += 1;
-        self.unlimited_instances += u64::from(wanted.is_none());
+        self.unlimited_instances += u64::from(limit.is_none());
         self.memory = self.memory.saturating_add(bytes);
         if in_huge_pages {
             self.huge_pages = self.huge_pages.saturating_add(bytes);
@@ -70,6 +71,7 @@ pub(crate) struct Domain {
 }
 
 impl Domain {
+    /// Returns the number of instances in this domain that belong to the request's family.
     pub(crate) fn siblings(&self, request: &Request) -> u64 {
         self.families.get(&request.project).and_then(|stems| stems.get(request.name_stem())).copied().unwrap_or(0)
     }
@@ -97,7 +99,7 @@ pub(crate) struct ClusterCapacity<'a> {
 }
 
 impl<'a> ClusterCapacity<'a> {
-    /// Computes the sums over `view` that `requests` need.
+    /// Sums up the resources that are committed in `view`. Only the families that occur in `requests` are counted.
     pub(crate) fn new(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request]) -> Self {
         let families = families(requests);
         Self::from_sums(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
@@ -117,17 +119,17 @@ impl<'a> ClusterCapacity<'a> {
     }
 
     fn add_members(&mut self, liveness: &dyn Liveness) {
-        let mut names: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut domain_indexes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.view.members.values() {
-            let next = names.len();
+            let next_index = domain_indexes.len();
             // The default failure domain is stored either as `default` or as the empty string.
             let name = if member.failure_domain.is_empty() { "default" } else { member.failure_domain.as_str() };
-            let domain = *names.entry(name).or_insert(next);
+            let domain = *domain_indexes.entry(name).or_insert(next_index);
             if domain == self.domains.len() {
                 self.domains.push(Domain::default());
             }
-            let open = member.duty == Duty::Active && member.health == Health::Online;
-            self.domains[domain].open_members += u64::from(open);
+            let is_open = member.duty == Duty::Active && member.health == Health::Online;
+            self.domains[domain].open_members += u64::from(is_open);
             self.candidates.push(Candidate {
                 member,
                 load: liveness.load(member.id),
@@ -145,24 +147,29 @@ impl<'a> ClusterCapacity<'a> {
     }
 
     fn add_sums(&mut self, sums: &Sums, requests: &[Request]) {
-        let narrow = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
+        let saturate_to_u64 = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
         let families = families(requests);
         for candidate in &mut self.candidates {
-            let Some(committed) = sums.on(candidate.member.id) else { continue };
-            candidate.instances = narrow(committed.instances);
-            candidate.memory = narrow(committed.memory);
-            candidate.huge_pages = narrow(committed.huge_pages);
-            candidate.unlimited_instances = narrow(committed.unlimited);
-            candidate.disk = committed.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
+            let Some(member_sums) = sums.on(candidate.member.id) else { continue };
+            candidate.instances = saturate_to_u64(member_sums.instances);
+            candidate.memory = saturate_to_u64(member_sums.memory);
+            candidate.huge_pages = saturate_to_u64(member_sums.huge_pages);
+            candidate.unlimited_instances = saturate_to_u64(member_sums.unlimited);
+            candidate.disk =
+                member_sums.disk.iter().map(|(pool, size)| (pool.clone(), saturate_to_u64(*size))).collect();
             for (project, stem) in &families {
-                self.domains[candidate.domain].add(project, stem, narrow(committed.family_size(project, stem)));
+                self.domains[candidate.domain].add(
+                    project,
+                    stem,
+                    saturate_to_u64(member_sums.family_size(project, stem)),
+                );
             }
         }
     }
 
-    /// Commits the resources of `request` on the member at index `at`, so that later requests in the batch see them.
-    pub(crate) fn allocate(&mut self, at: usize, request: &Request) {
-        let candidate = &mut self.candidates[at];
+    /// Commits the resources of `request` on a candidate, so that later requests in the batch see them.
+    pub(crate) fn allocate(&mut self, candidate_index: usize, request: &Request) {
+        let candidate = &mut self.candidates[candidate_index];
         let bytes = candidate.commit_memory(request.memory, request.huge_pages);
         if !request.huge_pages {
             candidate.batch_memory = candidate.batch_memory.saturating_add(bytes);
@@ -177,19 +184,20 @@ impl<'a> ClusterCapacity<'a> {
 
     /// Removes the instance of `request` from the count of its family in the member's failure domain. Its resources
     /// stay committed, because the measured load does not show them as free yet.
-    pub(crate) fn remove_from_family(&mut self, at: usize, request: &Request) {
-        let domain = self.candidates[at].domain;
+    pub(crate) fn remove_from_family(&mut self, candidate_index: usize, request: &Request) {
+        let domain = self.candidates[candidate_index].domain;
         self.domains[domain].remove(&request.project, request.name_stem());
     }
 }
 
+/// Returns the families of the requests, each as its project and name stem.
 fn families(requests: &[Request]) -> BTreeSet<(&ProjectName, &str)> {
     requests.iter().map(|request| (&request.project, request.name_stem())).collect()
 }
 
 fn commit_disk(sums: &mut BTreeMap<PoolName, u64>, pool: &PoolName, size: u64) {
     match sums.get_mut(pool) {
-        Some(held) => *held = held.saturating_add(size),
+        Some(total) => *total = total.saturating_add(size),
         None => drop(sums.insert(pool.clone(), size)),
     }
 }

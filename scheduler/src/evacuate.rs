@@ -1,8 +1,8 @@
 //! Plans the next steps for members that are being evacuated or restored.
 //!
-//! Looks only at the current state; see [`basalt_model::evacuation`] for the stages. Of earlier decisions, only the
-//! [`Destinations`] count. The leader calls this after every change and proposes the resulting commands. A step that was
-//! planned for another state is refused.
+//! An order is a user's request to evacuate or restore a member. Planning depends only on the current state and on the
+//! [`Destinations`] chosen earlier; see [`basalt_model::evacuation`] for the stages. The leader plans after every
+//! change and proposes the resulting commands. A step that was planned for an outdated state is refused.
 
 mod action;
 mod batch;
@@ -25,7 +25,7 @@ pub use self::capacity::Destinations;
 pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_return};
 use crate::place::check_member;
 
-/// Returns the next steps for all members. `destinations` are those of the last call.
+/// Returns the next steps for all members. `destinations` keeps the chosen targets from one call to the next.
 pub fn evacuations(
     view: &ClusterState,
     liveness: &dyn Liveness,
@@ -44,10 +44,10 @@ pub fn evacuations(
 }
 
 /// Returns the next step for an instance whose move was permanently refused.
-pub fn give_up_move(view: &ClusterState, id: InstanceId, why: &str, now: Timestamp) -> Option<Command> {
+pub fn give_up_move(view: &ClusterState, id: InstanceId, reason: &str, now: Timestamp) -> Option<Command> {
     let instance = view.instances.get(&id)?;
     let evacuation = instance.pending.evacuation.as_ref()?;
-    Some(abandon_move(instance, evacuation, why, now))
+    Some(abandon_move(instance, evacuation, reason, now))
 }
 
 struct Planner<'a> {
@@ -74,7 +74,7 @@ impl Planner<'_> {
         if instance.run.intent == Intent::Deleted {
             return None;
         }
-        let open = self.accepts_instances(evacuation.origin);
+        let is_origin_open = self.accepts_instances(evacuation.origin);
         match evacuation.stage {
             Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => {
                 Some(self.step_command(instance, None))
@@ -104,20 +104,20 @@ impl Planner<'_> {
                 Some(self.move_command(instance, evacuation, self.destination(instance, from)))
             }
             // The guest was paused after its evacuation had begun.
-            Stage::Leaving { moves: true, .. } if let Some(why) = paused_blocker(self.view, instance) => {
-                Some(abandon_move(instance, evacuation, &why, self.now))
+            Stage::Leaving { moves: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
+                Some(abandon_move(instance, evacuation, &reason, self.now))
             }
             Stage::Leaving { from, moves } => match self.stop_progress(instance) {
                 StopProgress::Stopped if moves => self.depart_stopped(instance, evacuation, from),
                 StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
-                other => self.stop_command(instance, evacuation, other),
+                progress => self.stop_command(instance, evacuation, progress),
             },
-            Stage::Returning if node == evacuation.origin && open => {
+            Stage::Returning if node == evacuation.origin && is_origin_open => {
                 Some(self.arrival_command(instance, evacuation, None))
             }
             // The member is being evacuated again.
             Stage::Returning if node == evacuation.origin => Some(self.set_idle(instance, evacuation, None)),
-            Stage::Returning if !open => {
+            Stage::Returning if !is_origin_open => {
                 Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
             Stage::Returning if !self.view.is_online(node) => Some(self.leave_behind(instance, evacuation, node)),
@@ -127,19 +127,19 @@ impl Planner<'_> {
             Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failed.is_some() => {
                 Some(self.move_command(instance, evacuation, Some(evacuation.origin)))
             }
-            Stage::Returning if let Some(why) = paused_blocker(self.view, instance) => {
-                Some(abandon_move(instance, evacuation, &why, self.now))
+            Stage::Returning if let Some(reason) = paused_blocker(self.view, instance) => {
+                Some(abandon_move(instance, evacuation, &reason, self.now))
             }
             Stage::Returning => match self.stop_progress(instance) {
                 StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin),
-                other => self.stop_command(instance, evacuation, other),
+                progress => self.stop_command(instance, evacuation, progress),
             },
             // The target went offline before the guest started there. The guest starts when the target is back.
             Stage::Arrived if !instance.is_settled() && node != evacuation.origin && !self.view.is_online(node) => {
                 Some(self.leave_behind(instance, evacuation, node))
             }
             Stage::Arrived if !instance.is_settled() => None,
-            Stage::Arrived => Some(self.finish_command(instance, evacuation, open)),
+            Stage::Arrived => Some(self.finish_command(instance, evacuation, is_origin_open)),
         }
     }
 
@@ -148,30 +148,38 @@ impl Planner<'_> {
         self.view.members.get(&node).is_some_and(|member| member.duty == Duty::Active)
     }
 
-    /// Aborts a move that is no longer wanted, or whose source is offline, so that it could take minutes to fail. A
-    /// move that has reached its cutover is left to finish.
+    /// Aborts a move that has become unnecessary, or whose source is offline and would take minutes to time out. A move
+    /// that has reached its cutover is left to finish.
     fn abort_move(&self, instance: &Instance, evacuation: &Evacuation) -> Option<Command> {
-        let is_copied = |stage: Option<LiveStage>| stage.is_none_or(|stage| stage == LiveStage::Copying);
-        let moving = instance.placement.moving().filter(|moving| is_copied(moving.stage()))?;
+        let is_before_cutover = |stage: Option<LiveStage>| stage.is_none_or(|stage| stage == LiveStage::Copying);
+        let instance_move =
+            instance.placement.moving().filter(|instance_move| is_before_cutover(instance_move.stage()))?;
         let reason = match evacuation.stage {
             Stage::Leaving { from, .. } if self.accepts_instances(from) => {
                 "its member accepts instances again".to_owned()
             }
-            Stage::Returning if !self.view.is_online(moving.from) => offline_reason(self.view, moving.from),
+            Stage::Returning if !self.view.is_online(instance_move.from) => {
+                offline_reason(self.view, instance_move.from)
+            }
             Stage::Leaving { .. } | Stage::Returning | Stage::Arrived | Stage::Idle => return None,
         };
         let id = instance.id;
-        let target_epoch = moving.target_epoch;
+        let target_epoch = instance_move.target_epoch;
         Some(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: reason.into() }))
     }
 
     /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
     /// back.
     fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
-        let starts = evacuation.is_in_progress() && evacuation.starts && instance.run.intent == Intent::Stopped;
+        let must_start = evacuation.is_in_progress() && evacuation.starts && instance.run.intent == Intent::Stopped;
         let failed = Some(offline_reason(self.view, node));
-        let rest = Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() };
-        evacuate_command(instance, Some(rest), starts.then(|| (Intent::Running, StopMode::default())), self.now)
+        let idle_evacuation = Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() };
+        evacuate_command(
+            instance,
+            Some(idle_evacuation),
+            must_start.then(|| (Intent::Running, StopMode::default())),
+            self.now,
+        )
     }
 
     /// Records that the guest must not be started after its move.
@@ -182,13 +190,14 @@ impl Planner<'_> {
     /// Returns the target that was chosen for an instance when the evacuation of `from` began, if it still fits. With
     /// `None`, the leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
-        let chosen = self.destinations.of(from, instance.id)?;
+        let planned_target = self.destinations.of(from, instance.id)?;
         let request = request_elsewhere(self.view, instance).ok()?;
-        check_member(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)
+        check_member(self.view, self.liveness, &request, planned_target).is_ok().then_some(planned_target)
     }
 
-    /// Handles an instance whose guest has started, or failed to.
-    fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, open: bool) -> Command {
+    /// Ends the evacuation step of an instance whose guest has started, or has failed to start. `is_origin_open` says
+    /// whether the instance's original member accepts instances.
+    fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, is_origin_open: bool) -> Command {
         let report = instance.current_report();
         let is_down = match instance.run.intent {
             Intent::Running => instance.phase() != Some(Phase::Running),
@@ -201,11 +210,11 @@ impl Planner<'_> {
         } else {
             evacuation.failed.clone()
         };
-        let owner = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin);
+        let is_on_origin = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin);
         // The instance came back, and its user has moved it since: it now belongs where it is.
         let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
-        let moved_on = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
-        match (&failed, (owner || moved_on) && open) {
+        let was_moved_by_user = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
+        match (&failed, (is_on_origin || was_moved_by_user) && is_origin_open) {
             (None, true) => self.step_command(instance, None),
             (_, _) => {
                 self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
@@ -213,16 +222,16 @@ impl Planner<'_> {
         }
     }
 
-    fn stop_command(&self, instance: &Instance, evacuation: &Evacuation, down: StopProgress) -> Option<Command> {
-        match down {
+    fn stop_command(&self, instance: &Instance, evacuation: &Evacuation, progress: StopProgress) -> Option<Command> {
+        match progress {
             StopProgress::Stopped | StopProgress::Stopping => None,
-            StopProgress::NeedsStop(stop) => {
+            StopProgress::NeedsStop(stop_mode) => {
                 let id = instance.id;
                 let intent = Intent::Stopped;
                 let at = self.now;
-                Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }))
+                Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at }))
             }
-            StopProgress::CannotStop(why) => Some(self.set_idle(instance, evacuation, Some(why))),
+            StopProgress::CannotStop(reason) => Some(self.set_idle(instance, evacuation, Some(reason))),
         }
     }
 
@@ -251,11 +260,11 @@ impl Planner<'_> {
 
     /// Begins the move, unless it has already failed for a reason that would recur.
     fn move_command(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
-        let retries = was_interrupted(instance) && stays_running(self.view, instance);
-        if let Some(why) = &instance.pending.move_failed
-            && !retries
+        let should_retry = was_interrupted(instance) && stays_running(self.view, instance);
+        if let Some(reason) = &instance.pending.move_failed
+            && !should_retry
         {
-            return abandon_move(instance, evacuation, &why.to_string(), self.now);
+            return abandon_move(instance, evacuation, &reason.to_string(), self.now);
         }
         let plan = MovePlan {
             target: if to == Some(evacuation.origin) {
@@ -269,26 +278,33 @@ impl Planner<'_> {
         };
         let id = instance.id;
         let plan = Box::new(plan);
-        let expect = Some(instance.generation);
+        let expected_generation = Some(instance.generation);
         Command::Instance(if stays_running(self.view, instance) {
-            InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: true }
+            InstanceCommand::MoveRunning {
+                id,
+                to,
+                plan,
+                expect: expected_generation,
+                budget_ms: None,
+                may_restart: true,
+            }
         } else {
-            InstanceCommand::Move { id, to, plan, expect }
+            InstanceCommand::Move { id, to, plan, expect: expected_generation }
         })
     }
 
-    /// Handles an instance that is at its destination, or as close as it can get: starts its guest if it is meant to
-    /// run.
-    fn arrival_command(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<&str>) -> Command {
-        arrival_command(instance, evacuation, failed, self.now)
+    /// Marks an instance as arrived, and starts its guest if it is meant to run. `failure` is the reason why the
+    /// instance has not reached its destination.
+    fn arrival_command(&self, instance: &Instance, evacuation: &Evacuation, failure: Option<&str>) -> Command {
+        arrival_command(instance, evacuation, failure, self.now)
     }
 
-    fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<String>) -> Command {
-        self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
+    fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failure: Option<String>) -> Command {
+        self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() }))
     }
 
-    fn step_command(&self, instance: &Instance, to: Option<Evacuation>) -> Command {
-        evacuate_command(instance, to, None, self.now)
+    fn step_command(&self, instance: &Instance, new_evacuation: Option<Evacuation>) -> Command {
+        evacuate_command(instance, new_evacuation, None, self.now)
     }
 }
 
@@ -300,8 +316,8 @@ fn offline_reason(view: &ClusterState, node: NodeId) -> String {
 /// Whether a guest that should run has shut down by itself. After a failed move this is `false`: the guest may only
 /// have failed to start again.
 fn has_shut_down_by_itself(instance: &Instance) -> bool {
-    let is_to_run = instance.run.intent == Intent::Running && instance.is_settled();
-    if !is_to_run || instance.pending.move_failed.is_some() {
+    let should_run = instance.run.intent == Intent::Running && instance.is_settled();
+    if !should_run || instance.pending.move_failed.is_some() {
         return false;
     }
     instance.current_report().is_some_and(|report| !report.phase.runs() && !report.starts_by_itself())
@@ -321,31 +337,34 @@ fn runs_or_will_run(instance: &Instance) -> bool {
     }
 }
 
+/// Returns the command that replaces the instance's evacuation record and, if `run` is given, starts or stops its
+/// guest.
 fn evacuate_command(
     instance: &Instance,
-    to: Option<Evacuation>,
+    new_evacuation: Option<Evacuation>,
     run: Option<(Intent, StopMode)>,
-    at: Timestamp,
+    now: Timestamp,
 ) -> Command {
-    let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to, run, at };
+    let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to: new_evacuation, run, at: now };
     Command::Instance(InstanceCommand::Evacuate { id: instance.id, step: Box::new(step) })
 }
 
-fn arrival_command(instance: &Instance, evacuation: &Evacuation, failed: Option<&str>, at: Timestamp) -> Command {
+fn arrival_command(instance: &Instance, evacuation: &Evacuation, failure: Option<&str>, now: Timestamp) -> Command {
     // A guest that could not be moved may be down because its host has rebooted since.
     let is_down = instance.run.intent == Intent::Stopped || instance.is_settled() && !instance.runs();
-    let run = evacuation.starts && is_down;
-    let evacuation = Evacuation { stage: Stage::Arrived, failed: failed.map(str::to_owned), ..evacuation.clone() };
-    evacuate_command(instance, Some(evacuation), run.then(|| (Intent::Running, StopMode::default())), at)
+    let must_start = evacuation.starts && is_down;
+    let evacuation = Evacuation { stage: Stage::Arrived, failed: failure.map(str::to_owned), ..evacuation.clone() };
+    evacuate_command(instance, Some(evacuation), must_start.then(|| (Intent::Running, StopMode::default())), now)
 }
 
 /// Handles an instance that cannot be moved: it stays, and keeps running if its member is not being evacuated.
-fn abandon_move(instance: &Instance, evacuation: &Evacuation, why: &str, at: Timestamp) -> Command {
+fn abandon_move(instance: &Instance, evacuation: &Evacuation, reason: &str, now: Timestamp) -> Command {
     match evacuation.stage {
-        Stage::Returning => arrival_command(instance, evacuation, Some(why), at),
+        Stage::Returning => arrival_command(instance, evacuation, Some(reason), now),
         Stage::Leaving { .. } | Stage::Arrived | Stage::Idle => {
-            let rest = Evacuation { stage: Stage::Idle, failed: Some(why.to_owned()), ..evacuation.clone() };
-            evacuate_command(instance, Some(rest), None, at)
+            let idle_evacuation =
+                Evacuation { stage: Stage::Idle, failed: Some(reason.to_owned()), ..evacuation.clone() };
+            evacuate_command(instance, Some(idle_evacuation), None, now)
         }
     }
 }

@@ -15,26 +15,31 @@ pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String 
     }
 }
 
-/// Removes the figures on the capacity of members from a message. It takes text, because refusals are stored as text.
+/// Removes the capacity figures of members from a message. This function parses text, because refusals are stored as
+/// text.
 pub fn without_load(message: &str) -> String {
-    let figures = |part: &str| {
-        let shortage = part.find(": not enough ")? + 2;
-        let colon = part[shortage..].find(": ")?;
-        part.contains(" needed").then_some(shortage + colon)
+    let find_figures = |part: &str| {
+        let shortage_offset = part.find(": not enough ")? + 2;
+        let colon_offset = part[shortage_offset..].find(": ")?;
+        part.contains(" needed").then_some(shortage_offset + colon_offset)
     };
-    message.split("; ").map(|part| figures(part).map_or(part, |at| &part[..at])).collect::<Vec<_>>().join("; ")
+    message
+        .split("; ")
+        .map(|part| find_figures(part).map_or(part, |offset| &part[..offset]))
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Lists members with their reasons; those with the same reason are listed together.
 pub(crate) fn format_reasons(reasons: &[(MemberName, Reason)]) -> String {
-    let mut seen: BTreeMap<&Reason, usize> = BTreeMap::new();
+    let mut group_indexes: BTreeMap<&Reason, usize> = BTreeMap::new();
     let mut groups: Vec<(&Reason, Vec<&str>)> = Vec::new();
     for (member, reason) in reasons {
-        let at = *seen.entry(reason).or_insert(groups.len());
-        if at == groups.len() {
+        let index = *group_indexes.entry(reason).or_insert(groups.len());
+        if index == groups.len() {
             groups.push((reason, Vec::new()));
         }
-        groups[at].1.push(member.as_str());
+        groups[index].1.push(member.as_str());
     }
     let texts: Vec<String> =
         groups.into_iter().map(|(reason, members)| format!("{}: {reason}", members.join(", "))).collect();

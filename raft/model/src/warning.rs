@@ -5,15 +5,15 @@
 //!              \        /
 //!               Resolved                the cause is gone; if raised again, New, and the count continues
 //! ```
-//! Each [`Cause`] has one record. Producers compare their findings with the records ([`crate::decision::warning`]) and
-//! propose only differences: an unchanged problem causes no writes.
+//! Each [`Cause`] has one record. The code that detects problems compares them with the records
+//! ([`crate::decision::warning`]) and proposes only differences: an unchanged problem causes no writes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::{NodeId, ProjectName, Timestamp, WarningId};
 
-/// Type of problem.
+/// Type of problem. "Level N" is the feature level that introduced the type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     OfflineMember,
@@ -30,7 +30,7 @@ pub enum Kind {
     /// The northbound database refuses the configuration of a network, or another firewall on a host blocks its
     /// traffic.
     NetworkFailure,
-    /// Level 9: the disks below a storage pool have a fault, and it still works.
+    /// Level 9: a storage pool still works, but one of its disks has a fault.
     PoolDegraded,
     /// Level 9: a storage pool is almost full, or will be soon.
     PoolFilling,
@@ -42,15 +42,15 @@ pub enum Kind {
     BackupUnusable,
     /// Level 9: a standby copy of an instance is missing, or older than it should be.
     StandbyCopy,
-    /// Level 9: the member of an instance is offline, and no other one takes over.
+    /// Level 9: the member of an instance is offline, and no other member takes the instance over.
     Failover,
     /// Level 9: if a member were lost, others would not have the memory for all of its instances.
     FailoverMemory,
-    /// Level 9: a member has kept the disk of an instance that another one has taken over.
+    /// Level 9: a member has kept the disk of an instance that failed over to another member.
     LostDisk,
     /// Level 10: a member cannot write its audit log.
     AuditFailure,
-    /// Level 10: a member's audit log is full with the records of less than 30 days.
+    /// Level 10: a member's audit log is full, and covers less than 30 days.
     AuditRetention,
     /// Level 10: the certificate for browsers cannot be obtained, or expires soon.
     WebCertificate,
@@ -155,14 +155,15 @@ impl Kind {
 pub struct Cause {
     pub kind: Kind,
     pub project: Option<ProjectName>,
-    /// API path of the object, without `?project=`; for hosts, the facility.
+    /// API path of the object, without `?project=`. For `Kind::HostLacks`, the name of the missing facility.
     pub entity: String,
     pub node: Option<NodeId>,
 }
 
 impl Cause {
-    /// Whether the warning is raised and resolved outside the leader's warning controller: by the member itself or, for
-    /// standby copies without a member, failover and the web certificate, by their own controllers.
+    /// Whether the warning is raised and resolved outside the leader's warning controller. Warnings about failover, the
+    /// web certificate and standby copies that have no member come from their own controllers; the others come from the
+    /// affected member.
     pub fn has_own_reporter(&self) -> bool {
         match self.kind {
             Kind::HostLacks

@@ -22,43 +22,48 @@ pub(super) enum Action<T> {
     CannotMove(String),
 }
 
-/// Returns what happens to the instance. `destination` looks for another member that can take it, if that matters.
+/// Returns what happens to the instance. `find_destination` looks for a member that can take it, and is called only if
+/// the instance is meant to move.
 pub(super) fn decide_action<T>(
     view: &ClusterState,
     instance: &Instance,
     mode: Mode,
-    destination: impl FnOnce() -> Result<T, String>,
+    find_destination: impl FnOnce() -> Result<T, String>,
 ) -> Action<T> {
-    let stays = |force, why| Action::Stays { force, why };
+    let stay_action = |force, reason| Action::Stays { force, why: reason };
     // An instance that could not be created has nothing to move.
     if !instance.has_root_volume() {
-        return stays(false, None);
+        return stay_action(false, None);
     }
     let key = keys::instance::CLUSTER_EVACUATE;
-    let is_staying = |other: &&Instance| {
-        let own = key.read(view.config_value(&other.project, &other.spec, key.name()));
-        !other.has_root_volume() || mode == Mode::Own && matches!(own, "stop" | "force-stop")
+    let is_staying = |group_instance: &&Instance| {
+        let evacuate_setting = key.read(view.config_value(&group_instance.project, &group_instance.spec, key.name()));
+        !group_instance.has_root_volume() || mode == Mode::Own && matches!(evacuate_setting, "stop" | "force-stop")
     };
-    let destination = || match view.group_of(instance).instances.into_iter().find(is_staying) {
-        Some(other) => Err(format!("it shares a storage volume with instance {}, which stays", other.name)),
-        None => destination(),
+    let find_destination = || match view.group_of(instance).instances.into_iter().find(is_staying) {
+        Some(group_instance) => {
+            Err(format!("it shares a storage volume with instance {}, which stays", group_instance.name))
+        }
+        None => find_destination(),
     };
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
-        (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
-        (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
-        _ if let Some(why) = paused_blocker(view, instance) => Action::CannotMove(why),
+        (Mode::Stop, _) | (Mode::Own, "stop") => stay_action(false, None),
+        (Mode::Force, _) | (Mode::Own, "force-stop") => stay_action(true, None),
+        _ if let Some(reason) = paused_blocker(view, instance) => Action::CannotMove(reason),
         // If no member can take a paused guest, it is not shut down instead.
-        _ if view.can_move_paused(instance) => destination().map_or_else(Action::CannotMove, Action::Moves),
-        (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::CannotMove, Action::Moves),
-        (Mode::Own, _) => destination().map_or_else(|why| stays(false, Some(why)), Action::Moves),
+        _ if view.can_move_paused(instance) => find_destination().map_or_else(Action::CannotMove, Action::Moves),
+        (Mode::Migrate, _) | (Mode::Own, "migrate") => {
+            find_destination().map_or_else(Action::CannotMove, Action::Moves)
+        }
+        (Mode::Own, _) => find_destination().map_or_else(|reason| stay_action(false, Some(reason)), Action::Moves),
     }
 }
 
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
 pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option<String> {
     if view.can_move_paused(instance) && stays_running(view, instance) {
-        let volume = view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
-        return view.paused_migration_blocker(instance).or_else(|| volume.as_deref().map(paused_refusal));
+        let volume_blocker = view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
+        return view.paused_migration_blocker(instance).or_else(|| volume_blocker.as_deref().map(paused_refusal));
     }
     let is_paused = |candidate: &&Instance| {
         if candidate.is_settled() {
@@ -67,11 +72,14 @@ pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option
             candidate.run.intent == Intent::Frozen
         }
     };
-    let paused = view.group_of(instance).instances.into_iter().find(is_paused)?;
-    Some(if paused.id == instance.id {
+    let paused_instance = view.group_of(instance).instances.into_iter().find(is_paused)?;
+    Some(if paused_instance.id == instance.id {
         "it is paused, and a move would discard its memory: resume or stop it first".to_owned()
     } else {
-        format!("it shares a storage volume with instance {}, which is paused: resume or stop that first", paused.name)
+        format!(
+            "it shares a storage volume with instance {}, which is paused: resume or stop that first",
+            paused_instance.name
+        )
     })
 }
 
@@ -80,27 +88,28 @@ pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Res
     if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
-    let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
-    if let Some(why) = view.volume_move_blocker(instance, &carried, None)
+    let moving_volumes = view.volumes_to_move(instance, &instance.project, &instance.spec);
+    if let Some(reason) = view.volume_move_blocker(instance, &moving_volumes, None)
         && !view.group_of(instance).has_several_instances()
     {
-        return Err(why);
+        return Err(reason);
     }
-    let not = instance.placement.owner().map(|(node, _)| node);
+    let current_owner = instance.placement.owner().map(|(node, _)| node);
     // Prefer a member with a standby copy, as the move itself does: see `basalt_migration::source::vm`.
-    let near = view.standbys_of(instance.id).next();
+    let standby_member = view.standbys_of(instance.id).next();
     let request = Request {
         target: target_elsewhere(&instance.target),
-        preferred_member: near,
-        excluded_member: not,
+        preferred_member: standby_member,
+        excluded_member: current_owner,
         ..Request::of(view, instance)
     }
-    .with_volumes(&carried);
+    .with_volumes(&moving_volumes);
     let may_restart = !view.can_move_paused(instance);
     Ok(if stays_running(view, instance) { request.for_live_migration(view, instance, may_restart) } else { request })
 }
 
-/// Returns the target for an instance, or its copy, that cannot be on its own member.
+/// Returns the placement target for an instance, or its copy, that must leave its member: a target that names one
+/// member is widened to any member.
 pub(crate) fn target_elsewhere(target: &Target) -> Target {
     match target {
         Target::Any | Target::Member(_) => Target::Any,
@@ -115,25 +124,27 @@ pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
 
 /// Says why an instance cannot return to `origin`.
 pub(super) fn return_blocker(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
-    if let Some(why) = paused_blocker(view, instance) {
-        return Some(why);
+    if let Some(reason) = paused_blocker(view, instance) {
+        return Some(reason);
     }
     if view.can_move_paused(instance)
         && let Some(member) = view.members.get(&origin)
-        && let Err(why) =
+        && let Err(reason) =
             filter::check_vm_can_resume(member, &Request::of(view, instance).for_live_migration(view, instance, false))
     {
-        return Some(paused_refusal(&format!("{}: {why}", member.name)));
+        return Some(paused_refusal(&format!("{}: {reason}", member.name)));
     }
     let group = view.group_of(instance);
     if !group.has_several_instances() {
         return view.volume_move_blocker(instance, &view.volumes_of(instance), Some(origin));
     }
-    let stays = |other: &&&Instance| other.pending.evacuation.as_ref().is_none_or(|own| own.origin != origin);
-    match group.instances.iter().find(stays) {
-        Some(other) => Some(format!(
+    let has_other_origin = |group_instance: &&&Instance| {
+        group_instance.pending.evacuation.as_ref().is_none_or(|evacuation| evacuation.origin != origin)
+    };
+    match group.instances.iter().find(has_other_origin) {
+        Some(group_instance) => Some(format!(
             "it shares a storage volume with instance {}, which belongs to another member: detach it there",
-            other.name
+            group_instance.name
         )),
         None => group.volumes.iter().find_map(|volume| view.name_conflict(origin, volume)),
     }

@@ -1,4 +1,5 @@
-//! Starts to move or stop the instances of an evacuation or restore, in batches of `cluster.evacuation_parallelism`.
+//! Starts to move or stop the instances of an order (a request to evacuate or restore a member), in batches of
+//! `cluster.evacuation_parallelism`.
 
 use std::collections::BTreeSet;
 
@@ -17,92 +18,99 @@ use super::{Planner, evacuate_command, runs_or_will_run};
 impl Planner<'_> {
     /// Returns the steps for the instances in the current batch.
     pub(super) fn batch_commands(&self, member: &Member, order: Order) -> Vec<Command> {
-        let mut under_way = Vec::new();
-        let mut waiting = Vec::new();
+        let mut busy_instances = Vec::new();
+        let mut waiting_instances = Vec::new();
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
-            let next = match order.task {
+            let next_action = match order.task {
                 Task::Evacuate(_) => next_for_evacuation(self.view, member, order, instance),
                 Task::Restore => next_for_restore(self.view, member, order, instance),
             };
-            match next {
+            match next_action {
                 Next::Nothing => {}
-                Next::Wait => under_way.push(instance),
-                Next::Begin => waiting.push(instance),
+                Next::Wait => busy_instances.push(instance),
+                Next::Begin => waiting_instances.push(instance),
             }
         }
-        if under_way.is_empty() && waiting.is_empty() {
+        if busy_instances.is_empty() && waiting_instances.is_empty() {
             return vec![Command::Member(MemberCommand::OrderDone { id: member.id, at: order.at })];
         }
-        let free = EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(under_way.len());
+        let free_slots = EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(busy_instances.len());
         // The instances of a group wait for each other, so the limit must not separate them.
-        let due = waiting.iter().take(free).chain(&under_way).flat_map(|i| self.view.group_of(i).instances);
-        let due: BTreeSet<_> = due.map(|instance| instance.id).collect();
-        waiting.retain(|instance| due.contains(&instance.id));
-        if waiting.is_empty() || !self.view.is_online(member.id) {
+        let batch_instances = waiting_instances
+            .iter()
+            .take(free_slots)
+            .chain(&busy_instances)
+            .flat_map(|i| self.view.group_of(i).instances);
+        let batch_ids: BTreeSet<_> = batch_instances.map(|instance| instance.id).collect();
+        waiting_instances.retain(|instance| batch_ids.contains(&instance.id));
+        if waiting_instances.is_empty() || !self.view.is_online(member.id) {
             // While the member is offline, every move from or to it would fail.
             return Vec::new();
         }
         match order.task {
-            Task::Evacuate(mode) => self.leave_commands(member, order.at, mode, &under_way, &waiting),
-            Task::Restore => waiting.into_iter().filter_map(|i| self.begin_return(member, order, i)).collect(),
+            Task::Evacuate(mode) => self.leave_commands(member, order.at, mode, &busy_instances, &waiting_instances),
+            Task::Restore => {
+                waiting_instances.into_iter().filter_map(|i| self.begin_return(member, order, i)).collect()
+            }
         }
     }
 
+    /// Returns the first evacuation step for each of `waiting_instances`.
     fn leave_commands(
         &self,
         member: &Member,
-        order: Timestamp,
+        ordered_at: Timestamp,
         mode: Mode,
-        under_way: &[&Instance],
-        waiting: &[&Instance],
+        busy_instances: &[&Instance],
+        waiting_instances: &[&Instance],
     ) -> Vec<Command> {
         // Instances of earlier batches that have not left yet also need capacity.
         let is_leaving = |instance: &&Instance| {
-            let is_here = matches!(instance.placement, Placement::On { node, .. } if node == member.id);
-            is_here && instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away)
+            let is_on_member = matches!(instance.placement, Placement::On { node, .. } if node == member.id);
+            is_on_member && instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away)
         };
-        let earlier: Vec<&Instance> = under_way.iter().copied().filter(is_leaving).collect();
-        let all = [&earlier[..], waiting].concat();
-        let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &all);
-        let instance_actions = all.iter().zip(requests).map(|(instance, request)| {
-            let chosen = self.destinations.of(member.id, instance.id);
-            decide_action(self.view, instance, mode, || chooser.find(instance, &request?, chosen))
+        let leaving_instances: Vec<&Instance> = busy_instances.iter().copied().filter(is_leaving).collect();
+        let instances = [&leaving_instances[..], waiting_instances].concat();
+        let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &instances);
+        let instance_actions = instances.iter().zip(requests).map(|(instance, request)| {
+            let planned_target = self.destinations.of(member.id, instance.id);
+            decide_action(self.view, instance, mode, || chooser.find(instance, &request?, planned_target))
         });
         let instance_actions: Vec<Action<NodeId>> = instance_actions.collect();
-        let current_batch = all.into_iter().zip(instance_actions).skip(earlier.len());
+        let current_batch = instances.into_iter().zip(instance_actions).skip(leaving_instances.len());
         current_batch
-            .map(|(instance, instance_action)| self.leave_command(member.id, order, instance, &instance_action))
+            .map(|(instance, instance_action)| self.leave_command(member.id, ordered_at, instance, &instance_action))
             .collect()
     }
 
     fn leave_command(
         &self,
         from: NodeId,
-        order: Timestamp,
+        ordered_at: Timestamp,
         instance: &Instance,
         instance_action: &Action<NodeId>,
     ) -> Command {
-        let runs = runs_or_will_run(instance);
-        let base = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
+        let is_running = runs_or_will_run(instance);
+        let previous_evacuation = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
             origin: from,
             target: instance.target.clone(),
             starts: false,
             stage: Stage::Idle,
-            order,
+            order: ordered_at,
             failed: None,
         });
         // An instance that an earlier order stopped here must still run in the end.
-        let starts = runs || base.starts && base.origin == from;
-        let evacuation = Evacuation { starts, order, failed: None, ..base };
-        let stop = |force| runs.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
+        let starts = is_running || previous_evacuation.starts && previous_evacuation.origin == from;
+        let evacuation = Evacuation { starts, order: ordered_at, failed: None, ..previous_evacuation };
+        let stop_request = |force| is_running.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
         let (evacuation, run) = match instance_action {
-            Action::CannotMove(why) => (Evacuation { failed: Some(why.clone()), ..evacuation }, None),
+            Action::CannotMove(reason) => (Evacuation { failed: Some(reason.clone()), ..evacuation }, None),
             Action::Moves(_) => {
-                let run = if stays_running(self.view, instance) { None } else { stop(false) };
+                let run = if stays_running(self.view, instance) { None } else { stop_request(false) };
                 (Evacuation { stage: Stage::Leaving { from, moves: true }, ..evacuation }, run)
             }
-            Action::Stays { force, .. } if runs => {
-                (Evacuation { stage: Stage::Leaving { from, moves: false }, ..evacuation }, stop(*force))
+            Action::Stays { force, .. } if is_running => {
+                (Evacuation { stage: Stage::Leaving { from, moves: false }, ..evacuation }, stop_request(*force))
             }
             Action::Stays { .. } => (evacuation, None),
         };
@@ -110,24 +118,24 @@ impl Planner<'_> {
     }
 
     fn begin_return(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
-        let present = instance.pending.evacuation.as_ref()?;
+        let previous_evacuation = instance.pending.evacuation.as_ref()?;
         let (owner, _) = instance.placement.owner()?;
-        let evacuation = Evacuation { order: order.at, failed: None, ..present.clone() };
+        let evacuation = Evacuation { order: order.at, failed: None, ..previous_evacuation.clone() };
         if owner == member.id {
             return Some(self.arrival_command(instance, &evacuation, None));
         }
         if !self.view.is_online(owner) {
             return Some(self.leave_behind(instance, &evacuation, owner));
         }
-        if let Some(why) = return_blocker(self.view, instance, member.id) {
-            return Some(self.set_idle(instance, &evacuation, Some(why)));
+        if let Some(reason) = return_blocker(self.view, instance, member.id) {
+            return Some(self.set_idle(instance, &evacuation, Some(reason)));
         }
-        let runs = runs_or_will_run(instance);
-        let stops = runs && !stays_running(self.view, instance);
-        let run = stops.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
+        let is_running = runs_or_will_run(instance);
+        let must_stop = is_running && !stays_running(self.view, instance);
+        let run = must_stop.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
         Some(evacuate_command(
             instance,
-            Some(Evacuation { stage: Stage::Returning, starts: runs, ..evacuation }),
+            Some(Evacuation { stage: Stage::Returning, starts: is_running, ..evacuation }),
             run,
             self.now,
         ))

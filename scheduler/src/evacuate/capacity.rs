@@ -1,9 +1,9 @@
 //! Finds members with capacity for the instances of an evacuated member.
 //!
-//! [`Destinations`] are chosen for all of them when the evacuation begins, each based on the capacity that the earlier
-//! ones leave, as in the forecast. When an instance is evacuated, it moves there unless that member can no longer
-//! accept it. Choosing only at that point would follow every load fluctuation, and all instances that leave at the same
-//! time would go to the same member.
+//! [`Destinations`] are chosen for all instances when the evacuation begins. Each choice accounts for the capacity that
+//! the earlier choices use, as in the forecast. An instance moves to its destination unless that member has become
+//! unable to accept it. Choosing just before each move would follow every load fluctuation, and would send all
+//! instances that leave at the same time to the same member.
 
 use std::collections::BTreeMap;
 
@@ -27,27 +27,30 @@ pub struct Destinations(BTreeMap<NodeId, PlannedTargets>);
 struct PlannedTargets {
     /// The time of the evacuation order for which the targets were chosen.
     order: Timestamp,
-    owners: BTreeMap<InstanceId, NodeId>,
+    targets: BTreeMap<InstanceId, NodeId>,
 }
 
 impl Destinations {
     /// Chooses the targets for evacuations that have begun, and forgets those of evacuations that have ended.
     pub(super) fn update(&mut self, view: &ClusterState, liveness: &dyn Liveness) {
-        let order = |member: &Member| member.order.filter(|order| matches!(order.task, Task::Evacuate(_)));
-        self.0.retain(|node, chosen| {
-            let present = view.members.get(node).and_then(order);
-            present.is_some_and(|order| order.at == chosen.order)
+        let evacuation_order = |member: &Member| member.order.filter(|order| matches!(order.task, Task::Evacuate(_)));
+        self.0.retain(|node, planned_targets| {
+            let current_order = view.members.get(node).and_then(evacuation_order);
+            current_order.is_some_and(|order| order.at == planned_targets.order)
         });
         for member in view.members.values() {
-            let Some(Order { task: Task::Evacuate(mode), at }) = order(member) else { continue };
+            let Some(Order { task: Task::Evacuate(mode), at: ordered_at }) = evacuation_order(member) else { continue };
             self.0.entry(member.id).or_insert_with(|| {
-                let moves = |(instance, instance_action): (&Instance, Action<NodeId>)| match instance_action {
+                let move_target = |(instance, instance_action): (&Instance, Action<NodeId>)| match instance_action {
                     Action::Moves(to) => Some((instance.id, to)),
                     Action::Stays { .. } | Action::CannotMove(_) => None,
                 };
                 PlannedTargets {
-                    order: at,
-                    owners: instance_actions(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
+                    order: ordered_at,
+                    targets: instance_actions(view, liveness, member.id, mode)
+                        .into_iter()
+                        .filter_map(move_target)
+                        .collect(),
                 }
             });
         }
@@ -55,7 +58,7 @@ impl Destinations {
 
     /// Returns the target for an instance on `node`.
     pub(super) fn of(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
-        self.0.get(&node)?.owners.get(&id).copied()
+        self.0.get(&node)?.targets.get(&id).copied()
     }
 }
 
@@ -69,18 +72,20 @@ pub(super) fn instance_actions<'a>(
     let instances: Vec<&Instance> =
         view.undeleted_instances_on(node).filter(|i| i.placement.moving().is_none()).collect();
     let (mut chooser, requests) = TargetChooser::new(view, liveness, &instances);
-    let all = instances.into_iter().zip(requests);
-    all.map(|(instance, request)| {
-        let planned = view.planned_member(instance);
-        (instance, decide_action(view, instance, mode, || chooser.find(instance, &request?, planned)))
-    })
-    .collect()
+    let instance_requests = instances.into_iter().zip(requests);
+    instance_requests
+        .map(|(instance, request)| {
+            let planned_target = view.planned_member(instance);
+            (instance, decide_action(view, instance, mode, || chooser.find(instance, &request?, planned_target)))
+        })
+        .collect()
 }
 
 /// The remaining capacity of the members, while targets are chosen for one instance after another.
 pub(super) struct TargetChooser<'a> {
     capacity: ClusterCapacity<'a>,
-    /// The targets of instances that share storage volumes, by the first of each group.
+    /// The targets of instances that share storage volumes, keyed by the first instance of each group. An error
+    /// explains why the group has no target.
     groups: BTreeMap<InstanceId, Result<NodeId, String>>,
 }
 
@@ -96,41 +101,45 @@ impl<'a> TargetChooser<'a> {
         (TargetChooser { capacity: ClusterCapacity::new(view, liveness, &movable), groups: BTreeMap::new() }, requests)
     }
 
-    /// Returns the target member for an instance: `chosen` if it still has capacity, otherwise the best one.
+    /// Returns the target member for an instance: `planned_target` if it still has capacity, otherwise the best member.
     pub(super) fn find(
         &mut self,
         instance: &Instance,
         request: &Request,
-        chosen: Option<NodeId>,
+        planned_target: Option<NodeId>,
     ) -> Result<NodeId, String> {
         let TargetChooser { capacity, groups } = self;
         let group = capacity.view.group_of(instance);
         if group.has_several_instances() {
-            let allocate = || allocate_group(capacity, &group.instances, chosen.or(request.preferred_member));
+            let allocate = || allocate_group(capacity, &group.instances, planned_target.or(request.preferred_member));
             return groups.entry(group.first().id).or_insert_with(allocate).clone();
         }
-        let is_free = |candidate: &Candidate<'_>| filter::check(capacity.view, candidate, request).is_ok();
-        let kept =
-            capacity.candidates.iter().position(|candidate| Some(candidate.member.id) == chosen && is_free(candidate));
-        let at = match kept {
-            Some(at) => at,
-            None => choose(capacity, request).map_err(|why| why.to_string())?,
+        let has_capacity = |candidate: &Candidate<'_>| filter::check(capacity.view, candidate, request).is_ok();
+        let planned_index = capacity
+            .candidates
+            .iter()
+            .position(|candidate| Some(candidate.member.id) == planned_target && has_capacity(candidate));
+        let index = match planned_index {
+            Some(index) => index,
+            None => choose(capacity, request).map_err(|reason| reason.to_string())?,
         };
-        capacity.allocate(at, request);
-        Ok(capacity.candidates[at].member.id)
+        capacity.allocate(index, request);
+        Ok(capacity.candidates[index].member.id)
     }
 }
 
-/// Returns one target for all `instances`: `preferred` if it has capacity.
+/// Returns one target for all `instances`: `preferred_target` if it has capacity.
 fn allocate_group(
     capacity: &mut ClusterCapacity<'_>,
     instances: &[&Instance],
-    preferred: Option<NodeId>,
+    preferred_target: Option<NodeId>,
 ) -> Result<NodeId, String> {
-    let refusal = |why: String| format!("the instances that share its storage volumes cannot move together: {why}");
-    let request =
-        |i: &&Instance| request_elsewhere(capacity.view, i).map_err(|why| refusal(format!("{}: {why}", i.name)));
-    let requests = instances.iter().map(request).collect::<Result<Vec<_>, _>>()?;
-    let rank = |node| Some(u64::from(Some(node) != preferred));
-    group::allocate(capacity, &requests, rank).map_err(|reasons| refusal(reasons.join("; ")))
+    let format_refusal =
+        |reason: String| format!("the instances that share its storage volumes cannot move together: {reason}");
+    let make_request = |i: &&Instance| {
+        request_elsewhere(capacity.view, i).map_err(|reason| format_refusal(format!("{}: {reason}", i.name)))
+    };
+    let requests = instances.iter().map(make_request).collect::<Result<Vec<_>, _>>()?;
+    let rank_member = |node| Some(u64::from(Some(node) != preferred_target));
+    group::allocate(capacity, &requests, rank_member).map_err(|reasons| format_refusal(reasons.join("; ")))
 }

@@ -11,17 +11,17 @@ use super::capacity::instance_actions;
 use super::{offline_reason, runs_or_will_run};
 use crate::{Request, filter};
 
-/// Whether a VM can be migrated live is only known when source and target try it.
+/// Note for a running VM: whether it can be migrated live is only known when source and target try it.
 const MAY_RESTART: &str = "it is shut down and restarted if live migration is not possible";
-/// The memory of the guest is lost, so it cannot stay paused.
+/// Note for a paused guest that is shut down: its memory is lost, so it cannot stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
 
 const STAYS_PAUSED: &str = "it stays paused, and keeps its memory";
 
-/// The final copy of a shared volume needs all instances that use it to be stopped.
+/// Note for an instance group: the final copy of a volume needs all instances that use it to be stopped.
 const MOVES_WITH_GROUP: &str = "it moves together with the instances that share its storage volumes";
 
-/// For a guest that the evacuation has only stopped on its member.
+/// Note for a guest that the evacuation has stopped on its member without moving it.
 const STARTS_AGAIN: &str = "it starts again";
 
 /// What happens to a guest.
@@ -42,12 +42,12 @@ pub struct Forecast {
     /// Its target member; `None` if it stays.
     pub to: Option<NodeId>,
     pub guest: GuestEffect,
-    /// Why it stays although it should move, and why its guest does not continue uninterrupted.
+    /// Why the instance stays although it should move, or why its guest is interrupted.
     pub why: Option<String>,
 }
 
-/// Returns what an evacuation of `node` would do to its instances. Each destination takes the earlier ones into account.
-/// Instances that are being moved already are left out.
+/// Returns what an evacuation of `node` would do to its instances. Each destination takes the earlier ones into
+/// account. Instances that are already being moved are left out.
 pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode: Mode) -> Vec<Forecast> {
     // Mark the member as evacuated, because the spread over failure domains depends on which members accept instances.
     let mut state = view.clone();
@@ -63,8 +63,8 @@ pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode
 
 /// Returns what a restore of `node` would do to the instances that an evacuation has moved away or stopped.
 pub fn forecast_return(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
-    let present = view.instances.values().filter(|instance| instance.run.intent != Intent::Deleted);
-    present.filter_map(|instance| forecast_instance_return(view, instance, node)).collect()
+    let undeleted_instances = view.instances.values().filter(|instance| instance.run.intent != Intent::Deleted);
+    undeleted_instances.filter_map(|instance| forecast_instance_return(view, instance, node)).collect()
 }
 
 fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
@@ -74,13 +74,13 @@ fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: Node
         let instance_action = return_blocker(view, instance, node).map_or(Action::Moves(node), Action::CannotMove);
         return Some(forecast_action(view, instance, instance_action));
     }
-    let guest = if runs_or_will_run(instance) { GuestEffect::KeepsRunning } else { GuestEffect::Down };
-    let why = if owner == node {
-        (evacuation.starts && guest == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
+    let guest_effect = if runs_or_will_run(instance) { GuestEffect::KeepsRunning } else { GuestEffect::Down };
+    let reason = if owner == node {
+        (evacuation.starts && guest_effect == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
         Some(offline_reason(view, owner))
     };
-    Some(Forecast { id: instance.id, to: None, guest, why })
+    Some(Forecast { id: instance.id, to: None, guest: guest_effect, why: reason })
 }
 
 /// Explains why a running VM cannot continue on the member that it moves to.
@@ -90,37 +90,41 @@ fn target_obstacle(view: &ClusterState, instance: &Instance, instance_action: &A
         return None;
     }
     let target = view.members.get(to)?;
-    let why =
+    let reason =
         filter::check_vm_can_resume(target, &Request::of(view, instance).for_live_migration(view, instance, true))
             .err()?;
-    Some(format!("{}: {why}", target.name))
+    Some(format!("{}: {reason}", target.name))
 }
 
 fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Action<NodeId>) -> Forecast {
-    let volume = || view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
-    let blocker = if runs_or_will_run(instance) { view.live_migration_blocker(instance).or_else(volume) } else { None };
+    let find_volume_blocker = || view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
+    let blocker = if runs_or_will_run(instance) {
+        view.live_migration_blocker(instance).or_else(find_volume_blocker)
+    } else {
+        None
+    };
     let blocker = view.group_of(instance).has_several_instances().then(|| MOVES_WITH_GROUP.to_owned()).or(blocker);
     let blocker = blocker.or_else(|| target_obstacle(view, instance, &instance_action));
-    let guest = match &instance_action {
+    let guest_effect = match &instance_action {
         _ if !runs_or_will_run(instance) => GuestEffect::Down,
         Action::Moves(_) if stays_running(view, instance) && blocker.is_none() => GuestEffect::KeepsRunning,
         Action::Moves(_) | Action::Stays { .. } => GuestEffect::Stops,
         Action::CannotMove(_) => GuestEffect::KeepsRunning,
     };
-    let (to, why) = match instance_action {
+    let (to, reason) = match instance_action {
         Action::Moves(to) if view.can_move_paused(instance) => (Some(to), Some(STAYS_PAUSED.to_owned())),
         Action::Moves(to) => {
-            let may_restart = guest == GuestEffect::KeepsRunning && instance.spec.kind == Kind::VirtualMachine;
+            let may_restart = guest_effect == GuestEffect::KeepsRunning && instance.spec.kind == Kind::VirtualMachine;
             (Some(to), blocker.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
-        Action::Stays { why, .. } => (None, why),
-        Action::CannotMove(why) => (None, Some(why)),
+        Action::Stays { why: reason, .. } => (None, reason),
+        Action::CannotMove(reason) => (None, Some(reason)),
     };
-    let runs_again = guest == GuestEffect::Stops && instance.phase() == Some(Phase::Frozen);
-    let why = if runs_again {
-        Some(why.map_or_else(|| RUNS_AGAIN.to_owned(), |why| format!("{why}; {RUNS_AGAIN}")))
+    let loses_paused_state = guest_effect == GuestEffect::Stops && instance.phase() == Some(Phase::Frozen);
+    let reason = if loses_paused_state {
+        Some(reason.map_or_else(|| RUNS_AGAIN.to_owned(), |reason| format!("{reason}; {RUNS_AGAIN}")))
     } else {
-        why
+        reason
     };
-    Forecast { id: instance.id, to, guest, why }
+    Forecast { id: instance.id, to, guest: guest_effect, why: reason }
 }

@@ -1,4 +1,5 @@
-//! Instances that share storage volumes: each is stopped, and then the move of the first one takes all of them.
+//! Evacuates instances that share storage volumes. Each instance of the group is stopped, and then the move of the
+//! first instance takes the whole group along.
 
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{Instance, Intent};
@@ -18,25 +19,27 @@ impl Planner<'_> {
         ordered_member: NodeId,
     ) -> Option<Command> {
         let group = self.view.group_of(instance);
-        let returns = evacuation.stage == Stage::Returning;
-        let mut are_down = true;
-        for other in group.instances.iter().filter(|other| other.id != instance.id) {
-            match self.is_stopped_for_move(other, evacuation.stage, ordered_member) {
-                Ok(is_down) => are_down &= is_down,
-                Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
+        let is_returning = evacuation.stage == Stage::Returning;
+        let mut are_others_stopped = true;
+        for other_instance in group.instances.iter().filter(|other_instance| other_instance.id != instance.id) {
+            match self.is_stopped_for_move(other_instance, evacuation.stage, ordered_member) {
+                Ok(is_stopped) => are_others_stopped &= is_stopped,
+                Err(reason) => return Some(abandon_move(instance, evacuation, &reason, self.now)),
             }
         }
-        if !are_down || group.first().id != instance.id {
+        if !are_others_stopped || group.first().id != instance.id {
             return None;
         }
-        let to = if returns {
+        let to = if is_returning {
             Some(ordered_member)
         } else if group.has_several_instances() {
             let (mut chooser, _) = TargetChooser::new(self.view, self.liveness, &group.instances);
-            let chosen = self.destinations.of(ordered_member, instance.id);
-            match request_elsewhere(self.view, instance).and_then(|request| chooser.find(instance, &request, chosen)) {
+            let planned_target = self.destinations.of(ordered_member, instance.id);
+            match request_elsewhere(self.view, instance)
+                .and_then(|request| chooser.find(instance, &request, planned_target))
+            {
                 Ok(to) => Some(to),
-                Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
+                Err(reason) => return Some(abandon_move(instance, evacuation, &reason, self.now)),
             }
         } else {
             self.destination(instance, ordered_member)
@@ -44,20 +47,29 @@ impl Planner<'_> {
         Some(self.move_command(instance, evacuation, to))
     }
 
-    /// Whether another instance of a group is stopped for the same move. The error says that it never will be.
-    fn is_stopped_for_move(&self, other: &Instance, stage: Stage, ordered_member: NodeId) -> Result<bool, String> {
-        let own = other.pending.evacuation.as_ref();
-        let is_affected = stage != Stage::Returning || own.is_some_and(|own| own.origin == ordered_member);
+    /// Whether another instance of a group is stopped for the same move. Returns an error if that instance will never
+    /// join the move.
+    fn is_stopped_for_move(
+        &self,
+        other_instance: &Instance,
+        stage: Stage,
+        ordered_member: NodeId,
+    ) -> Result<bool, String> {
+        let evacuation = other_instance.pending.evacuation.as_ref();
+        let is_affected =
+            stage != Stage::Returning || evacuation.is_some_and(|evacuation| evacuation.origin == ordered_member);
         let order = self.view.members.get(&ordered_member).and_then(|member| member.order);
         let will_begin = order.is_some_and(|order| {
-            own.is_none_or(|own| own.order != order.at && matches!(own.stage, Stage::Idle | Stage::Arrived))
+            evacuation.is_none_or(|evacuation| {
+                evacuation.order != order.at && matches!(evacuation.stage, Stage::Idle | Stage::Arrived)
+            })
         });
-        if other.run.intent == Intent::Deleted || is_affected && will_begin {
+        if other_instance.run.intent == Intent::Deleted || is_affected && will_begin {
             Ok(false)
-        } else if is_affected && own.is_some_and(|own| own.stage == stage) {
-            Ok(matches!(self.stop_progress(other), StopProgress::Stopped))
+        } else if is_affected && evacuation.is_some_and(|evacuation| evacuation.stage == stage) {
+            Ok(matches!(self.stop_progress(other_instance), StopProgress::Stopped))
         } else {
-            Err(format!("it shares a storage volume with instance {}, which could not be moved", other.name))
+            Err(format!("it shares a storage volume with instance {}, which could not be moved", other_instance.name))
         }
     }
 }

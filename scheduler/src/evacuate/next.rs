@@ -5,7 +5,7 @@ use basalt_model::instance::{Instance, Placement};
 use basalt_model::member::Member;
 use basalt_model::{ClusterState, Timestamp};
 
-/// Next action for one instance under an order.
+/// Next action for one instance under an order, that is, a request to evacuate or restore a member.
 pub(super) enum Next {
     Nothing,
     /// The instance is busy with this order or another operation.
@@ -18,13 +18,15 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     if instance.placement.moving_to(member.id).is_some() {
         return Next::Wait;
     }
-    let here = instance.placement.owner().is_some_and(|(node, _)| node == member.id);
+    let is_on_member = instance.placement.owner().is_some_and(|(node, _)| node == member.id);
     match &instance.pending.evacuation {
-        Some(evacuation) if evacuation.is_in_progress() && (here || evacuation.order == order.at) => return Next::Wait,
+        Some(evacuation) if evacuation.is_in_progress() && (is_on_member || evacuation.order == order.at) => {
+            return Next::Wait;
+        }
         Some(evacuation) if evacuation.order == order.at => return Next::Nothing,
-        Some(_) | None if !here => return Next::Nothing,
-        // A restore is still in progress for this instance, and its callers must first see that the instance has
-        // returned.
+        Some(_) | None if !is_on_member => return Next::Nothing,
+        // A restore is still in progress for this instance. The clients that wait for the restore must first see that
+        // the instance has returned.
         Some(evacuation) if is_restoring(view, evacuation.order) => return Next::Wait,
         Some(_) | None => {}
     }
@@ -50,8 +52,8 @@ pub(super) fn next_for_restore(view: &ClusterState, member: &Member, order: Orde
     }
 }
 
-/// Whether the order that was given at `at` is a restore that is in progress on an online member.
-fn is_restoring(view: &ClusterState, at: Timestamp) -> bool {
-    let is_that_restore = |order: Order| order.at == at && order.task == Task::Restore;
-    view.members.values().any(|member| view.is_online(member.id) && member.order.is_some_and(is_that_restore))
+/// Whether the order that was given at `ordered_at` is a restore that is in progress on an online member.
+fn is_restoring(view: &ClusterState, ordered_at: Timestamp) -> bool {
+    let is_matching_restore = |order: Order| order.at == ordered_at && order.task == Task::Restore;
+    view.members.values().any(|member| view.is_online(member.id) && member.order.is_some_and(is_matching_restore))
 }

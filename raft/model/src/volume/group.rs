@@ -51,33 +51,34 @@ impl ClusterState {
         self.volumes_to_move(instance, &instance.project, &instance.spec)
     }
 
-    /// Returns the group of an instance. Below level 10, that is the instance alone.
+    /// Returns the group of an instance. Below feature level 10, the group is the instance alone.
     pub fn group_of<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
         self.group_among(instance, |_| true)
     }
 
-    /// Returns the group that an instance forms with those that are `included`.
+    /// Returns the group of an instance, limited to the other instances for which `is_included` returns true.
     pub(crate) fn group_among<'a>(
         &'a self,
         instance: &'a Instance,
-        included: impl Fn(&Instance) -> bool,
+        is_included: impl Fn(&Instance) -> bool,
     ) -> InstanceGroup<'a> {
         if self.feature_level < LEVEL_10 || self.volumes.is_empty() {
             return InstanceGroup::alone(instance);
         }
         let mut instances = BTreeMap::from([(instance.id, instance)]);
         let mut volumes = BTreeMap::new();
-        let mut pending = self.volumes_of(instance);
-        while let Some(volume) = pending.pop() {
+        let mut unvisited_volumes = self.volumes_of(instance);
+        while let Some(volume) = unvisited_volumes.pop() {
             if volumes.insert(volume.id, volume).is_some() {
                 continue;
             }
             // An instance that is not placed yet has no data, and will be placed where the volume is.
-            let is_there = |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
-            for user in self.instances_using(volume).filter(is_there) {
-                if !instances.contains_key(&user.id) && included(user) {
+            let is_on_volume_owner =
+                |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
+            for user in self.instances_using(volume).filter(is_on_volume_owner) {
+                if !instances.contains_key(&user.id) && is_included(user) {
                     instances.insert(user.id, user);
-                    pending.extend(self.volumes_of(user));
+                    unvisited_volumes.extend(self.volumes_of(user));
                 }
             }
         }
@@ -86,8 +87,8 @@ impl ClusterState {
 
     /// Returns the instances and volumes that the move of an instance commits together, including that instance.
     pub fn moving_group<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
-        let others = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
-        let mut instances: Vec<&Instance> = others.chain([instance]).collect();
+        let other_instances = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
+        let mut instances: Vec<&Instance> = other_instances.chain([instance]).collect();
         instances.sort_by_key(|instance| instance.id);
         let mut volumes: Vec<&CustomVolume> = instances.iter().flat_map(|i| self.volumes_moving_with(i.id)).collect();
         volumes.sort_by_key(|volume| volume.id);

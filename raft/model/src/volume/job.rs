@@ -9,7 +9,8 @@ use crate::{SnapshotId, VolumeId};
 /// A job in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
-    /// Higher than that of the volume's earlier jobs, and never 0. For a root volume, the number of its instance's request.
+    /// Higher than the numbers of the volume's earlier jobs, and never 0. For a root volume, this is the number of the
+    /// restore or refresh request that is recorded in the instance.
     pub number: u64,
     pub work: Work,
 }
@@ -42,7 +43,7 @@ pub struct CopyOf {
     pub point: Option<SnapshotId>,
     /// Snapshots to include, oldest first: the id in the source, and the id in the copy.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
-    /// Whether the copy takes the place of its source, which is deleted then.
+    /// Whether the copy replaces its source, which is deleted afterwards.
     pub moves: bool,
 }
 
@@ -74,7 +75,7 @@ impl From<&instance::CopyOf> for CopyOf {
 impl CopyOf {
     /// Whether the copy reads this snapshot of its source.
     pub(crate) fn reads_snapshot(&self, snapshot: SnapshotId) -> bool {
-        self.point == Some(snapshot) || self.snapshots.iter().any(|(old, _)| *old == snapshot)
+        self.point == Some(snapshot) || self.snapshots.iter().any(|(source_id, _)| *source_id == snapshot)
     }
 }
 
@@ -112,7 +113,9 @@ impl<'a> Volume<'a> {
     /// Returns why the job with this number has failed. The reason is kept at least until the next job begins.
     pub fn job_failure(self, number: u64) -> Option<&'a str> {
         match self.record {
-            Record::Root(Instance { pending, .. }) if pending.restore.is_some_and(|last| last.request == number) => {
+            Record::Root(Instance { pending, .. })
+                if pending.restore.is_some_and(|restore| restore.request == number) =>
+            {
                 pending.restore_failed.as_deref()
             }
             Record::Root(instance) => instance.pending.refresh_failed.as_deref(),

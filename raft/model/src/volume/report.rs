@@ -4,22 +4,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::SnapshotId;
 
-/// A result that the owner of a volume reports. The only exception is [`Report::Failed`], with which an API request
-/// that waits for the volume also abandons it.
+/// A result that the owner of a volume reports. `Report::Failed` is also sent by an API request that gives up waiting
+/// for the volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
     /// The volume was created, with the snapshots that arrived with it.
     Ready,
-    /// The volume could not be made.
+    /// The volume could not be created.
     Failed { reason: String },
-    /// The job with this number has ended; `failed` says why it changed nothing.
+    /// The job with this number has ended. If it failed, `failed` is the reason and the volume is unchanged.
     Ended { job: u64, failed: Option<String> },
-    /// The volume is removed, with its snapshots.
+    /// The volume was removed, with its snapshots.
     Gone,
-    /// The snapshot is taken.
+    /// The snapshot was taken. `size` is in bytes.
     Taken { snapshot: SnapshotId, size: u64 },
     /// The snapshot could not be taken.
     NotTaken { snapshot: SnapshotId, reason: String },
-    /// The snapshot is removed.
+    /// The snapshot was removed.
     Removed(SnapshotId),
 }

@@ -1,7 +1,8 @@
-//! Volumes in shared pools. Their owner is called the holder. A change of holder raises the epoch, and copies no data.
+//! Access to volumes in shared pools. The owner of such a volume is called its holder. A change of holder raises the
+//! epoch, and copies no data.
 //!
 //! Every member can reach the data, so finding a volume gives no right to it. The driver asks for the [`Custody`]
-//! before it claims or destroys a volume.
+//! before it destroys a volume or claims it, that is, marks it in the pool as held by this member.
 
 use super::{Content, CustomVolume, InstanceGroup, Record, Stage, Volume};
 use crate::instance::{Instance, LiveStage, Move};
@@ -37,8 +38,8 @@ impl ClusterState {
     }
 
     /// Whether a move leaves the root volume where it is, in a shared pool.
-    pub fn keeps_shared_root(&self, instance: &Instance, moving: &Move) -> bool {
-        self.is_shared_volume(instance.id) && self.planned_pool(moving) == self.pool_of(instance.id.into())
+    pub fn keeps_shared_root(&self, instance: &Instance, instance_move: &Move) -> bool {
+        self.is_shared_volume(instance.id) && self.planned_pool(instance_move) == self.pool_of(instance.id.into())
     }
 
     /// Whether any member could take over an instance with its group, because all their volumes are shared.
@@ -46,11 +47,11 @@ impl ClusterState {
         self.is_shared_volume(instance.id) && self.group_of(instance).volume_ids().all(|id| self.is_shared_volume(id))
     }
 
-    /// Whether a group has both shared and local volumes. After a failover, they would be from different points in
-    /// time.
+    /// Whether a group has both shared and local volumes. After a failover, the two kinds would hold data from
+    /// different points in time.
     pub(crate) fn has_shared_and_local_volumes(&self, group: &InstanceGroup<'_>) -> bool {
-        let shared = group.volume_ids().filter(|id| self.is_shared_volume(*id)).count();
-        shared > 0 && shared < group.volume_ids().count()
+        let shared_count = group.volume_ids().filter(|id| self.is_shared_volume(*id)).count();
+        shared_count > 0 && shared_count < group.volume_ids().count()
     }
 
     /// Returns an instance on the holder that uses a shared volume, and so prevents a change of holder.
@@ -70,42 +71,50 @@ impl ClusterState {
                 Custody::None
             };
         };
-        let moving =
-            volume.instance().or_else(|| self.instance_moving_volume(id)).and_then(|mover| mover.placement.moving());
+        let instance_move = volume
+            .instance()
+            .or_else(|| self.instance_moving_volume(id))
+            .and_then(|moving_instance| moving_instance.placement.moving());
         // Attached volumes keep their pools.
-        let moving = moving.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
-        let arrives = moving.filter(|moving| moving.to == Some(node));
+        let instance_move =
+            instance_move.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
+        let incoming_move = instance_move.filter(|instance_move| instance_move.to == Some(node));
         if volume.pool_name().as_ref() != Some(pool) {
-            return match (volume.record, moving) {
+            return match (volume.record, instance_move) {
                 (Record::Root(instance), None) => Custody::Discard(instance.latest_epoch()),
-                (Record::Root(_), Some(_)) => arrives.map_or(Custody::None, |to| Custody::Discard(to.target_epoch)),
+                (Record::Root(_), Some(_)) => {
+                    incoming_move.map_or(Custody::None, |incoming| Custody::Discard(incoming.target_epoch))
+                }
                 (Record::Custom(_), _) => Custody::None,
             };
         }
-        match (volume.owner().filter(|(holder, _)| *holder == node), arrives) {
+        match (volume.owner().filter(|(holder, _)| *holder == node), incoming_move) {
             (Some((_, epoch)), _) => holder_custody(volume, epoch),
-            (None, Some(moving)) if volume.content() != Content::Files && keeps_memory(moving) => {
-                Custody::Join(moving.target_epoch)
+            (None, Some(instance_move)) if volume.content() != Content::Files && keeps_memory(instance_move) => {
+                Custody::Join(instance_move.target_epoch)
             }
             (None, _) => Custody::None,
         }
     }
 
-    fn planned_pool(&self, moving: &Move) -> Option<PoolName> {
-        self.root_pool(&moving.plan.project, &moving.plan.spec)
+    /// Returns the pool that the root volume will be in after the move.
+    fn planned_pool(&self, instance_move: &Move) -> Option<PoolName> {
+        self.root_pool(&instance_move.plan.project, &instance_move.plan.spec)
     }
 }
 
+/// Returns the access of the member that holds the volume under `epoch`.
 fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
     let pending = volume.instance().map(|instance| &instance.pending);
     match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {
         (Stage::Deleting, _) => Custody::Delete,
         (Stage::Ready, _) => Custody::Hold(pending.and_then(|pending| pending.kept_root).unwrap_or(epoch)),
-        (Stage::Pending | Stage::Failed { .. }, Some(former)) => Custody::Hold(former.epoch),
+        (Stage::Pending | Stage::Failed { .. }, Some(former_root)) => Custody::Hold(former_root.epoch),
         (Stage::Pending | Stage::Failed { .. }, None) => Custody::Discard(epoch),
     }
 }
 
-fn keeps_memory(moving: &Move) -> bool {
-    matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Paused | LiveStage::Sent))
+/// Whether the move is a live migration that is transferring the guest's memory or has transferred it.
+fn keeps_memory(instance_move: &Move) -> bool {
+    matches!(instance_move.stage(), Some(LiveStage::Copying | LiveStage::Paused | LiveStage::Sent))
 }
