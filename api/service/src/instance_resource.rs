@@ -4,7 +4,8 @@ use basalt_model::{InstanceName, ProjectName};
 
 use crate::operation::OperationSpec;
 
-/// Returns the URLs of an instance, without `?project=`: lxc takes everything after the last slash as the name.
+/// Returns the resources of an operation on an instance, as pairs of resource type and URL. The URLs omit `?project=`,
+/// because lxc takes everything after the last slash as the name.
 pub(crate) fn instance_resources(name: &InstanceName) -> Vec<(&'static str, String)> {
     vec![("instances", format!("/1.0/instances/{name}")), ("containers", format!("/1.0/containers/{name}"))]
 }

@@ -7,7 +7,7 @@ use basalt_port::Telemetry;
 use crate::call::Call;
 use crate::error::Error;
 
-/// The load of members, as far as this one knows it.
+/// The load of members as the scheduler reads it. Holds `None`, and reports no load, unless this member is the leader.
 pub(crate) struct MemberLoads<'a>(Option<&'a dyn Telemetry>);
 
 impl Liveness for MemberLoads<'_> {
@@ -25,9 +25,10 @@ impl Call {
         }
     }
 
-    /// Returns the load of all members if this one leads. Others have at most old heartbeats.
+    /// Returns the load of all members if this member is the leader. Other members have only outdated heartbeats, if
+    /// any.
     pub(crate) fn member_loads(&self) -> MemberLoads<'_> {
-        let standing = self.tasks.cluster.raft_status();
-        MemberLoads((standing.leader == Some(standing.me)).then_some(&*self.ports.telemetry))
+        let raft_status = self.tasks.cluster.raft_status();
+        MemberLoads((raft_status.leader == Some(raft_status.me)).then_some(&*self.ports.telemetry))
     }
 }

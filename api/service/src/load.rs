@@ -7,6 +7,7 @@ use basalt_types::operation::Operation;
 use crate::error::Error;
 use crate::identity::Identity;
 
+/// Whether the caller may see the load and the capacity of members.
 pub(crate) fn is_visible_to(caller: &Identity) -> bool {
     caller.rights.has_on_server(Need::Inspect)
 }
@@ -28,7 +29,7 @@ pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
     }
 }
 
-/// Returns as much of an operation as the caller may know. Somebody with more rights may have started it.
+/// Returns as much of an operation as the caller may know. A user with more rights may have started the operation.
 pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
     if is_visible_to(caller) { operation } else { Operation { err: without_load(&operation.err), ..operation } }
 }

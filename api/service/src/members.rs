@@ -18,7 +18,7 @@ use crate::service::Service;
 
 /// Header that passes the original caller between members.
 pub const FORWARDED_IDENTITY_HEADER: &str = "x-basalt-forwarded";
-/// Limits on the response to a request that this member makes itself: time, and size in bytes.
+/// Limits on the response to a request that this member makes itself.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
@@ -65,12 +65,12 @@ impl Call {
         if status.is_success() { Ok(bytes) } else { Err(unexpected_status_error(status)) }
     }
 
-    /// Asks the other members that are online in parallel, each for its `path`, and returns the parsed answers. Skips
-    /// members that have no path or give no answer. Asks nobody if the caller is a member, which collects the answers
-    /// itself.
+    /// Queries the other online members in parallel, each at the path that `path_for_member` returns, and returns the
+    /// parsed responses. Skips members that have no path or do not respond. Queries no member if the caller is itself a
+    /// member, because that member collects the responses.
     pub async fn query_other_members<T>(
         &self,
-        path: impl Fn(NodeId) -> Option<String>,
+        path_for_member: impl Fn(NodeId) -> Option<String>,
         parse: fn(&[u8]) -> Result<T, Error>,
     ) -> Vec<T> {
         if self.caller.is_from_member {
@@ -78,7 +78,7 @@ impl Call {
         }
         let mut requests = Vec::new();
         for node in self.view.online_members_except(self.local_member_id()) {
-            let Some(path) = path(node) else { continue };
+            let Some(path) = path_for_member(node) else { continue };
             requests.push(async move {
                 let response = self.query_member(node, &path).await.and_then(|bytes| parse(&bytes));
                 response
@@ -89,7 +89,7 @@ impl Call {
     }
 }
 
-/// Returns the result in another member's response.
+/// Parses another member's response and returns the `metadata` field of its envelope, which holds the result.
 pub fn metadata<T: DeserializeOwned + Default>(response: &[u8]) -> Result<T, Error> {
     Ok(parse_envelope::<T>(response)?.metadata.unwrap_or_default())
 }

@@ -44,18 +44,19 @@ const FILES_SOCKET: &str = "fs";
 /// A secret is missing, or this member may not connect to the server.
 fn parse_peer(call: &Call, field: &str, target: Target) -> Result<RemoteOperation, Error> {
     let Target { operation, certificate, mut secrets } = target;
-    let mut secret = |name: &str| {
-        let found = secrets.remove(name).filter(|secret| !secret.is_empty());
-        found.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
+    let mut take_secret = |name: &str| {
+        let value = secrets.remove(name).filter(|take_secret| !take_secret.is_empty());
+        value.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
     };
-    // `lxc` copies a volume between members as if they were two servers. The connection has no client certificate, so it
+    // `lxc` copies a volume between members as if they were two servers. The connection has no client certificate, so
+    // it
     // reaches only what the caller can reach itself: the websockets whose secrets it has.
     let policy = if is_own_operation(&call.view, &operation) { ServerPolicy::default() } else { call.server_policy()? };
     let peer = RemoteOperation {
         url: operation,
         certificate,
-        control_secret: secret(CONTROL_SOCKET)?,
-        files_secret: secret(FILES_SOCKET)?,
+        control_secret: take_secret(CONTROL_SOCKET)?,
+        files_secret: take_secret(FILES_SOCKET)?,
         policy,
     };
     call.ports.migrations.check_address(&peer)?;
@@ -78,13 +79,13 @@ fn open_websockets(handle: &OperationHandle) -> Transport {
     Transport::Awaited { control, files }
 }
 
-/// Runs `work`, and aborts it if the caller loses its permissions.
+/// Runs `work`, and aborts it if the caller loses its permissions, which ends `lease`.
 async fn while_permitted<T>(
     lease: &RightsLease,
     work: impl Future<Output = Result<T, PortError>>,
 ) -> Result<T, PortError> {
     tokio::select! {
-        done = work => done,
+        result = work => result,
         () = lease.wait_until_ended() => Err(PortError::Unavailable("the permissions of the client that requested the copy have changed".into())),
     }
 }
@@ -95,8 +96,8 @@ fn progress_reporter(handle: &OperationHandle) -> Box<ProgressSink> {
     Box::new(move |text| handle.set_progress(PROGRESS_KEY, text))
 }
 
-/// Sends a volume in an operation: to `target`, or to whoever connects. See [`payload::build_payload`] for `snapshot`
-/// and `without_snapshots`.
+/// Starts an operation that sends a volume to `target`, or without a `target` to the server that connects to the
+/// operation. See [`payload::build_payload`] for `snapshot` and `without_snapshots`.
 pub(crate) fn send(
     call: &Call,
     volume: Volume<'_>,
@@ -106,32 +107,36 @@ pub(crate) fn send(
 ) -> Outcome {
     let payload = payload::build_payload(&call.view, volume, snapshot, without_snapshots)?;
     let description = if volume.instance().is_some() { "Migrating instance" } else { "Migrating storage volume" };
-    let new = volume_resource::operation_spec(call, description, volume);
+    let operation_spec = volume_resource::operation_spec(call, description, volume);
     let peer = target.map(|target| parse_peer(call, "target", target)).transpose()?;
     let class = if peer.is_some() { Class::Task } else { Class::Websocket };
     let lease = call.rights_lease();
-    call.continue_in_operation(OperationSpec { class, may_cancel: true, ..new }, |call, handle| {
+    call.continue_in_operation(OperationSpec { class, may_cancel: true, ..operation_spec }, |call, handle| {
         let transport = match peer {
             Some(peer) => Transport::Dialled(peer),
             None => open_websockets(&handle),
         };
         async move {
-            let notify = progress_reporter(&handle);
+            let report_progress = progress_reporter(&handle);
             let volume = payload.volume;
             let omission = OnceLock::new();
-            let record_omission = |what: String| {
-                omission.get_or_init(|| what.clone());
-                incomplete_copies::record_omission(call.tasks.clone(), volume, what).boxed()
+            let record_omission = |omitted_data: String| {
+                omission.get_or_init(|| omitted_data.clone());
+                incomplete_copies::record_omission(call.tasks.clone(), volume, omitted_data).boxed()
             };
-            let sent =
-                while_permitted(&lease, call.ports.migrations.send(transport, payload, &*notify, &record_omission))
-                    .await;
+            let send_result = while_permitted(
+                &lease,
+                call.ports.migrations.send(transport, payload, &*report_progress, &record_omission),
+            )
+            .await;
             let omission = omission.get();
             if omission.is_some() {
                 incomplete_copies::record_transfer_end(&call.tasks, volume).await;
             }
-            sent?;
-            Ok(Map::from_iter(omission.map(|what| ("warning".to_owned(), json!(format!("the copy lacks {what}"))))))
+            send_result?;
+            Ok(Map::from_iter(
+                omission.map(|omitted_data| ("warning".to_owned(), json!(format!("the copy lacks {omitted_data}")))),
+            ))
         }
     })
 }
@@ -170,42 +175,49 @@ async fn abort_transfer_on_error<T>(
     }
 }
 
-/// Whether an offered snapshot is the same as a local one. Other programs give its time in whole seconds, or not at
-/// all.
-pub(crate) fn is_same(offered: &OfferedSnapshot, name: &str, created_at: Timestamp) -> bool {
-    const SECOND: u64 = 1_000_000;
-    let has_same_time = match offered.created_at {
+/// Whether a snapshot that the other server offers is the local snapshot with this name and creation time. Other
+/// programs send the time in whole seconds, or not at all.
+pub(crate) fn is_same(offered_snapshot: &OfferedSnapshot, name: &str, created_at: Timestamp) -> bool {
+    const MICROS_PER_SECOND: u64 = 1_000_000;
+    let has_same_time = match offered_snapshot.created_at {
         Timestamp::NEVER => true,
-        Timestamp(at) if at.is_multiple_of(SECOND) => at / SECOND == created_at.0 / SECOND,
-        exact => exact == created_at,
+        Timestamp(micros) if micros.is_multiple_of(MICROS_PER_SECOND) => {
+            micros / MICROS_PER_SECOND == created_at.0 / MICROS_PER_SECOND
+        }
+        exact_time => exact_time == created_at,
     };
-    has_same_time && sanitize_snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name)
+    has_same_time && sanitize_snapshot_name(&offered_snapshot.name).is_ok_and(|local_name| local_name.as_str() == name)
 }
 
 /// Returns the offered snapshots that are missing locally, and the local ones that the other server does not have. With
 /// `exclude_older`, snapshots older than the newest common one do not count as missing.
 pub(crate) fn compare_snapshots<'a>(
-    offered: Vec<OfferedSnapshot>,
-    local: impl Iterator<Item = &'a basalt_model::snapshot::AnySnapshot>,
+    offered_snapshots: Vec<OfferedSnapshot>,
+    local_snapshots: impl Iterator<Item = &'a basalt_model::snapshot::AnySnapshot>,
     exclude_older: bool,
 ) -> (Vec<OfferedSnapshot>, Vec<basalt_model::SnapshotId>) {
-    let (common, obsolete): (Vec<_>, Vec<_>) = local
-        .filter(|local| local.is_ready())
-        .partition(|local| offered.iter().any(|offered| is_same(offered, local.name.as_str(), local.created_at)));
-    let newest = if exclude_older { common.iter().map(|local| local.created_at).max() } else { None };
-    let is_missing = |offered: &OfferedSnapshot| {
-        let is_newer = |newest| offered.created_at == Timestamp::NEVER || offered.created_at > newest;
-        !common.iter().any(|local| is_same(offered, local.name.as_str(), local.created_at))
-            && newest.is_none_or(is_newer)
+    let (common_snapshots, obsolete_snapshots): (Vec<_>, Vec<_>) =
+        local_snapshots.filter(|snapshot| snapshot.is_ready()).partition(|snapshot| {
+            offered_snapshots.iter().any(|offer| is_same(offer, snapshot.name.as_str(), snapshot.created_at))
+        });
+    let newest_common_time =
+        if exclude_older { common_snapshots.iter().map(|snapshot| snapshot.created_at).max() } else { None };
+    let is_missing = |offer: &OfferedSnapshot| {
+        let is_newer_than = |time| offer.created_at == Timestamp::NEVER || offer.created_at > time;
+        !common_snapshots.iter().any(|snapshot| is_same(offer, snapshot.name.as_str(), snapshot.created_at))
+            && newest_common_time.is_none_or(is_newer_than)
     };
-    (offered.into_iter().filter(is_missing).collect(), obsolete.iter().map(|local| local.id).collect())
+    (
+        offered_snapshots.into_iter().filter(is_missing).collect(),
+        obsolete_snapshots.iter().map(|snapshot| snapshot.id).collect(),
+    )
 }
 
 /// Converts the name of a snapshot from another server, replacing invalid characters with hyphens.
-pub(crate) fn sanitize_snapshot_name(old: &str) -> Result<SnapshotName, Error> {
+pub(crate) fn sanitize_snapshot_name(remote_name: &str) -> Result<SnapshotName, Error> {
     let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
-    let name: String = old.chars().map(|char| if is_allowed(char) { char } else { '-' }).collect();
-    SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
+    let name: String = remote_name.chars().map(|char| if is_allowed(char) { char } else { '-' }).collect();
+    SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{remote_name:?} {why}")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Moves of instances that are in progress, whoever has begun them: a user, or the evacuation of a member.
+//! Shows and aborts the moves of instances that are in progress, whether a user or the evacuation of a member started
+//! them.
 
 use basalt_model::Command;
 use basalt_model::evacuation::Evacuation;
@@ -15,33 +16,33 @@ use crate::{render, wait};
 pub const COLLECTION_URL: &str = "/1.0/migrations";
 
 pub async fn get(call: Call, name: String) -> ObjectResult<Migration> {
-    let (instance, moving) = find(&call, &name)?;
-    outcome::without_etag(to_wire(&call, &instance, &moving).await)
+    let (instance, current_move) = find(&call, &name)?;
+    outcome::without_etag(to_wire(&call, &instance, &current_move).await)
 }
 
-/// Ends a move like the cancellation of its operation, which may be on another member, or not exist any more.
+/// Aborts a move, as cancelling its operation would. That operation may be on another member, or may have been lost.
 pub async fn delete(call: Call, name: String) -> Outcome {
-    let (instance, moving) = find(&call, &name)?;
-    if moving.stage().is_some_and(|stage| stage != LiveStage::Copying) {
+    let (instance, current_move) = find(&call, &name)?;
+    if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
         let why = format!("Instance {name} is already down for cutover: move it back once it runs");
         return Err(Error::Refused(why));
     }
     if instance.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress) && !call.caller.has_full_access() {
         return Err(Error::Forbidden("its member is being evacuated: contact the cluster administrators".into()));
     }
-    call.propose(Command::Instance(migrate::abort_command(instance.id, moving.target_epoch))).await?;
+    call.propose(Command::Instance(migrate::abort_command(instance.id, current_move.target_epoch))).await?;
     outcome::done()
 }
 
 fn find(call: &Call, name: &str) -> Result<(Instance, Move), Error> {
     let instance = call.find_instance(name)?;
-    let moving = instance.placement.moving().cloned();
-    let moving = moving.ok_or_else(|| Error::NotFound(format!("Move of instance {name:?}")))?;
-    Ok((instance, moving))
+    let current_move = instance.placement.moving().cloned();
+    let current_move = current_move.ok_or_else(|| Error::NotFound(format!("Move of instance {name:?}")))?;
+    Ok((instance, current_move))
 }
 
-pub async fn to_wire(call: &Call, instance: &Instance, moving: &Move) -> Migration {
-    let status = match (moving.to, moving.stage()) {
+pub async fn to_wire(call: &Call, instance: &Instance, current_move: &Move) -> Migration {
+    let status = match (current_move.to, current_move.stage()) {
         (None, _) => "waiting",
         (Some(_), None | Some(LiveStage::Copying)) => "copying",
         (Some(_), Some(LiveStage::Stopping)) => "stopping",
@@ -51,8 +52,8 @@ pub async fn to_wire(call: &Call, instance: &Instance, moving: &Move) -> Migrati
     Migration {
         instance: instance.name.to_string(),
         project: instance.project.to_string(),
-        from: render::member_name(&call.view, Some(moving.from)),
-        to: render::member_name(&call.view, moving.to),
+        from: render::member_name(&call.view, Some(current_move.from)),
+        to: render::member_name(&call.view, current_move.to),
         status: status.into(),
         progress: progress.unwrap_or_default(),
         since: elapsed.flatten().map(|elapsed| clock::text(clock::ago(elapsed))).unwrap_or_default(),

@@ -1,4 +1,7 @@
-//! Managed networks. The proposer resolves `auto` here, so the record contains a concrete subnet.
+//! Requests about managed networks. Addresses set to `auto` are resolved before the command is proposed, so the record
+//! contains a concrete subnet.
+//!
+//! A network is pending while clients define it member by member with `?target=`, until a final request creates it.
 
 pub mod acl;
 pub mod address_set;
@@ -58,26 +61,27 @@ fn to_wire(call: &Call, network: &Network) -> wire::Network {
 /// Returns the configuration with the addresses that Basalt chose, as LXD and Incus show it.
 fn config_with_router_addresses(network: &Network) -> basalt_types::Map {
     let mut config = network.config.clone();
-    let router = [
+    let router_addresses = [
         (keys::logical::VOLATILE_NETWORK_IPV4_ADDRESS, network.router.ipv4.map(IpAddr::V4)),
         (keys::logical::VOLATILE_NETWORK_IPV6_ADDRESS, network.router.ipv6.map(IpAddr::V6)),
     ];
-    for (key, address) in router {
+    for (key, address) in router_addresses {
         config.extend(address.map(|ip| (key.to_string(), ip.to_string())));
     }
     config
 }
 
-/// Returns the pending object of a network. Only networks of the default project can be pending.
+/// Returns the key under which the per-member settings of a pending network are stored. Only networks of the default
+/// project can be pending.
 fn pending_object(id: &NetworkKey) -> Option<Object> {
     id.project.is_default().then(|| Object::Network(id.name.clone()))
 }
 
-fn pending_to_wire(call: &Call, id: &NetworkKey, pending_parts: &PendingSettings) -> wire::Network {
-    let members = pending_parts.members.keys().filter_map(|id| call.view.members.get(id));
+fn pending_to_wire(call: &Call, id: &NetworkKey, pending_settings: &PendingSettings) -> wire::Network {
+    let members = pending_settings.members.keys().filter_map(|id| call.view.members.get(id));
     wire::Network {
         name: id.name.to_string(),
-        kind: pending_parts.driver.clone(),
+        kind: pending_settings.driver.clone(),
         managed: true,
         status: "Pending".into(),
         locations: members.map(|m| m.name.to_string()).collect(),
@@ -88,10 +92,10 @@ fn pending_to_wire(call: &Call, id: &NetworkKey, pending_parts: &PendingSettings
 
 /// Renders a host interface that does not belong to a managed network; it is listed for reference only.
 fn unmanaged_to_wire(name: &str) -> wire::Network {
-    let bridge = fs::exists(std::path::Path::new("/sys/class/net").join(name).join("bridge"));
+    let is_bridge = fs::exists(std::path::Path::new("/sys/class/net").join(name).join("bridge"));
     wire::Network {
         name: name.to_owned(),
-        kind: match (name, bridge) {
+        kind: match (name, is_bridge) {
             ("lo", _) => "loopback".into(),
             (_, true) => "bridge".into(),
             (_, false) => "physical".into(),
@@ -108,11 +112,11 @@ impl Call {
     /// # Errors
     /// The network does not exist, or the project may not use it.
     pub fn find_network(&self, name: &str) -> Result<Network, Error> {
-        let missing = || Error::NotFound("Network".into());
+        let not_found_error = || Error::NotFound("Network".into());
         let id = self.network_id(name)?;
         let project = self.project()?;
-        let found = self.view.networks.get(&id).filter(|n| self.view.may_use_network(&project, n));
-        found.cloned().ok_or_else(missing)
+        let network = self.view.networks.get(&id).filter(|n| self.view.may_use_network(&project, n));
+        network.cloned().ok_or_else(not_found_error)
     }
 
     /// Returns the key of the network that a name refers to in this request.
@@ -129,25 +133,30 @@ impl Call {
     pub fn unmanaged_interfaces(&self) -> Vec<String> {
         let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
         let is_allowed = self.caller.has_full_access() && project.is_none_or(restriction::allows_host_interfaces);
-        if !is_allowed || !self.network_projects().is_ok_and(|all| all.iter().any(ProjectName::is_default)) {
+        if !is_allowed || !self.network_projects().is_ok_and(|projects| projects.iter().any(ProjectName::is_default)) {
             return Vec::new();
         }
-        let pending_parts = self.pending_objects();
-        let managed = |name: &str| self.view.networks.get(&NetworkKey::in_default(NetworkName::new(name).ok()?));
+        let pending_objects = self.pending_objects();
+        let find_managed_network =
+            |name: &str| self.view.networks.get(&NetworkKey::in_default(NetworkName::new(name).ok()?));
         let is_pending =
-            |name: &str| NetworkName::new(name).is_ok_and(|n| pending_parts.contains_key(&Object::Network(n)));
+            |name: &str| NetworkName::new(name).is_ok_and(|n| pending_objects.contains_key(&Object::Network(n)));
         // Ports that Basalt has added to a managed bridge, such as its tunnels.
-        let is_our_port = |name: &str| {
-            let bridge = host::parent_bridge(name).and_then(|master| managed(&master));
+        let is_basalt_port = |name: &str| {
+            let bridge = host::parent_bridge(name).and_then(|master| find_managed_network(&master));
             bridge.is_some_and(|bridge| {
-                let external = keys::bridge::BRIDGE_EXTERNAL_INTERFACES.text(&bridge.config).unwrap_or_default();
-                !external.split(',').any(|entry| entry.trim().split('/').next() == Some(name))
+                let external_interfaces =
+                    keys::bridge::BRIDGE_EXTERNAL_INTERFACES.text(&bridge.config).unwrap_or_default();
+                !external_interfaces.split(',').any(|entry| entry.trim().split('/').next() == Some(name))
             })
         };
         let mut names = host::host_interfaces();
         names.retain(|name| project.is_none_or(|project| restriction::allows_network(project, name)));
         names.retain(|name| {
-            managed(name).is_none() && !is_pending(name) && !host::is_created_by_basalt(name) && !is_our_port(name)
+            find_managed_network(name).is_none()
+                && !is_pending(name)
+                && !host::is_created_by_basalt(name)
+                && !is_basalt_port(name)
         });
         names
     }
@@ -198,7 +207,7 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::Network> {
     match call.find_network(&name) {
         Ok(network) => outcome::with_etag(to_wire(&call, &network), &compute_etag(&network)),
         Err(_) if call.unmanaged_interfaces().contains(&name) => outcome::without_etag(unmanaged_to_wire(&name)),
-        Err(missing) => Err(missing),
+        Err(not_found_error) => Err(not_found_error),
     }
 }
 
@@ -206,7 +215,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let name = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let kind = match body.kind.as_str() {
         "" => NetworkKind::Bridge,
-        word => word.parse().map_err(|why| Error::invalid("type", why))?,
+        type_name => type_name.parse().map_err(|why| Error::invalid("type", why))?,
     };
     refuse_classless_zone(&body.config)?;
     spec::check_config(&call.view, kind.keys(), &body.config)?;
@@ -227,18 +236,18 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         call.set_pending(object, kind.as_str(), member, body.config).await?;
         return outcome::created(&location);
     }
-    let given = span::with_default_scope(kind, with_pending_parent(&call, &id, kind, body.config)?, None)?;
-    let config = subnet::resolve_auto(&call.view, &id.project, kind, given, None)?;
+    let requested_config = span::with_default_scope(kind, with_pending_parent(&call, &id, kind, body.config)?, None)?;
+    let config = subnet::resolve_auto(&call.view, &id.project, kind, requested_config, None)?;
     let warnings = tunnel::incomplete_warnings(&config);
     let description = body.description;
     let project = id.project.clone();
     let network = Network { description, project, config, ..Network::new(id.name.clone(), kind) };
     dnsmasq::check(&call, &network).await?;
-    let added = call.propose(Command::Network(NetworkCommand::Add(network))).await?;
+    let commit = call.propose(Command::Network(NetworkCommand::Add(network))).await?;
     let removal = Command::Network(NetworkCommand::Remove(id.clone()));
     let owned_call = call.clone();
-    let created = id.clone();
-    let creation = async move { owned_call.await_network_or_undo(created, added.version, removal).await };
+    let created_id = id.clone();
+    let creation = async move { owned_call.await_network_or_undo(created_id, commit.version, removal).await };
     let pending_members = call.complete_pending(pending_object(&id), creation).await?;
     call.publish_project_event("network-created", path(&id), &id.project);
     outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), warnings)
@@ -266,12 +275,13 @@ fn with_pending_parent(
         return Ok(config);
     }
     let pending_parts = pending_object(id).and_then(|object| call.pending_parts(&object)).unwrap_or_default();
-    let mut parents: Vec<&String> = pending_parts.members.values().filter_map(|own| own.get(PARENT_KEY)).collect();
+    let mut parents: Vec<&String> =
+        pending_parts.members.values().filter_map(|member_config| member_config.get(PARENT_KEY)).collect();
     parents.dedup();
     match parents.as_slice() {
         [] => {}
-        [one] => {
-            config.insert(PARENT_KEY.into(), (*one).clone());
+        [parent] => {
+            config.insert(PARENT_KEY.into(), (*parent).clone());
         }
         _ => return Err(Error::invalid("config.parent", "must be the same on all members")),
     }
@@ -291,62 +301,88 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
     update(&call, &network, description, config).await
 }
 
-async fn update(call: &Call, current: &Network, description: String, given: basalt_types::Map) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    spec::check_changed_config(&call.view, current.kind.keys(), &given, &current.config)?;
-    let given = span::with_default_scope(current.kind, given, Some(current))?;
-    let config = subnet::resolve_auto(&call.view, &current.project, current.kind, given, Some(current))?;
-    if call.target().is_some() && call.view.members.len() > 1 && config != current.config {
+async fn update(
+    call: &Call,
+    current_network: &Network,
+    description: String,
+    requested_config: basalt_types::Map,
+) -> Outcome {
+    call.check_etag(|| compute_etag(current_network))?;
+    spec::check_changed_config(&call.view, current_network.kind.keys(), &requested_config, &current_network.config)?;
+    let requested_config = span::with_default_scope(current_network.kind, requested_config, Some(current_network))?;
+    let config = subnet::resolve_auto(
+        &call.view,
+        &current_network.project,
+        current_network.kind,
+        requested_config,
+        Some(current_network),
+    )?;
+    if call.target().is_some() && call.view.members.len() > 1 && config != current_network.config {
         return Err(Error::invalid("target", "a network has the same configuration on all members: omit the target"));
     }
-    let new_values = spec::changed_values(&config, &current.config);
+    let new_values = spec::changed_values(&config, &current_network.config);
     refuse_classless_zone(&new_values)?;
-    let affects_members = await_applied::affects_hosts(&current.description, &current.config, &description, &config);
+    let affects_members =
+        await_applied::affects_hosts(&current_network.description, &current_network.config, &description, &config);
     if affects_members {
-        call.check_network_can_apply(&current.id()).await?;
+        call.check_network_can_apply(&current_network.id()).await?;
     }
     let has_new_dnsmasq_lines = new_values.contains_key(keys::bridge::RAW_DNSMASQ.name());
     if has_new_dnsmasq_lines {
-        dnsmasq::check(call, &Network { config: config.clone(), ..current.clone() }).await?;
+        dnsmasq::check(call, &Network { config: config.clone(), ..current_network.clone() }).await?;
     }
-    let changed = affects_members.then(|| current.id());
+    let changed_network = affects_members.then(|| current_network.id());
     let warnings = tunnel::incomplete_warnings(&config);
-    let expect = call.expected_generation(current.generation);
-    let starts_spanning = !current.spans_cluster() && basalt_model::network::span::has_cluster_scope(&config);
-    let leased = if starts_spanning { span::leased_addresses(call, current).await } else { Vec::new() };
-    let update = if starts_spanning {
-        NetworkCommand::Span { name: current.id(), expect, description, config, leased: leased.clone() }
+    let expected_generation = call.expected_generation(current_network.generation);
+    let becomes_cluster_wide =
+        !current_network.spans_cluster() && basalt_model::network::span::has_cluster_scope(&config);
+    let leased_addresses =
+        if becomes_cluster_wide { span::leased_addresses(call, current_network).await } else { Vec::new() };
+    let update = if becomes_cluster_wide {
+        NetworkCommand::Span {
+            name: current_network.id(),
+            expect: expected_generation,
+            description,
+            config,
+            leased: leased_addresses.clone(),
+        }
     } else {
-        NetworkCommand::Update { name: current.id(), expect, description, config }
+        NetworkCommand::Update { name: current_network.id(), expect: expected_generation, description, config }
     };
-    let updated = call.propose(Command::Network(update)).await?;
+    let commit = call.propose(Command::Network(update)).await?;
     // Only the members can tell whether their dnsmasq starts with the new lines, so a failure reverts the change.
     let pending_members = if has_new_dnsmasq_lines {
-        let description = current.description.clone();
-        let expect = Some(current.generation.next());
-        let revert = NetworkCommand::Update { name: current.id(), expect, description, config: current.config.clone() };
+        let description = current_network.description.clone();
+        let expected_generation = Some(current_network.generation.next());
+        let revert = NetworkCommand::Update {
+            name: current_network.id(),
+            expect: expected_generation,
+            description,
+            config: current_network.config.clone(),
+        };
         let pending_members =
-            call.await_network_or_undo(current.id(), updated.version, Command::Network(revert)).await?;
-        call.publish_project_event("network-updated", path(&current.id()), &current.project);
+            call.await_network_or_undo(current_network.id(), commit.version, Command::Network(revert)).await?;
+        call.publish_project_event("network-updated", path(&current_network.id()), &current_network.project);
         pending_members
     } else {
-        call.publish_project_event("network-updated", path(&current.id()), &current.project);
-        call.await_network_changes(changed, updated.version).await?
+        call.publish_project_event("network-updated", path(&current_network.id()), &current_network.project);
+        call.await_network_changes(changed_network, commit.version).await?
     };
-    let address_warnings =
-        subnet::stranded_addresses_warning(call, current).into_iter().chain(span::renumbering_warning(call, &leased));
-    let address_warnings = address_warnings.chain(subnet::restart_warning(call, current));
+    let address_warnings = subnet::stranded_addresses_warning(call, current_network)
+        .into_iter()
+        .chain(span::renumbering_warning(call, &leased_addresses));
+    let address_warnings = address_warnings.chain(subnet::restart_warning(call, current_network));
     outcome::with_warnings(pending_members.add_warning(outcome::done()), warnings.into_iter().chain(address_warnings))
 }
 
 pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {
     let network = call.find_network(&name)?;
-    let to = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let new_key = network.in_same_project(to.clone());
-    let renamed = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to })).await?;
+    let new_name = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let new_key = network.in_same_project(new_name.clone());
+    let commit = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to: new_name })).await?;
     call.publish_project_event("network-renamed", path(&new_key), &new_key.project);
     let location = url(&new_key);
-    call.await_network_changes([new_key], renamed.version).await?.add_warning(outcome::created(&location))
+    call.await_network_changes([new_key], commit.version).await?.add_warning(outcome::created(&location))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
@@ -356,7 +392,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         return outcome::done();
     }
     let network = call.find_network(&name)?;
-    let deleted = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
+    let commit = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
     call.publish_project_event("network-deleted", path(&network.id()), &network.project);
-    call.await_network_deletion(network.kind, deleted.version).await.add_warning(outcome::done())
+    call.await_network_deletion(network.kind, commit.version).await.add_warning(outcome::done())
 }

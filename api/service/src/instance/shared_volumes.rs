@@ -1,5 +1,5 @@
-//! Storage volumes and host paths that a new instance or a copy would share with others. Two guests that each assume
-//! exclusive use of a disk, such as two database servers, destroy its data.
+//! Detaches the storage volumes and host paths that a new instance or a copy would share with other instances. Two
+//! guests that each assume exclusive use of a disk, such as two database servers, destroy its data.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,9 +15,10 @@ use basalt_types::Map;
 use super::set_aside::detach_or_mask;
 use crate::saved_disks::host_path;
 
-/// Maximum number of instances that a warning names, and of warnings, which are sent as response headers.
+/// Maximum number of instances that one warning names.
 const MAX_NAMED_INSTANCES: usize = 5;
 
+/// Maximum number of warnings. They are sent as response headers.
 const MAX_WARNINGS: usize = 20;
 
 const SHARE_ADVICE: &str = "To share it, use --share-disks or add the device afterwards";
@@ -32,78 +33,81 @@ pub(crate) fn detach_original_volumes(
     restored_volumes: &[VolumeId],
     is_unrelated: impl Fn(&CustomVolume) -> bool,
 ) -> Vec<String> {
-    let mut left_out = Vec::new();
-    let new = instance.clone();
+    let mut descriptions = Vec::new();
+    let unmodified_instance = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
             // Volumes of this name on any member count: the instance may move.
-            let candidates: Vec<&CustomVolume> = view.volumes_named(&pool, &new.project, &volume).collect();
-            if candidates.iter().any(|found| restored_volumes.contains(&found.id)) {
+            let candidates: Vec<&CustomVolume> =
+                view.volumes_named(&pool, &unmodified_instance.project, &volume).collect();
+            if candidates.iter().any(|candidate| restored_volumes.contains(&candidate.id)) {
                 continue;
             }
-            let why = if candidates.is_empty() || !candidates.iter().all(|found| is_unrelated(found)) {
+            let why = if candidates.is_empty() || !candidates.iter().all(|candidate| is_unrelated(candidate)) {
                 "belongs to the original instance".to_owned()
-            } else if let Some(users) =
-                name_other_instances(&new, candidates.iter().flat_map(|found| view.instances_using(found)))
-            {
+            } else if let Some(users) = name_other_instances(
+                &unmodified_instance,
+                candidates.iter().flat_map(|candidate| view.instances_using(candidate)),
+            ) {
                 format!("is in use by {users}")
             } else {
                 continue;
             };
             detach_or_mask(view, &instance.project, spec, &device);
-            left_out.push(format!(
+            descriptions.push(format!(
                 "device {device}: storage volume {pool}/{volume} {why}. Restore or copy the volume under a new name, and \
                  attach that"
             ));
         }
     }
-    left_out
+    descriptions
 }
 
 /// Detaches the writable host paths from an instance whose original still exists, and from its snapshots. Returns
 /// descriptions of the detached devices.
 pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance, snapshots: &mut [Snapshot]) -> Vec<String> {
-    let mut left_out = Vec::new();
-    let new = instance.clone();
+    let mut descriptions = Vec::new();
+    let unmodified_instance = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
-        for (device, path) in writable_host_paths(view, &Instance { spec: spec.clone(), ..new.clone() }) {
-            detach_or_mask(view, &new.project, spec, &device);
-            left_out.push(host_path_warning(&device, &path));
+        for (device, path) in writable_host_paths(view, &Instance { spec: spec.clone(), ..unmodified_instance.clone() })
+        {
+            detach_or_mask(view, &unmodified_instance.project, spec, &device);
+            descriptions.push(host_path_warning(&device, &path));
         }
     }
-    left_out
+    descriptions
 }
 
-/// Says why a copy does not have a host path.
+/// Returns the warning that explains why a host path was detached from a copy.
 pub(crate) fn host_path_warning(device: &str, path: &str) -> String {
     format!("device {device}: the original instance writes to host path {path}. {SHARE_ADVICE}")
 }
 
-/// Returns the devices of an instance that are writable host paths, each with its path.
+/// Returns the device name and the host path of each writable host path device of an instance.
 pub(crate) fn writable_host_paths(view: &StateView, instance: &Instance) -> Vec<(String, String)> {
     let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
-    let writable = devices.filter(|(_, properties)| !disk::READONLY.of(properties));
-    writable.filter_map(|(device, properties)| Some((device, host_path(&properties)?.to_owned()))).collect()
+    let writable_devices = devices.filter(|(_, properties)| !disk::READONLY.of(properties));
+    writable_devices.filter_map(|(device, properties)| Some((device, host_path(&properties)?.to_owned()))).collect()
 }
 
 /// Detaches the writable disks that another instance also uses. Returns descriptions of the detached devices.
 pub(crate) fn detach_shared_disks(view: &StateView, instance: &mut Instance) -> Vec<String> {
-    let mut left_out = Vec::new();
+    let mut descriptions = Vec::new();
     for WritableDisk { device, label, other_users: users, .. } in writable_disks(view, instance) {
         let Some(users) = users else { continue };
         detach_or_mask(view, &instance.project, &mut instance.spec, &device);
-        left_out.push(format!("device {device}: {label} is in use by {users}. {SHARE_ADVICE}"));
+        descriptions.push(format!("device {device}: {label} is in use by {users}. {SHARE_ADVICE}"));
     }
-    left_out
+    descriptions
 }
 
 /// A storage volume or a host path that an instance can change.
 struct WritableDisk {
     device: String,
     kind: DiskKind,
-    /// Names the volume or the path.
+    /// The volume or the path as messages name it, such as `host path /srv`.
     label: String,
-    /// The other instances that have it, if any.
+    /// Comma-separated names of the other instances that use the disk, if any.
     other_users: Option<String>,
 }
 
@@ -116,15 +120,15 @@ enum DiskKind {
 fn writable_disks(view: &StateView, instance: &Instance) -> Vec<WritableDisk> {
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let mut disks = Vec::new();
-    for (device, found) in referenced_volumes(view, instance) {
+    for (device, volume) in referenced_volumes(view, instance) {
         let is_read_only = devices.get(&device).is_some_and(|properties| disk::READONLY.of(properties));
-        if found.content != Content::Iso && !is_read_only {
-            let label = format!("storage volume {}/{}", found.pool, found.name);
+        if volume.content != Content::Iso && !is_read_only {
+            let label = format!("storage volume {}/{}", volume.pool, volume.name);
             disks.push(WritableDisk {
                 device,
                 kind: DiskKind::Volume,
                 label,
-                other_users: name_other_users(view, instance, found),
+                other_users: name_other_users(view, instance, volume),
             });
         }
     }
@@ -148,9 +152,9 @@ pub(crate) enum SourceLocation {
     OtherServer,
 }
 
-/// Prevents a copy that gets the `spec` of its source again from attaching the source's writable disks. The copy keeps
-/// its own replacements, matched by path or device name. Devices that the user has `is_requested` for are exempt. Returns
-/// warnings.
+/// Removes the source's writable disks from `spec`, the source's spec that a refresh gives to `copy`. The copy keeps
+/// its own replacements for them, matched by mount path or device name. Devices for which `is_requested` is true were
+/// requested by the user and stay. Returns warnings.
 pub(crate) fn keep_own_disks(
     view: &StateView,
     copy: &Instance,
@@ -158,23 +162,28 @@ pub(crate) fn keep_own_disks(
     location: SourceLocation,
     is_requested: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let mut own_devices = view.expanded_devices(&copy.project, &copy.spec);
-    own_devices.extend(copy.spec.devices.clone());
+    let mut copy_devices = view.expanded_devices(&copy.project, &copy.spec);
+    copy_devices.extend(copy.spec.devices.clone());
     let source_devices = view.expanded_devices(&copy.project, spec);
-    let own_disks = writable_disks(view, copy);
+    let copy_disks = writable_disks(view, copy);
     let mut kept_devices = Vec::new();
     let mut warnings = Vec::new();
     for WritableDisk { device, kind, label, other_users: users } in
         writable_disks(view, &Instance { spec: spec.clone(), ..copy.clone() })
     {
-        if is_requested(&device) || own_disks.iter().any(|disk| disk.label == label) {
+        if is_requested(&device) || copy_disks.iter().any(|disk| disk.label == label) {
             continue;
         }
         let path = source_devices.get(&device).and_then(|properties| disk::PATH.text(properties));
-        let at_path = |own: &Map| path.is_some_and(|path| disk::PATH.text(own).map(Path::new) == Some(Path::new(path)));
-        let own = own_devices.iter().find(|(_, own)| at_path(own)).or_else(|| own_devices.get_key_value(&device));
+        let has_same_mount_path = |copy_device: &Map| {
+            path.is_some_and(|path| disk::PATH.text(copy_device).map(Path::new) == Some(Path::new(path)))
+        };
+        let copy_device = copy_devices
+            .iter()
+            .find(|(_, copy_device)| has_same_mount_path(copy_device))
+            .or_else(|| copy_devices.get_key_value(&device));
         let may_attach = match location {
-            SourceLocation::ThisCluster => own.is_none(),
+            SourceLocation::ThisCluster => copy_device.is_none(),
             SourceLocation::OtherServer => kind == DiskKind::Volume,
         };
         let why = match users {
@@ -183,13 +192,13 @@ pub(crate) fn keep_own_disks(
             None => format!("{label} belongs to the original instance"),
         };
         detach_or_mask(view, &copy.project, spec, &device);
-        let Some((name, own)) = own else {
+        let Some((name, copy_device)) = copy_device else {
             warnings.push(format!("left out: device {device}: {why}"));
             continue;
         };
-        kept_devices.push((name.clone(), own.clone()));
+        kept_devices.push((name.clone(), copy_device.clone()));
         let is_refreshed = view.volumes_of(copy).into_iter().any(|volume| {
-            device::is_volume(own, &volume.pool, &volume.name) && refreshed_from(view, copy, volume).is_some()
+            device::is_volume(copy_device, &volume.pool, &volume.name) && refreshed_from(view, copy, volume).is_some()
         });
         if !is_refreshed {
             warnings.push(format!("{} keeps its own device {name}, without the data of the source: {why}", copy.name));
@@ -200,39 +209,41 @@ pub(crate) fn keep_own_disks(
     warnings
 }
 
-/// Returns the volume that `own` was copied from, if that happened as part of making `copy`.
-pub(super) fn copied_from(copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
-    match &own.origin {
-        Origin::Copy(origin) if own.created_at == copy.created_at => Some(origin.source),
+/// Returns the volume that `volume` was copied from, if that happened as part of making `copy`.
+pub(super) fn copied_from(copy: &Instance, volume: &CustomVolume) -> Option<VolumeId> {
+    match &volume.origin {
+        Origin::Copy(origin) if volume.created_at == copy.created_at => Some(origin.source),
         _ => None,
     }
 }
 
-/// Returns the volume from which a refresh of `copy` updates `own`.
-pub(super) fn refreshed_from(view: &StateView, copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
-    if view.instances_using(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
+/// Returns the volume from which a refresh of `copy` updates `volume`.
+pub(super) fn refreshed_from(view: &StateView, copy: &Instance, volume: &CustomVolume) -> Option<VolumeId> {
+    if view.instances_using(volume).any(|user| user.id != copy.id) { None } else { copied_from(copy, volume) }
 }
 
 /// Names the other instances that write to a host path, or to its ancestors or descendants. Instances on all members
 /// count, because the path may be a network mount.
 fn name_other_writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> {
-    let overlaps = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
-    let writes = |other: &&Instance| writable_host_paths(view, other).iter().any(|(_, found)| overlaps(found));
-    name_other_instances(instance, view.instances.values().filter(writes))
+    let overlaps_path = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
+    let writes_to_path =
+        |other: &&Instance| writable_host_paths(view, other).iter().any(|(_, other_path)| overlaps_path(other_path));
+    name_other_instances(instance, view.instances.values().filter(writes_to_path))
 }
 
-/// Returns the volumes that the devices of an instance refer to: those on its own member, or else those on any member.
+/// Returns the volumes that the devices of an instance refer to, each with its device name: those on its own member, or
+/// else those on any member.
 /// Devices taken from a copy's source may refer to volumes of another member.
 fn referenced_volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
-    let mut all = Vec::new();
+    let mut volumes = Vec::new();
     for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
-        let named = || view.volumes_named(&disk.pool, &instance.project, &disk.volume);
-        let owner = owner.filter(|owner| named().any(|found| found.owner == *owner));
-        let matching = named().filter(|found| owner.is_none_or(|owner| found.owner == owner));
-        all.extend(matching.map(|found| (device.clone(), found)));
+        let volumes_with_name = || view.volumes_named(&disk.pool, &instance.project, &disk.volume);
+        let owner = owner.filter(|owner| volumes_with_name().any(|volume| volume.owner == *owner));
+        let matching_volumes = volumes_with_name().filter(|volume| owner.is_none_or(|owner| volume.owner == owner));
+        volumes.extend(matching_volumes.map(|volume| (device.clone(), volume)));
     }
-    all
+    volumes
 }
 
 /// Names the other instances that have a volume, if there are any.
@@ -242,16 +253,17 @@ fn name_other_users(view: &StateView, instance: &Instance, volume: &CustomVolume
 
 /// Names all users except `instance`. The caller may not be allowed to see other projects.
 fn name_other_instances<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> Option<String> {
-    let others = users.filter(|user| user.id != instance.id);
-    let name = |user: &Instance| {
+    let other_users = users.filter(|user| user.id != instance.id);
+    let display_name = |user: &Instance| {
         if user.project == instance.project {
             user.name.to_string()
         } else {
             "an instance of another project".to_owned()
         }
     };
-    let names: BTreeSet<String> = others.map(name).collect();
-    let more = (names.len() > MAX_NAMED_INSTANCES).then(|| format!("{} more", names.len() - MAX_NAMED_INSTANCES));
-    let names: Vec<String> = names.into_iter().take(MAX_NAMED_INSTANCES).chain(more).collect();
+    let names: BTreeSet<String> = other_users.map(display_name).collect();
+    let remainder_text =
+        (names.len() > MAX_NAMED_INSTANCES).then(|| format!("{} more", names.len() - MAX_NAMED_INSTANCES));
+    let names: Vec<String> = names.into_iter().take(MAX_NAMED_INSTANCES).chain(remainder_text).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }

@@ -1,4 +1,4 @@
-//! Size of a new instance in one word, `instance_type`: `c2-m4` is 2 CPUs and 4 GiB of memory.
+//! Converts the `instance_type` of a new instance to resource limits: `c2-m4` is 2 CPUs and 4 GiB of memory.
 
 use basalt_model::keys::instance::{LIMITS_CPU, LIMITS_CPU_ALLOWANCE, LIMITS_MEMORY};
 use basalt_types::Map;
@@ -13,8 +13,8 @@ pub(crate) fn add_type_limits(config: &mut Map, instance_type: &str) -> Result<(
     if instance_type.is_empty() {
         return Ok(());
     }
-    let why = || format!("{instance_type:?} is not a size such as c2-m4 (2 CPUs, 4 GiB of memory)");
-    for (key, value) in parse_limits(instance_type).ok_or_else(|| Error::invalid("instance_type", why()))? {
+    let error_text = || format!("{instance_type:?} is not a size such as c2-m4 (2 CPUs, 4 GiB of memory)");
+    for (key, value) in parse_limits(instance_type).ok_or_else(|| Error::invalid("instance_type", error_text()))? {
         if config.get(key).is_none_or(String::is_empty) {
             config.insert(key.to_owned(), value);
         }
@@ -22,15 +22,16 @@ pub(crate) fn add_type_limits(config: &mut Map, instance_type: &str) -> Result<(
     Ok(())
 }
 
+/// Returns the configuration keys and values that an instance type stands for, or `None` if it is malformed.
 fn parse_limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
     let mut cpus = None;
-    let mut memory = None;
+    let mut memory_gib = None;
     for part in instance_type.split('-') {
         let (unit, number) = part.split_at_checked(1)?;
         let number = number.parse::<f64>().ok().filter(|number| (0.01..=100_000.0).contains(number))?;
         let previous = match unit {
             "c" => cpus.replace(number),
-            "m" => memory.replace(number),
+            "m" => memory_gib.replace(number),
             _ => return None,
         };
         if previous.is_some() {
@@ -39,13 +40,13 @@ fn parse_limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
     }
     let mut limits = Vec::new();
     if let Some(cpus) = cpus {
-        let whole = cpus.ceil();
-        limits.push((LIMITS_CPU.name(), whole.to_string()));
-        if cpus < whole {
-            limits.push((LIMITS_CPU_ALLOWANCE.name(), format!("{:.0}%", cpus / whole * 100.0)));
+        let whole_cpus = cpus.ceil();
+        limits.push((LIMITS_CPU.name(), whole_cpus.to_string()));
+        if cpus < whole_cpus {
+            limits.push((LIMITS_CPU_ALLOWANCE.name(), format!("{:.0}%", cpus / whole_cpus * 100.0)));
         }
     }
-    limits.extend(memory.map(|gib| (LIMITS_MEMORY.name(), format!("{:.0}MiB", gib * 1024.0))));
+    limits.extend(memory_gib.map(|gib| (LIMITS_MEMORY.name(), format!("{:.0}MiB", gib * 1024.0))));
     Some(limits)
 }
 

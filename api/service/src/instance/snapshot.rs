@@ -17,10 +17,10 @@ use crate::{backup, etag, render, saved_disks};
 
 pub async fn get(call: Call, name: String, snapshot: String) -> ObjectResult<basalt_types::instance::Snapshot> {
     let instance = call.find_instance(&name)?;
-    let found = snapshot::find_of_instance(&call.view, &instance, &snapshot)?;
+    let snapshot_record = snapshot::find_of_instance(&call.view, &instance, &snapshot)?;
     outcome::with_etag(
-        call.redact_guest_secrets(&instance.project, render::snapshot(&call.view, &instance, &found)),
-        &compute_etag(&found),
+        call.redact_guest_secrets(&instance.project, render::snapshot(&call.view, &instance, &snapshot_record)),
+        &compute_etag(&snapshot_record),
     )
 }
 
@@ -40,20 +40,20 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
     if body.stateful {
         memory::check_can_save(&call.view, &instance)?;
     }
-    let command = |NewSnapshot { id, name, created_at: at, expires_at }| {
+    let build_command = |NewSnapshot { id, name, created_at, expires_at }| {
         let instance = instance.id;
         Command::Snapshot(if body.with_volumes {
-            SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at }
+            SnapshotCommand::CreateWithVolumes { instance, id, name, at: created_at, expires_at }
         } else if body.stateful {
-            SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }
+            SnapshotCommand::CreateWithMemory { instance, id, name, at: created_at, expires_at }
         } else {
-            SnapshotCommand::Create { instance, id, name, at, expires_at }
+            SnapshotCommand::Create { instance, id, name, at: created_at, expires_at }
         })
     };
     let root = Volume::root(&call.view, &instance);
-    let started = snapshot::create(&call, root, &body.name, body.expires_at.as_deref(), command).await;
+    let operation = snapshot::create(&call, root, &body.name, body.expires_at.as_deref(), build_command).await;
     outcome::with_warnings(
-        started,
+        operation,
         backup::omission_warnings(saved_disks::describe_omitted_disks(&call.view, &instance, body.with_volumes)),
     )
 }
@@ -70,15 +70,20 @@ pub async fn patch(call: Call, name: String, snapshot: String, body: SnapshotPut
 async fn update(call: Call, name: &str, snapshot: &str, expires_at: Option<String>) -> Outcome {
     let instance = call.find_instance(name)?;
     let root = Volume::root(&call.view, &instance);
-    let found = snapshot::find_of_instance(&call.view, &instance, snapshot)?;
-    call.check_etag(|| compute_etag(&found))?;
+    let snapshot_record = snapshot::find_of_instance(&call.view, &instance, snapshot)?;
+    call.check_etag(|| compute_etag(&snapshot_record))?;
     if let Some(text) = expires_at {
         let expires_at = clock::parse(&text).map_err(|e| Error::invalid("expires_at", e))?;
-        let update = SnapshotCommand::Update { instance: instance.id, id: found.id, expires_at };
+        let update = SnapshotCommand::Update { instance: instance.id, id: snapshot_record.id, expires_at };
         call.propose(Command::Snapshot(update)).await?;
-        call.tasks.events.publish_lifecycle(snapshot::prepare_event(&call, root, "snapshot-updated", &found.name));
+        call.tasks.events.publish_lifecycle(snapshot::prepare_event(
+            &call,
+            root,
+            "snapshot-updated",
+            &snapshot_record.name,
+        ));
     }
-    call.completed_operation(snapshot::operation_spec(&call, "Updating snapshot", root, &found.name))
+    call.completed_operation(snapshot::operation_spec(&call, "Updating snapshot", root, &snapshot_record.name))
 }
 
 /// Renames a snapshot, or sends it to another server.

@@ -34,36 +34,36 @@ fn parse_state_change(state: &ClusterState, instance: &Instance, body: &StatePut
     let memory = memory::requested_memory_handling(state, instance, body)?;
     let is_running = instance.runs();
     let is_frozen = instance.phase() == Some(Phase::Frozen);
-    let starts = instance.current_report().is_some_and(Report::starts_by_itself);
+    let starts_by_itself = instance.current_report().is_some_and(Report::starts_by_itself);
     // An instance that failed to start must accept a stop, because it cannot be renamed until then.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
-    let requested = |intent, phase, description, event| {
+    let new_change = |intent, phase, description, event| {
         let restart = false;
         StateChange { intent, restart, stop, memory, final_phase: phase, description, event }
     };
     match action {
         Action::Start if is_running => refuse("The instance is already running"),
-        Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
+        Action::Start => Ok(new_change(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
         // An instance that is still starting, or that will restart automatically, may be stopped too.
-        Action::Stop if !is_running && instance.is_settled() && !starts && !has_failed => {
+        Action::Stop if !is_running && instance.is_settled() && !starts_by_itself && !has_failed => {
             refuse("The instance is already stopped")
         }
         Action::Stop if stop.force => {
-            Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
+            Ok(new_change(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
         }
-        Action::Stop => Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
+        Action::Stop => Ok(new_change(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
         Action::Restart if !is_running => refuse("Instance is not running"),
         Action::Restart => Ok(StateChange {
             restart: true,
-            ..requested(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
+            ..new_change(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
         }),
         Action::Freeze if is_frozen => refuse("The instance is already frozen"),
         Action::Freeze if !is_running => refuse("Instance is not running"),
-        Action::Freeze => Ok(requested(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
+        Action::Freeze => Ok(new_change(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
         Action::Unfreeze if !is_frozen => refuse("The instance is not frozen"),
-        Action::Unfreeze => Ok(requested(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
+        Action::Unfreeze => Ok(new_change(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
     }
 }
 
@@ -82,22 +82,22 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_owner_fenced(&instance) {
         return stop_on_fenced_member(&call, &instance).await;
     }
-    let requested =
+    let change =
         match (parse_state_change(&call.view, &instance, &body), wait::owner_offline_error(&call.view, instance.id)) {
             // The owner is offline, so a refusal based on its last report would be misleading.
             (Err(Error::Refused(_)), Some(offline_error)) => return Err(offline_error),
-            (requested, _) => requested?,
+            (change, _) => change?,
         };
     let is_boot = matches!(body.action, Some(Action::Start | Action::Restart));
     let warnings = if is_boot { reconnect::reconnect_interfaces(&call, &instance).await } else { Vec::new() };
-    let request = propose_change(&call, &instance, requested).await?;
-    let started =
-        call.continue_in_operation(call.instance_operation(requested.description, &instance), |call, _| async move {
-            wait::settled(&call.tasks, instance.id, request, requested.final_phase).await?;
-            call.publish_instance_event(requested.event, &instance);
+    let request_number = propose_change(&call, &instance, change).await?;
+    let operation =
+        call.continue_in_operation(call.instance_operation(change.description, &instance), |call, _| async move {
+            wait::settled(&call.tasks, instance.id, request_number, change.final_phase).await?;
+            call.publish_instance_event(change.event, &instance);
             Ok(Map::new())
         });
-    outcome::with_warnings(started, warnings)
+    outcome::with_warnings(operation, warnings)
 }
 
 /// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
@@ -105,21 +105,23 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
 async fn stop_on_fenced_member(call: &Call, instance: &Instance) -> Outcome {
     call.force_run_intent(instance.id, Intent::Stopped).await?;
     call.publish_instance_event("instance-stopped", instance);
-    let new = call.instance_operation("Stopping instance", instance);
-    call.completed_operation(new)
+    let operation_spec = call.instance_operation("Stopping instance", instance);
+    call.completed_operation(operation_spec)
 }
 
 /// Stores the requested change in the replicated state and returns the number of the request.
-async fn propose_change(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
+async fn propose_change(call: &Call, instance: &Instance, change: StateChange) -> Result<u64, Error> {
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let id = instance.id;
-    let StateChange { intent, restart, stop, .. } = requested;
-    let at = clock::now();
-    let set = match requested.memory {
-        Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },
-        memory @ (Memory::Save | Memory::Forget) => InstanceCommand::SetRunAndMemory { id, intent, memory, at },
+    let StateChange { intent, restart, stop, .. } = change;
+    let requested_at = clock::now();
+    let command = match change.memory {
+        Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at: requested_at },
+        memory @ (Memory::Save | Memory::Forget) => {
+            InstanceCommand::SetRunAndMemory { id, intent, memory, at: requested_at }
+        }
     };
-    call.propose(Command::Instance(set)).await?;
+    call.propose(Command::Instance(command)).await?;
     // The proposal is already applied here; a later request of another user would only have a higher number.
     Ok(call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request))
 }
@@ -127,43 +129,43 @@ async fn propose_change(call: &Call, instance: &Instance, requested: StateChange
 /// Changes the state of all instances of a project; skips those that are already in the requested state.
 pub async fn put_bulk(call: Call, body: BulkState) -> Outcome {
     let project = call.project()?;
-    let all = call.view.instances.values().filter(|i| i.project == project);
-    let matching = all.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
+    let project_instances = call.view.instances.values().filter(|i| i.project == project);
+    let matching_instances = project_instances.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
     if body.state.action.is_none() {
         return Err(Error::invalid("state.action", "is missing: start, stop, restart, freeze or unfreeze"));
     }
     stop_mode(&body.state)?;
-    // The instances were not reviewed individually: all resume from any saved memory.
+    // The caller cannot choose per instance, so every instance that has saved memory resumes from it.
     let stateful = body.state.stateful || body.state.action == Some(Action::Start);
     let state_request = StatePut { stateful, ..body.state };
-    let chosen = matching.filter_map(|i| match parse_state_change(&call.view, i, &state_request) {
+    let planned_changes = matching_instances.filter_map(|i| match parse_state_change(&call.view, i, &state_request) {
         Err(Error::Refused(_)) => None,
-        requested => Some(requested.map(|requested| (i.clone(), requested))),
+        change => Some(change.map(|change| (i.clone(), change))),
     });
-    let chosen: Vec<(Instance, StateChange)> = chosen.collect::<Result<_, _>>()?;
-    let resources = chosen.iter().flat_map(|(i, _)| instance_resource::instance_resources(&i.name)).collect();
-    let new = OperationSpec {
+    let planned_changes: Vec<(Instance, StateChange)> = planned_changes.collect::<Result<_, _>>()?;
+    let resources = planned_changes.iter().flat_map(|(i, _)| instance_resource::instance_resources(&i.name)).collect();
+    let operation_spec = OperationSpec {
         description: "Updating instances",
         project: Some(project),
         resources,
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |call, _| async move {
-        let changes = chosen.into_iter().map(|(instance, requested)| change_one_of_bulk(&call, instance, requested));
-        let failed: Vec<String> = futures_util::future::join_all(changes).await.into_iter().flatten().collect();
-        if failed.is_empty() { Ok(Map::new()) } else { Err(Error::Refused(failed.join("; "))) }
+    call.continue_in_operation(operation_spec, |call, _| async move {
+        let changes = planned_changes.into_iter().map(|(instance, change)| change_one_of_bulk(&call, instance, change));
+        let failures: Vec<String> = futures_util::future::join_all(changes).await.into_iter().flatten().collect();
+        if failures.is_empty() { Ok(Map::new()) } else { Err(Error::Refused(failures.join("; "))) }
     })
 }
 
 /// Changes one instance of a bulk request; returns the error text if that fails.
-async fn change_one_of_bulk(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
-    let done = async {
-        let request = propose_change(call, &instance, requested).await?;
-        wait::settled(&call.tasks, instance.id, request, requested.final_phase).await
+async fn change_one_of_bulk(call: &Call, instance: Instance, change: StateChange) -> Option<String> {
+    let completion = async {
+        let request = propose_change(call, &instance, change).await?;
+        wait::settled(&call.tasks, instance.id, request, change.final_phase).await
     };
-    match done.await {
+    match completion.await {
         Ok(()) => {
-            call.publish_instance_event(requested.event, &instance);
+            call.publish_instance_event(change.event, &instance);
             None
         }
         Err(error) => Some(format!("{}: {error}", instance.name)),

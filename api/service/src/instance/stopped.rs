@@ -10,23 +10,29 @@ use crate::error::Error;
 /// Checks that the instance is stopped, as `command` requires.
 ///
 /// # Errors
-/// The guest runs. The error is `why`, or what the cluster would refuse the command for if the guest were stopped.
-pub(crate) fn require_stopped(call: &Call, instance: &Instance, command: &Command, why: &str) -> Result<(), Error> {
+/// The guest is running. The error is the reason for which the cluster would refuse `command` even for a stopped guest,
+/// or else `running_message`.
+pub(crate) fn require_stopped(
+    call: &Call,
+    instance: &Instance,
+    command: &Command,
+    running_message: &str,
+) -> Result<(), Error> {
     if !instance.runs() {
         return Ok(());
     }
     let mut state = ClusterState::clone(&call.view);
     simulate_stop(&mut state, instance.id);
     state.apply(command)?;
-    Err(Error::Refused(why.into()))
+    Err(Error::Refused(running_message.into()))
 }
 
 /// Marks an instance as stopped in a copy of the state.
 pub(crate) fn simulate_stop(state: &mut ClusterState, id: InstanceId) {
-    if let Some(mut stopped) = state.instances.get_mut(&id) {
-        let request = stopped.run.request;
-        stopped.run.intent = Intent::Stopped;
-        if let Some(report) = &mut stopped.report {
+    if let Some(mut instance) = state.instances.get_mut(&id) {
+        let request = instance.run.request;
+        instance.run.intent = Intent::Stopped;
+        if let Some(report) = &mut instance.report {
             report.phase = Phase::Stopped;
             report.request = request;
         }

@@ -1,18 +1,19 @@
-//! Volatile keys in changes of an instance. They belong to Basalt, except for the hardware addresses of interfaces and
-//! the request for templates, but clients send them back with the rest of the configuration.
+//! Handles the `volatile.*` keys in requests that change an instance. Basalt manages these keys, except for the MAC
+//! addresses of interfaces and `volatile.apply_template`, but clients send them back with the rest of the
+//! configuration. Each key in a request is treated as follows:
 //!
 //! ```text
-//!  missing, or as it is now                    nothing to do
-//!  from another instance (copy --refresh)      left out, with its shared disks, and its addresses if it is here
-//!  changed by Basalt since the client read it  left out
+//!  missing or unchanged                        nothing to do
+//!  from another instance (copy --refresh)      ignored, with that instance's shared disks and (same cluster) addresses
+//!  changed by Basalt since the client read it  ignored
 //!  changed by the client                       refused
 //! ```
-//! The ETag distinguishes the last two: it has a part for these keys. Without `If-Match`, the values may be of any age.
-//! The operation warns about everything that was left out. A `PATCH` names what to change, unless it contains
-//! everything.
+//! The ETag distinguishes the last two cases: its second part is a hash of the volatile keys. Without `If-Match`, the
+//! values may be of any age. The operation warns about every ignored value. The keys in a `PATCH` count as deliberate
+//! changes, unless the `PATCH` contains the whole configuration.
 //!
-//! A start removes the request for templates (`volatile.apply_template`), so one that is older than the instance is
-//! left out, too. A client that has read the instance as it is now withdraws the request by leaving it out.
+//! Starting an instance removes `volatile.apply_template`, so that key is also ignored if the client's ETag is
+//! outdated. A client with the current ETag removes the key by omitting it.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
@@ -48,51 +49,54 @@ fn accepts_any_value(key: &str) -> bool {
 
 /// Returns the ETag of an instance. A change of volatile keys alone does not make an edit fail.
 pub fn compute_etag(instance: &Instance) -> String {
-    let edited = etag::of(&render::editable_fields(instance));
+    let editable_hash = etag::of(&render::editable_fields(instance));
     let config = &instance.spec.config;
     let volatile_keys: Vec<_> = config.iter().filter(|(key, _)| keys::VOLATILE.wildcard_part(key).is_some()).collect();
-    format!("{edited}-{}", &etag::of(&volatile_keys)[..8])
+    format!("{editable_hash}-{}", &etag::of(&volatile_keys)[..8])
 }
 
-/// Removes the volatile keys that stay as they are from the configuration in a `PUT`, and fixed addresses and disks of
-/// another instance from its devices. Returns a warning if that ignores a value.
+/// Removes the volatile keys that must not change from the configuration in a `PUT`, and removes the fixed addresses
+/// and disks of another instance from its devices. Returns a warning if a requested value is ignored.
 ///
 /// # Errors
-/// Names a key that the client has changed.
+/// The client has changed a key that Basalt manages. The error names the key.
 pub(crate) fn strip_volatile_keys(
     call: &Call,
     instance: &Instance,
-    given: &mut Map,
+    requested_config: &mut Map,
     devices: &mut Devices,
 ) -> Result<Option<String>, Error> {
-    let current = &instance.spec.config;
-    let source = find_source_instance(&call.view, instance, given);
+    let current_config = &instance.spec.config;
+    let source = find_source_instance(&call.view, instance, requested_config);
     let has_current_etag = has_read_current_keys(call, instance);
-    let is_foreign = source.is_none() && has_current_etag.is_some() && is_from_other_server(current, given, devices);
-    let is_from_source =
-        |key: &str| is_foreign || source.is_some_and(|source| source.spec.config.get(key) == given.get(key));
-    let is_older = has_current_etag == Some(false);
+    let is_from_remote_instance = source.is_none()
+        && has_current_etag.is_some()
+        && is_from_other_server(current_config, requested_config, devices);
+    let is_from_source = |key: &str| {
+        is_from_remote_instance || source.is_some_and(|source| source.spec.config.get(key) == requested_config.get(key))
+    };
+    let is_etag_outdated = has_current_etag == Some(false);
     let may_set =
-        |key: &str| accepts_any_value(key) && !is_from_source(key) && !(is_older && key == APPLY_TEMPLATE_KEY);
-    let is_own = source.is_none() && !is_foreign && has_current_etag == Some(true);
-    if is_own {
-        spec::check_volatile_unchanged(current, given, may_set)?;
+        |key: &str| accepts_any_value(key) && !is_from_source(key) && !(is_etag_outdated && key == APPLY_TEMPLATE_KEY);
+    let is_current_config = source.is_none() && !is_from_remote_instance && has_current_etag == Some(true);
+    if is_current_config {
+        spec::check_volatile_unchanged(current_config, requested_config, may_set)?;
     }
-    let ignored = spec::changed_volatile_keys(current, given, may_set);
-    given.retain(|key, _| keys::is_editable(key) && !ignored.contains(key));
-    if is_own {
-        given.entry(APPLY_TEMPLATE_KEY.to_owned()).or_default();
+    let ignored_keys = spec::changed_volatile_keys(current_config, requested_config, may_set);
+    requested_config.retain(|key, _| keys::is_editable(key) && !ignored_keys.contains(key));
+    if is_current_config {
+        requested_config.entry(APPLY_TEMPLATE_KEY.to_owned()).or_default();
     }
     let device_warnings =
-        (is_foreign || source.is_some()).then(|| keep_own_devices(&call.view, source, instance, devices));
-    let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
-    let ignored_warning = (!ignored.is_empty()).then(warning);
+        (is_from_remote_instance || source.is_some()).then(|| keep_own_devices(&call.view, source, instance, devices));
+    let format_warning = || format!("not changed, because Basalt manages them: {}", ignored_keys.join(", "));
+    let ignored_warning = (!ignored_keys.is_empty()).then(format_warning);
     let warnings: Vec<String> = device_warnings.into_iter().flatten().chain(ignored_warning).collect();
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
-/// Keeps the addresses and the disks of a copy in the `devices` that were read from its source, which is `None` on
-/// another server. Returns warnings.
+/// Keeps the addresses and the disks of `copy` in `devices`, which a client has read from the copy's source. `source`
+/// is `None` if the source is on another server. Returns warnings.
 fn keep_own_devices(
     view: &StateView,
     source: Option<&Instance>,
@@ -100,9 +104,9 @@ fn keep_own_devices(
     devices: &mut Devices,
 ) -> Vec<String> {
     let mut spec = Spec { devices: std::mem::take(devices), ..copy.spec.clone() };
-    let addresses = source
+    let address_warnings = source
         .map(|source| address::remove_source_addresses(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
-    let mut warnings = addresses.unwrap_or_default();
+    let mut warnings = address_warnings.unwrap_or_default();
     let location = if source.is_some() { SourceLocation::ThisCluster } else { SourceLocation::OtherServer };
     warnings.extend(keep_own_disks(view, copy, &mut spec, location, |_| false));
     *devices = spec.devices;
@@ -111,53 +115,58 @@ fn keep_own_devices(
 
 /// Omits unchanged volatile keys from an update: the cluster keeps the instance's values, which its owner may have
 /// changed since this member read them.
-pub(crate) fn without_unchanged_volatile(current: &Spec, mut changed: Spec) -> Spec {
+pub(crate) fn without_unchanged_volatile(current_spec: &Spec, mut new_spec: Spec) -> Spec {
     let is_unchanged = |key: &str, value: &str| {
-        keys::VOLATILE.wildcard_part(key).is_some() && current.config.get(key).is_some_and(|held| held == value)
+        keys::VOLATILE.wildcard_part(key).is_some()
+            && current_spec.config.get(key).is_some_and(|current_value| current_value == value)
     };
-    changed.config.retain(|key, value| !is_unchanged(key, value));
-    changed
+    new_spec.config.retain(|key, value| !is_unchanged(key, value));
+    new_spec
 }
 
-/// Returns the command that removes a request for templates which `changed` no longer has: the cluster keeps volatile
-/// keys that an update leaves out.
-pub(crate) fn template_withdrawal_command(current: &Instance, changed: &Spec) -> Option<Command> {
+/// Returns the command that removes `volatile.apply_template` if the instance has that key and `new_spec` lacks it. A
+/// separate command is needed because the cluster keeps volatile keys that an update omits.
+pub(crate) fn template_withdrawal_command(instance: &Instance, new_spec: &Spec) -> Option<Command> {
     let is_withdrawn =
-        current.spec.config.contains_key(APPLY_TEMPLATE_KEY) && !changed.config.contains_key(APPLY_TEMPLATE_KEY);
+        instance.spec.config.contains_key(APPLY_TEMPLATE_KEY) && !new_spec.config.contains_key(APPLY_TEMPLATE_KEY);
     if !is_withdrawn {
         return None;
     }
-    let (_, epoch) = current.placement.owner()?;
-    let set = [(APPLY_TEMPLATE_KEY.to_owned(), None)].into();
-    Some(Command::Instance(InstanceCommand::SetVolatile { id: current.id, epoch, set }))
+    let (_, epoch) = instance.placement.owner()?;
+    let removed_keys = [(APPLY_TEMPLATE_KEY.to_owned(), None)].into();
+    Some(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set: removed_keys }))
 }
 
 /// Checks the configuration in a `PATCH`, or that of a new instance.
 ///
 /// # Errors
-/// Names a key that the client wants to change.
-pub(crate) fn check_patch(current: &Map, given: &Map) -> Result<(), Error> {
+/// The client tries to change a key that Basalt manages. The error names the key.
+pub(crate) fn check_patch(current_config: &Map, requested_config: &Map) -> Result<(), Error> {
     // `volatile.last_state.power` is only displayed, so its presence means that the client sent back a whole
     // configuration, which may be outdated.
-    if given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
+    if requested_config.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
         Ok(())
     } else {
-        Ok(spec::check_volatile_unchanged(current, given, accepts_any_value)?)
+        Ok(spec::check_volatile_unchanged(current_config, requested_config, accepts_any_value)?)
     }
 }
 
 /// Whether the client has read the current volatile keys; `None` if there is no ETag with a part for them.
 fn has_read_current_keys(call: &Call, instance: &Instance) -> Option<bool> {
-    let given = call.parameters.if_match.as_deref().filter(|tag| tag.contains('-'))?;
-    Some(given == compute_etag(instance))
+    let client_etag = call.parameters.if_match.as_deref().filter(|tag| tag.contains('-'))?;
+    Some(client_etag == compute_etag(instance))
 }
 
 /// Returns the other instance that a configuration was read from: after `copy --refresh`, the LXD and Incus clients
 /// send that of the source. Both instances can have the same UUID, because earlier releases gave a copy the UUID of its
 /// source when a copied snapshot was restored.
-fn find_source_instance<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Option<&'a Instance> {
+fn find_source_instance<'a>(
+    state: &'a ClusterState,
+    instance: &Instance,
+    requested_config: &Map,
+) -> Option<&'a Instance> {
     const UUID: &str = keys::VOLATILE_UUID.name();
-    let uuid = given.get(UUID)?;
+    let uuid = requested_config.get(UUID)?;
     state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
 }
 
@@ -169,10 +178,14 @@ pub(crate) fn refresh_checksum(config: &Map, devices: &Devices) -> String {
     etag::of(&(config, devices))
 }
 
-/// Whether a configuration was read from an instance on another server: all instance identifiers differ, or the last
-/// refresh has sent it. A copy with the name of its source has the same identifiers.
-fn is_from_other_server(current: &Map, given: &Map, devices: &Devices) -> bool {
-    let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && current.get(key) != Some(id));
-    [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(is_other)
-        || keys::VOLATILE_REFRESH_SOURCE.text(current).is_some_and(|sent| sent == refresh_checksum(given, devices))
+/// Whether a requested configuration was read from an instance on another server. That is the case if all instance
+/// identifiers differ from the current ones, or if the configuration matches the checksum stored by the last refresh.
+/// The checksum is needed because a copy with the name of its source has the same identifiers.
+fn is_from_other_server(current_config: &Map, requested_config: &Map, devices: &Devices) -> bool {
+    let has_different_id =
+        |key: &str| requested_config.get(key).is_some_and(|id| !id.is_empty() && current_config.get(key) != Some(id));
+    [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(has_different_id)
+        || keys::VOLATILE_REFRESH_SOURCE
+            .text(current_config)
+            .is_some_and(|stored_checksum| stored_checksum == refresh_checksum(requested_config, devices))
 }

@@ -10,39 +10,44 @@ use crate::backup::index::describe_for_export;
 use crate::error::Error;
 use crate::snapshot;
 
-/// Describes the snapshot with this name if there is one, or else the current state, with its snapshots unless
-/// `without_snapshots` is set.
+/// Describes the named `snapshot` of a volume. If no snapshot is named, describes the current state, including the
+/// snapshots unless `without_snapshots` is set.
 pub(super) fn build_payload(
     view: &StateView,
     volume: Volume<'_>,
     snapshot: Option<&str>,
     without_snapshots: bool,
 ) -> Result<Payload, Error> {
-    let point = snapshot.map(|name| snapshot::find(volume, name)).transpose()?.map(|found| found.id);
+    let source_snapshot = snapshot.map(|name| snapshot::find(volume, name)).transpose()?.map(|record| record.id);
     let pool = volume.pool_name().ok_or_else(|| Error::Refused("the instance has no root disk".into()))?;
     let payload_kind = match volume.record {
         Record::Root(instance) => instance_kind(instance.spec.kind),
-        Record::Custom(custom) => custom_kind(custom.content),
+        Record::Custom(custom_volume) => custom_kind(custom_volume.content),
     };
-    let runs =
-        payload_kind == PayloadKind::Container && point.is_none() && volume.instance().is_some_and(Instance::runs);
-    let (config, snapshots) = describe_for_export(view, volume, &saved_configuration(volume, point), |_| {
-        point.is_none() && !without_snapshots
+    let is_running = payload_kind == PayloadKind::Container
+        && source_snapshot.is_none()
+        && volume.instance().is_some_and(Instance::runs);
+    let (config, snapshots) = describe_for_export(view, volume, &saved_configuration(volume, source_snapshot), |_| {
+        source_snapshot.is_none() && !without_snapshots
     });
-    Ok(Payload { payload_kind, volume: volume.id, pool, source_snapshot: point, snapshots, config, is_running: runs })
+    Ok(Payload { payload_kind, volume: volume.id, pool, source_snapshot, snapshots, config, is_running })
 }
 
-/// Returns the configuration that the snapshot `point` has saved, or else the current one.
-fn saved_configuration(volume: Volume<'_>, point: Option<SnapshotId>) -> Subject {
+/// Returns the configuration that `source_snapshot` has saved, or the current one if that is `None`.
+fn saved_configuration(volume: Volume<'_>, source_snapshot: Option<SnapshotId>) -> Subject {
     match volume.record {
         Record::Root(instance) => {
-            let snapshot = point.and_then(|id| volume.state.snapshots.get(&(instance.id, id)));
+            let snapshot = source_snapshot.and_then(|id| volume.state.snapshots.get(&(instance.id, id)));
             Subject::Instance(Box::new(snapshot.map_or(&instance.spec, |snapshot| &snapshot.spec).clone()))
         }
-        Record::Custom(custom) => {
-            let saved = point.and_then(|id| volume.state.volume_snapshots.get(&(custom.id, id)));
-            let description = saved.map_or(&custom.description, |saved| &saved.spec.description).clone();
-            let config = saved.map_or(&custom.config, |saved| &saved.spec.config).clone();
+        Record::Custom(custom_volume) => {
+            let volume_snapshot =
+                source_snapshot.and_then(|id| volume.state.volume_snapshots.get(&(custom_volume.id, id)));
+            let description = volume_snapshot
+                .map_or(&custom_volume.description, |volume_snapshot| &volume_snapshot.spec.description)
+                .clone();
+            let config =
+                volume_snapshot.map_or(&custom_volume.config, |volume_snapshot| &volume_snapshot.spec.config).clone();
             Subject::Volume { description, config }
         }
     }

@@ -40,7 +40,7 @@ pub(crate) trait ReceiveRequest: Send + Sync + Sized + 'static {
         incoming: &mut dyn IncomingCopy,
     ) -> Result<PendingRecords<Self::Record>, Error>;
 
-    /// Waits for the content, and until its owner has confirmed it.
+    /// Waits until the content has arrived and the owner of the instance or volume has confirmed it.
     async fn await_content(
         call: &Call,
         record: Self::Record,
@@ -49,10 +49,10 @@ pub(crate) trait ReceiveRequest: Send + Sync + Sized + 'static {
     ) -> Result<(), Error>;
 }
 
-/// The content in transit.
+/// The future that transfers the content into the volume.
 pub(crate) type Delivery<'a> = BoxFuture<'a, Result<(), PortError>>;
 
-/// Records that wait for their content.
+/// The records of an instance or volume and its snapshots, whose content has not arrived yet.
 pub(crate) struct PendingRecords<R> {
     pub(crate) record: R,
     pub(crate) volume: VolumeId,
@@ -62,33 +62,33 @@ pub(crate) struct PendingRecords<R> {
 
 /// Starts the operation that receives the instance or volume.
 pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: W) -> Outcome {
-    let new = request.operation_spec(&call)?;
+    let operation_spec = request.operation_spec(&call)?;
     let payload_kind = request.payload_kind();
     let lease = call.rights_lease();
     match mode {
         Mode::Pull(peer) => {
             // Connect before responding: if this fails, clients try the next address of the other server.
             let mut incoming = call.ports.migrations.open(Transport::Dialled(peer), payload_kind).await?;
-            let pending = request.create_records(&call, &mut *incoming).await;
-            let (incoming, mut pending) = abort_transfer_on_error(incoming, pending).await?;
-            let warnings = std::mem::take(&mut pending.warnings);
-            let started = call.continue_in_operation(new, |call, handle| async move {
-                transfer_content::<W>(&call, incoming, pending, &lease, &handle).await
+            let pending_records = request.create_records(&call, &mut *incoming).await;
+            let (incoming, mut pending_records) = abort_transfer_on_error(incoming, pending_records).await?;
+            let warnings = std::mem::take(&mut pending_records.warnings);
+            let operation = call.continue_in_operation(operation_spec, |call, handle| async move {
+                transfer_content::<W>(&call, incoming, pending_records, &lease, &handle).await
             });
-            outcome::with_warnings(started, warnings)
+            outcome::with_warnings(operation, warnings)
         }
         Mode::Push => {
             request.check(&call)?;
-            call.continue_in_operation(OperationSpec { class: Class::Websocket, ..new }, |call, handle| {
+            call.continue_in_operation(OperationSpec { class: Class::Websocket, ..operation_spec }, |call, handle| {
                 let transport = open_websockets(&handle);
                 async move {
                     let mut call = call;
                     let mut incoming =
                         while_permitted(&lease, call.ports.migrations.open(transport, payload_kind)).await?;
                     call.view = call.latest_view();
-                    let pending = request.create_records(&call, &mut *incoming).await;
-                    let (incoming, pending) = abort_transfer_on_error(incoming, pending).await?;
-                    transfer_content::<W>(&call, incoming, pending, &lease, &handle).await
+                    let pending_records = request.create_records(&call, &mut *incoming).await;
+                    let (incoming, pending_records) = abort_transfer_on_error(incoming, pending_records).await?;
+                    transfer_content::<W>(&call, incoming, pending_records, &lease, &handle).await
                 }
             })
         }
@@ -98,16 +98,16 @@ pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: 
 async fn transfer_content<W: ReceiveRequest>(
     call: &Call,
     incoming: Box<dyn IncomingCopy>,
-    pending: PendingRecords<W::Record>,
+    pending_records: PendingRecords<W::Record>,
     lease: &RightsLease,
     handle: &OperationHandle,
 ) -> OperationResult {
-    let PendingRecords { record, volume, snapshots, mut warnings } = pending;
+    let PendingRecords { record, volume, snapshots, mut warnings } = pending_records;
     let incoming_volume = incoming.receive_as(volume, snapshots, progress_reporter(handle));
     let delivery = Box::pin(while_permitted(lease, incoming_volume.deliver()));
-    let committed = W::await_content(call, record, delivery, handle).await;
-    incoming.report_result(committed.as_ref().err().map(Error::to_string)).await;
-    committed?;
+    let transfer_result = W::await_content(call, record, delivery, handle).await;
+    incoming.report_result(transfer_result.as_ref().err().map(Error::to_string)).await;
+    transfer_result?;
     // The result would overwrite a warning that the operation already has, so include that warning.
     warnings.extend(
         handle.current_state().metadata.and_then(|metadata| Some(metadata.get("warning")?.as_str()?.to_owned())),
