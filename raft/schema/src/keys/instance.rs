@@ -112,7 +112,7 @@ table! {
     LIMITS_KERNEL_NPROC: OptionalKey<String> = "limits.kernel.nproc", RLIMIT, "the host's",
         "Per-process limit: processes per user.", only(Container);
     LIMITS_KERNEL_RTPRIO: OptionalKey<String> = "limits.kernel.rtprio", RLIMIT, "the host's",
-        "Limit of each process: real-time priority.", only(Container);
+        "Per-process limit: real-time priority.", only(Container);
     LIMITS_KERNEL_SIGPENDING: OptionalKey<String> = "limits.kernel.sigpending", RLIMIT, "the host's",
         "Per-process limit: pending signals.", only(Container);
     LIMITS_MEMORY: OptionalKey<Memory> = "limits.memory", MEMORY, "all (virtual machines: 1GiB)",
@@ -126,8 +126,8 @@ table! {
         "Whether the member merges identical pages across VMs (KSM). This costs CPU time and lets VMs infer each \
          other's memory contents.", since(LEVEL_9), only(VirtualMachine);
     LIMITS_MEMORY_SHARED: Key<bool> = "limits.memory.shared", BOOL, "true",
-        "Whether the VM's memory is shareable even if it starts without a shared directory, so that the first one can be \
-         added while it runs. Otherwise it gets transparent huge pages, and stays free during a live migration.", since(LEVEL_10), only(VirtualMachine);
+        "Whether the VM's memory is shareable even if it starts without a shared directory, so that the first directory can be \
+         added while it runs. Otherwise the memory uses transparent huge pages, and free pages stay unallocated during a live migration.", since(LEVEL_10), only(VirtualMachine);
     LIMITS_MEMORY_SWAP: Key<bool> = "limits.memory.swap", BOOL, "true",
         "Whether the guest's memory may be swapped out.", only(Container);
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", number(1, 4_194_304), "unlimited",
@@ -241,26 +241,26 @@ table! {
         "Applies the image's templates for this event at the next start, which removes the key.", live,
         checked_since(LEVEL_9);
     VOLATILE_BASE_IMAGE: OptionalKey<String> = "volatile.base_image", TEXT, "",
-        "Fingerprint of the image that it was made from.", live;
+        "Fingerprint of the image that the instance was created from.", live;
     VOLATILE_CLOUD_INIT_INSTANCE_ID: OptionalKey<Uuid> = "volatile.cloud-init.instance-id", text(), "",
         "Instance ID for cloud-init, which runs again when it changes.", live;
     VOLATILE_CLOUD_INIT_SEED: OptionalKey<String> = "volatile.cloud-init.seed", TEXT, "",
         "Checksum of the cloud-init data and the interfaces. When it changes, the guest gets a new instance ID.",
         live;
     VOLATILE_EVACUATE_ORIGIN: OptionalKey<String> = "volatile.evacuate.origin", TEXT, "",
-        "The member that it was evacuated from, and returns to.", live;
+        "The member that the instance was evacuated from, and returns to.", live;
     VOLATILE_HWADDR: Family = "volatile.*.hwaddr", MAC, "",
         "Hardware address generated for an interface without hwaddr.", live, checked_since(LEVEL_9);
     VOLATILE_IDMAP_BASE: OptionalKey<u64> = "volatile.idmap.base", text(), "",
         "First host ID of the guest's users and groups.", live, only(Container);
     VOLATILE_IDMAP_SIZE: OptionalKey<u32> = "volatile.idmap.size", text(), "65536",
-        "Number of IDs in that range.", live, only(Container);
+        "Number of host IDs in the range that starts at volatile.idmap.base.", live, only(Container);
     VOLATILE_LAST_STATE_MEMORY: OptionalKey<Uuid> = "volatile.last_state.memory", text(), "",
         "Identifies the saved memory that the VM resumes from at its next start.", live, only(VirtualMachine);
     VOLATILE_LAST_STATE_MEMORY_SIZE: OptionalKey<u64> = "volatile.last_state.memory_size", text(), "",
         "Bytes that the saved memory counts for in the disk quota of the project.", live, only(VirtualMachine);
     VOLATILE_LAST_STATE_POWER: OptionalKey<String> = "volatile.last_state.power", TEXT, "",
-        "Whether it runs (RUNNING, STOPPED); read-only.", live;
+        "Power state of the instance (RUNNING, STOPPED); read-only.", live;
     VOLATILE_LAST_STATE_READY: Key<bool> = "volatile.last_state.ready", BOOL, "false",
         "Whether the guest has reported through its API that it is ready.", live, checked_since(LEVEL_9);
     VOLATILE_QUIESCED: OptionalKey<bool> = "volatile.quiesced", text(), "",
@@ -273,7 +273,7 @@ table! {
     VOLATILE_UUID_GENERATION: OptionalKey<Uuid> = "volatile.uuid.generation", text(), "",
         "UUID that changes when the disk is restored or replaced.", live;
     VOLATILE_VERIFIES: OptionalKey<u64> = "volatile.verifies", text(), "",
-        "ID of the member that uses it for a trial restore of a backup, and deletes it afterwards.", live;
+        "ID of the member that uses the instance for a trial restore of a backup, and deletes it afterwards.", live;
     VOLATILE_VM_CPU: OptionalKey<String> = "volatile.vm.cpu", TEXT, "",
         "CPU with which the VM was last started: address width, features and vendor.", live, only(VirtualMachine);
     VOLATILE_VM_DEFINITION: OptionalKey<String> = "volatile.vm.definition", TEXT, "",
@@ -293,8 +293,8 @@ pub fn hwaddr_key(device: &str) -> String {
     VOLATILE_HWADDR.key_for(device)
 }
 
-/// Whether users may set `key`. Volatile keys belong to Basalt, except for the hardware addresses of interfaces and the
-/// request for templates.
+/// Whether users may set `key`. Volatile keys belong to Basalt, except for the hardware addresses of interfaces and
+/// `volatile.apply_template`.
 pub fn is_editable(key: &str) -> bool {
     VOLATILE.wildcard_part(key).is_none()
         || VOLATILE_HWADDR.wildcard_part(key).is_some()
@@ -353,5 +353,5 @@ pub fn interface_keys(device: &str) -> [String; 3] {
 pub const LIMITS_HUGEPAGES: [OptionalKey<u64>; 4] =
     [LIMITS_HUGEPAGES_64KB, LIMITS_HUGEPAGES_1MB, LIMITS_HUGEPAGES_2MB, LIMITS_HUGEPAGES_1GB];
 
-/// All process limits of the kernel.
+/// The family of all `limits.kernel.*` keys, which set per-process resource limits.
 pub const LIMITS_KERNEL: Family = Family { entry: Entry::new("limits.kernel.*", Check::Text, "", "") };

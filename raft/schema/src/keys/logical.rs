@@ -29,7 +29,7 @@ table! {
     IPV4_NAT: OptionalKey<bool> = "ipv4.nat", BOOL, "true when the address is auto",
         "Whether traffic leaves with the router's address.", live;
     IPV6_ADDRESS: OptionalKey<Ipv6Net> = "ipv6.address", SUBNET6, "auto", "The router's IPv6 address and prefix.", live;
-    IPV6_NAT: OptionalKey<bool> = "ipv6.nat", BOOL, "true when the address is auto", "The same for IPv6.", live;
+    IPV6_NAT: OptionalKey<bool> = "ipv6.nat", BOOL, "true when the address is auto", "The same as ipv4.nat for IPv6.", live;
     NETWORK: OptionalKey<NetworkName> = "network", NETWORK_NAME, "the only physical network",
         "The uplink, or none for an isolated network.", live;
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
@@ -37,17 +37,17 @@ table! {
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: Key<&'static str> = "security.acls.default.egress.action", ACTION, "reject",
         "Action for unmatched traffic from interfaces with ACLs.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: Key<bool> = "security.acls.default.egress.logged", BOOL, "false",
-        "Whether it is logged.", live;
+        "Whether unmatched traffic from interfaces with ACLs is logged.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_ACTION: Key<&'static str> = "security.acls.default.ingress.action", ACTION, "reject",
         "Action for unmatched traffic to interfaces with ACLs.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
-        "Whether it is logged.", live;
+        "Whether unmatched traffic to interfaces with ACLs is logged.", live;
     SECURITY_PROTECTED_SUBNETS: OptionalKey<Vec<IpNet>> = "security.protected_subnets", NETWORKS, "none",
-        "Public subnets that guests of restricted projects must not reach, on any network. On a network of another \
-         project than the default one, only the guests on that network.", live, since(LEVEL_11);
+        "Public subnets that guests of restricted projects must not reach, on any network. If this network is not in the \
+         default project, the key applies only to the guests on this network.", live, since(LEVEL_11);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VOLATILE_NETWORK_IPV4_ADDRESS: OptionalKey<String> = "volatile.network.ipv4.address", TEXT, "",
         "The router's address on the uplink; read-only.", live;
     VOLATILE_NETWORK_IPV6_ADDRESS: OptionalKey<String> = "volatile.network.ipv6.address", TEXT, "",
-        "The same for IPv6.", live;
+        "The router's IPv6 address on the uplink; read-only.", live;
 }

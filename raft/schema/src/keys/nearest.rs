@@ -5,28 +5,29 @@ use super::Entry;
 /// Maximum edit distance of a suggestion.
 const MAX_DISTANCE: usize = 2;
 
-/// Returns the end of an error about an unknown key: a question that names the most similar key that all members of a
-/// cluster at this feature level know. It is empty if none is similar.
+/// Returns a suffix such as `: did you mean limits.cpu?` for an error about the unknown key `name`. Only keys that
+/// exist at this feature level are suggested. The suffix is empty if no key is similar.
 pub fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
-    // Short names are all similar.
+    // Short names get a lower limit, because any two of them are only a few edits apart.
     let max_distance = MAX_DISTANCE.min(name.len() / 3);
-    let known = table.iter().filter(|entry| entry.since <= level && !entry.name.contains('*'));
+    let known_entries = table.iter().filter(|entry| entry.since <= level && !entry.name.contains('*'));
     // Compare lengths first, which bounds the cost for very long names.
-    let alike = known.filter(|entry| entry.name.len().abs_diff(name.len()) <= max_distance);
-    let ranked =
-        alike.map(|entry| (edit_distance(name, entry.name), entry.name)).filter(|(wrong, _)| *wrong <= max_distance);
-    ranked.min().map_or_else(String::new, |(_, key)| format!(": did you mean {key}?"))
+    let candidates = known_entries.filter(|entry| entry.name.len().abs_diff(name.len()) <= max_distance);
+    let close_matches = candidates
+        .map(|entry| (edit_distance(name, entry.name), entry.name))
+        .filter(|(distance, _)| *distance <= max_distance);
+    close_matches.min().map_or_else(String::new, |(_, key)| format!(": did you mean {key}?"))
 }
 
 /// Counts the characters to add, remove or replace to get from one text to the other (Levenshtein distance).
 fn edit_distance(from: &str, to: &str) -> usize {
     let mut row: Vec<usize> = (0..=to.chars().count()).collect();
-    for (done, given) in from.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], done + 1);
-        for (n, wanted) in to.chars().enumerate() {
-            let replaced = diagonal + usize::from(given != wanted);
+    for (from_index, from_char) in from.chars().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], from_index + 1);
+        for (n, to_char) in to.chars().enumerate() {
+            let substitution_cost = diagonal + usize::from(from_char != to_char);
             diagonal = row[n + 1];
-            row[n + 1] = replaced.min(diagonal + 1).min(row[n] + 1);
+            row[n + 1] = substitution_cost.min(diagonal + 1).min(row[n] + 1);
         }
     }
     row.last().copied().unwrap_or_default()

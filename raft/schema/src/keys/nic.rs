@@ -26,8 +26,8 @@ table! {
         "The address assigned by DHCP, or configured statically (nictype=ipvlan and routed). On a bridge, `none` \
          assigns no address, and implies security.ipv4_filtering.";
     IPV4_GATEWAY: Key<String> = "ipv4.gateway", NEXT_HOP, "auto",
-        "Whether the instance has a default route through it; nictype=ipvlan and routed. With mode=l2, the gateway's \
-         address.", since(LEVEL_9);
+        "Whether the instance has a default route through this interface; nictype=ipvlan and routed. With mode=l2, the \
+         gateway's address.", since(LEVEL_9);
     IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none",
         "Subnets routed to the instance; managed networks only.", live, since(2);
     IPV4_ROUTES_EXTERNAL: OptionalKey<Vec<IpNet>> = "ipv4.routes.external", NETWORKS4, "none",
@@ -52,31 +52,31 @@ table! {
          parent's network (l2); nictype=ipvlan.", since(LEVEL_9);
     MTU: OptionalKey<u32> = "mtu", number(576, 65_535), "the network's", "MTU of the interface in the instance.";
     NAME: OptionalKey<NetworkName> = "name", INTERFACE, "the next free ethN", "Name of the interface in the instance.";
-    NETWORK: OptionalKey<NetworkName> = "network", NETWORK_NAME, "", "The managed network that it is on.";
+    NETWORK: OptionalKey<NetworkName> = "network", NETWORK_NAME, "", "The managed network that the interface is attached to.";
     NICTYPE: OptionalKey<&'static str> = "nictype",
         one_of(&["bridged", "ipvlan", "macvlan", "p2p", "physical", "routed"]), "",
         "Alternative to network: a port on the parent bridge (bridged), or one end of a pair whose other end is \
          on the member (p2p). Containers can also share the parent interface (macvlan) and its hardware address \
          (ipvlan), take it over while they run (physical), or be routed through the member, which answers for \
-         them on the parent (routed).";
+         their addresses on the parent (routed).";
     PARENT: OptionalKey<NetworkName> = "parent", INTERFACE, "", "The member's bridge or interface for nictype.";
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
         "Access control lists in addition to those of the network. On a bridge, the interface can use only its own \
          addresses, and needs ipv4.address unless the bridge spans the cluster.", live, since(2);
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: OptionalKey<&'static str> = "security.acls.default.egress.action",
-        ACTION, "the network's", "Action for its unmatched outgoing traffic.", live, since(2);
+        ACTION, "the network's", "Action for outgoing traffic that no rule matches.", live, since(2);
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: OptionalKey<bool> = "security.acls.default.egress.logged",
-        BOOL, "the network's", "Whether it is logged.", live, since(2);
+        BOOL, "the network's", "Whether outgoing traffic that no rule matches is logged.", live, since(2);
     SECURITY_ACLS_DEFAULT_INGRESS_ACTION: OptionalKey<&'static str> = "security.acls.default.ingress.action",
-        ACTION, "the network's", "Action for its unmatched incoming traffic.", live, since(2);
+        ACTION, "the network's", "Action for incoming traffic that no rule matches.", live, since(2);
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: OptionalKey<bool> = "security.acls.default.ingress.logged",
-        BOOL, "the network's", "Whether it is logged.", live, since(2);
+        BOOL, "the network's", "Whether incoming traffic that no rule matches is logged.", live, since(2);
     SECURITY_IPV4_FILTERING: Key<bool> = "security.ipv4_filtering", BOOL, "false",
         "Drop packets whose source is not the interface's IPv4 address or hardware address; bridges only. Needs \
          ipv4.address unless the bridge spans the cluster.", live, since(2);
     SECURITY_IPV6_FILTERING: Key<bool> = "security.ipv6_filtering", BOOL, "false",
-        "The same for IPv6. Addresses derived from its hardware address are allowed too, and link-local ones unless \
-         they are derived from another.", live,
+        "The same as security.ipv4_filtering for IPv6. Addresses derived from the interface's hardware address are allowed \
+         too, as are link-local addresses that are not derived from another hardware address.", live,
         since(2);
     SECURITY_MAC_FILTERING: OptionalKey<bool> = "security.mac_filtering", BOOL, "true on type ovn",
         "Drop packets with a spoofed hardware address; on networks of type ovn, also those with a spoofed IP \

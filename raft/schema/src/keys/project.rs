@@ -41,7 +41,7 @@ table! {
         "Sum of the sizes of its root disks and storage volumes, which must all be set, of saved memory, of their \
          standby copies, and of its images.", live;
     LIMITS_DISK_POOL: Family = "limits.disk.pool.*", SIZE, "unlimited",
-        "The same for one storage pool, without images; 0 hides the pool.", live;
+        "The same as limits.disk for one storage pool, without images; 0 hides the pool.", live;
     LIMITS_IMAGES: OptionalKey<u64> = "limits.images", SIZE, "unlimited",
         "Sum of the sizes of its images, including cached ones.",
         live, since(LEVEL_10);
@@ -56,7 +56,7 @@ table! {
          and directly attached interfaces.",
         live, since(LEVEL_10);
     LIMITS_NETWORKS_UPLINK_IPS_IPV6: Family = "limits.networks.uplink_ips.ipv6.*", COUNT, "unlimited",
-        "The same for IPv6, where an external route counts as one.",
+        "Maximum number of IPv6 addresses on one uplink, counted as for IPv4, except that an external route counts as one.",
         live, since(LEVEL_10);
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", COUNT, "unlimited",
         "Sum of limits.processes of its containers, which must all set it. Without this key, each container of a \
@@ -89,12 +89,12 @@ table! {
     RESTRICTED_CLUSTER_TARGET: Key<&'static str> = "restricted.cluster.target", BLOCK, "block",
         "Choosing a member for an instance or a storage volume.", live;
     RESTRICTED_CONTAINERS_LOWLEVEL: Key<&'static str> = "restricted.containers.lowlevel", BLOCK, "block",
-        "Keys such as raw.lxc.", live;
+        "Whether containers may set low-level keys such as raw.lxc.", live;
     RESTRICTED_CONTAINERS_NESTING: Key<&'static str> = "restricted.containers.nesting", BLOCK, "block",
-        "security.nesting.", live;
+        "Whether containers may set security.nesting.", live;
     RESTRICTED_CONTAINERS_PRIVILEGE: Key<&'static str> = "restricted.containers.privilege",
         one_of(&["allow", "unprivileged"]), "unprivileged",
-        "security.privileged.", live;
+        "Whether containers may set security.privileged.", live;
     RESTRICTED_DEVICES_DISK: Key<&'static str> = "restricted.devices.disk", MANAGED, "managed",
         "Allowed disks: the root disk only, disks in a pool, or any.", live;
     RESTRICTED_DEVICES_DISK_LIMIT: OptionalKey<DiskRate> = "restricted.devices.disk.limit", DISK_RATE, "unlimited",
@@ -152,7 +152,7 @@ table! {
         "The only network zones that the project and its networks may use, including their subzones.", live,
         since(LEVEL_9);
     RESTRICTED_REPLICATION: Key<&'static str> = "restricted.replication", BLOCK, "allow",
-        "Standby copies: replication.targets.",
+        "Whether instances may have standby copies (replication.targets).",
         live, since(LEVEL_10);
     RESTRICTED_SNAPSHOTS: Key<&'static str> = "restricted.snapshots", BLOCK, "block",
         "Snapshots of instances and volumes.", live;

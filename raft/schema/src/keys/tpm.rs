@@ -10,7 +10,7 @@ table! {
 
     PATH: OptionalKey<String> = "path", LINE, "", "Has no effect: LXD and Incus use it for containers.",
         since(LEVEL_9);
-    PATHRM: OptionalKey<String> = "pathrm", LINE, "", "Has no effect either.", since(LEVEL_9);
+    PATHRM: OptionalKey<String> = "pathrm", LINE, "", "Has no effect, like path.", since(LEVEL_9);
     TYPE: OptionalKey<&'static str> = "type", one_of(&["tpm"]), "", "Identifies the device as a TPM.",
         since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);

@@ -1,4 +1,5 @@
-//! Sizes that lack their unit. A number alone means bytes, but `limits.memory=512` never means that.
+//! Check for sizes that lack a unit. A plain number means bytes, but a user who writes `limits.memory=512` does not
+//! intend 512 bytes.
 
 use super::check::Check;
 use super::{Config, Entry, InvalidKey, find, pool, volume};
@@ -9,17 +10,18 @@ const MIB: u64 = 1 << 20;
 /// Refuses numbers without a unit that are too small to be meant as bytes. Apply does not use this check, because
 /// earlier releases have stored such values.
 pub fn check_units(table: &'static [Entry], config: &Config) -> Result<(), Vec<InvalidKey>> {
-    let mut invalid = Vec::new();
+    let mut invalid_keys = Vec::new();
     for (key, value) in config {
         let Some(minimum) = find(table, key).and_then(smallest_without_unit) else { continue };
         if value.parse::<u64>().is_ok_and(|bytes| (1..minimum).contains(&bytes)) {
             let why = format!("{value} without a unit means {value} bytes: add a unit, as in {value}MiB or {value}GiB");
-            invalid.push(InvalidKey { key: key.clone(), why });
+            invalid_keys.push(InvalidKey { key: key.clone(), why });
         }
     }
-    if invalid.is_empty() { Ok(()) } else { Err(invalid) }
+    if invalid_keys.is_empty() { Ok(()) } else { Err(invalid_keys) }
 }
 
+/// Returns the smallest number of bytes that is accepted without a unit, or `None` if the key has no such minimum.
 fn smallest_without_unit(entry: &Entry) -> Option<u64> {
     if [volume::ZFS_BLOCKSIZE.name(), pool::VOLUME_ZFS_BLOCKSIZE.name()].contains(&entry.name) {
         return None;

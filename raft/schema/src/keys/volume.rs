@@ -45,12 +45,12 @@ table! {
         "Imported with a volume from LXD or Incus: the user and group IDs that its files had on disk.", live,
         since(LEVEL_9);
     VOLATILE_IDMAP_NEXT: OptionalKey<String> = "volatile.idmap.next", TEXT, "",
-        "The same for the IDs that were to be applied next.", live, since(LEVEL_9);
+        "Imported with a volume from LXD or Incus: the user and group IDs that were to be applied next.", live, since(LEVEL_9);
     VOLATILE_RESTORES: OptionalKey<uuid::Uuid> = "volatile.restores", text(), "",
-        "ID of the instance that is being restored with the volume. If that is interrupted, the volume is deleted.", live,
+        "ID of the instance that is being restored with the volume. If the restore is interrupted, the volume is deleted.", live,
         since(crate::level::LEVEL_10);
     VOLATILE_VERIFIES: OptionalKey<u64> = "volatile.verifies", text(), "",
-        "ID of the member that uses it for a trial restore of a backup, and deletes it afterwards.", live, since(LEVEL_9);
+        "ID of the member that uses the volume for a trial restore of a backup, and deletes it afterwards.", live, since(LEVEL_9);
     ZFS_BLOCKSIZE: OptionalKey<u64> = "zfs.blocksize", BYTES, "that of ZFS",
         "On ZFS: block size of a new volume, rounded up to a power of two. At most 1MiB, or 128KiB for disks.", since(LEVEL_9);
     ZFS_REMOVE_SNAPSHOTS: Key<bool> = "zfs.remove_snapshots", BOOL, "false",
