@@ -1,14 +1,14 @@
-//! Live migration: see [`basalt_driver::migrate`].
+//! Live migration of VMs between QEMU processes on two members: see [`basalt_driver::migrate`].
 //!
 //! ```text
 //!   source                                              target
 //!     bitmap `changes` on the root disk                   -incoming defer, -S
-//!     copies what has changed, round by round == disk =>  NBD server on its disks: see `changes`
+//!     copies changed blocks repeatedly   == disk ======>  NBD server on its disks: see `changes`
 //!     migrate, pause-before-switchover   == memory ====>  migrate-incoming
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
 //! ```
-//! Each other writable disk has its own bitmap and connection. The memory may have several: see `multifd`.
+//! Each other writable disk has its own bitmap and connection. The memory may use several connections: see `multifd`.
 
 mod allocation;
 mod changes;
@@ -54,21 +54,21 @@ use multifd::MemoryConnections;
 use obstacles::{MemoryGrowth, resume_obstacle};
 use send::StateAfterAbort;
 
-/// The bitmap of what has changed on a disk since it was copied.
+/// Name of the dirty bitmap that tracks the blocks written since a disk was last copied.
 const DIRTY_BITMAP_NAME: &str = "changes";
-/// The shortest and the longest interval at which QEMU is polled for a step that has no event here.
+/// The shortest and the longest interval for polling QEMU about a step for which no event is handled.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How often the migration is queried without an event: for its progress, and because events are lost while nobody listens.
-/// Each query takes time from QEMU's main loop, which also loads the device state.
+/// Interval at which the migration is queried if no event arrives. Polling reports the progress, and covers lost
+/// events. Each query takes time from QEMU's main loop, which also loads the device state.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that a connection copies at once.
 const COPY_BUFFER_BYTES: usize = 256 << 10;
 /// Sent on the disk's connection once the source uses it.
 const DISK_READY_BYTE: u8 = 1;
-/// Socket for what has changed on a disk.
+/// File name of the socket that carries the changed blocks of the disks.
 const DISK_SOCKET: &str = "disk.sock";
-/// The device that is the root disk.
+/// Name of the root disk device.
 const ROOT: &str = "root";
 
 /// Values of `Description::vsock`: the provider of the VM's vsock.
@@ -83,9 +83,11 @@ type DiskConnection = (String, Box<dyn ByteStream>);
 struct Description {
     /// QEMU's versioned machine type.
     board: String,
+    /// QEMU's major and minor version.
     qemu: (u32, u32),
-    /// What the VM sees as its processor. `None` if its code is emulated.
+    /// The processor that the VM sees. `None` if the VM is emulated.
     processor: Option<Processor>,
+    /// The provider of the VM's vsock: `KERNEL_VSOCK`, `HELPER_VSOCK` or `none`.
     vsock: String,
     #[serde(rename = "machine")]
     vm: VmRecord,
@@ -106,7 +108,7 @@ fn all_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 
 /// Like [`all_drives`], without the root disk.
 fn non_root_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
-    devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|attached| match &attached.device {
+    devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|plugged| match &plugged.device {
         Device::Drive(drive) if drive.name != ROOT => Some(drive),
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
     })
@@ -114,20 +116,13 @@ fn non_root_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 
 /// Returns the connections for the memory, and those for the disks with the names of their devices, the root disk first.
 fn split_connections(connections: MigrationStreams) -> (MemoryConnections, Vec<DiskConnection>) {
-    let memory = MemoryConnections {
+    let memory_connections = MemoryConnections {
         main: connections.memory,
         channels: connections.channels,
         is_compressed: connections.compress,
     };
-    (
-        memory,
-        connections
-            .disk
-            .map(|connection| (ROOT.to_owned(), connection))
-            .into_iter()
-            .chain(connections.volumes)
-            .collect(),
-    )
+    let root_connection = connections.disk.map(|connection| (ROOT.to_owned(), connection));
+    (memory_connections, root_connection.into_iter().chain(connections.volumes).collect())
 }
 
 /// Copies bytes in both directions until both ends are closed.
@@ -146,7 +141,7 @@ fn spawn_relay(name: &'static str, qemu_socket: UnixStream, connection: Box<dyn 
     })
 }
 
-/// Returns a socket pair: QEMU's end, and the agent's end.
+/// Returns a socket pair: QEMU's end, and the end that `basaltd` keeps.
 fn socket_pair() -> std::io::Result<(std::fs::File, UnixStream)> {
     let (qemu_end, agent_end) = StdUnixStream::pair()?;
     agent_end.set_nonblocking(true)?;
@@ -170,29 +165,30 @@ impl QemuDriver {
         if self.is_paused_by_migration(id, "resume").await? {
             self.abort_migration(id, StateAfterAbort::Running).await?;
         }
-        let record = self.host.read_vm_record(id).ok().filter(|record| record.arrives);
-        if let Some(devices) = record.as_ref().and_then(|record| record.devices.as_ref()) {
+        // Only an incoming VM, which has not run on this host yet, needs its network brought up and announced.
+        let incoming_record = self.host.read_vm_record(id).ok().filter(|incoming_record| incoming_record.arrives);
+        if let Some(devices) = incoming_record.as_ref().and_then(|incoming_record| incoming_record.devices.as_ref()) {
             self.bring_up_interfaces(id, devices.interfaces()).await?;
         }
-        let resumed = async {
+        let resume_commands = async {
             let mut qmp = self.connect_qmp(id).await?;
             qmp.run(&Cont {}).await?;
-            if record.is_some() {
+            if incoming_record.is_some() {
                 let rounds = json!({ "initial": 50, "max": 550, "rounds": 5, "step": 50 });
                 qmp.run(&AnnounceSelf { rounds }).await?;
             }
             Ok(())
         };
-        resumed.await.map_err(qmp_error(id, "resume"))?;
-        if let Some(record) = record {
+        resume_commands.await.map_err(qmp_error(id, "resume"))?;
+        if let Some(incoming_record) = incoming_record {
             self.resumed_guests.expect_agent(id, process);
-            let record = VmRecord { arrives: false, ..record };
-            record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
+            let incoming_record = VmRecord { arrives: false, ..incoming_record };
+            incoming_record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
         }
         Ok(())
     }
 
-    /// Whether a migration has paused the VM, and has not been undone.
+    /// Whether a migration has paused the VM, and has not been aborted. `action` names the caller's step in errors.
     pub(super) async fn is_paused_by_migration(&self, id: InstanceId, action: &'static str) -> Result<bool, Error> {
         let query = async { self.connect_qmp(id).await?.run(&QueryStatus {}).await };
         let run_state = query.await.map_err(qmp_error(id, action))?.status;
@@ -205,7 +201,7 @@ impl QemuDriver {
         let devices = self.host.read_vm_record(id)?.devices;
         let is_same_disk =
             |drive: &Drive| drive.name == disk.device && drive.path == disk.source && drive.readonly == disk.readonly;
-        // A VM that an earlier release started has no recorded devices, and is restarted for its move.
+        // A VM that an earlier release started has no recorded devices, and is restarted for its migration.
         if devices.is_none() || non_root_drives(devices.as_ref()).any(is_same_disk) {
             Ok(())
         } else {
@@ -217,59 +213,61 @@ impl QemuDriver {
     }
 
     /// Describes a VM as it would be with the processor of this host.
-    async fn describe_on_this_host(&self, vm: VmRecord, machine_type: String) -> Result<Description, Error> {
+    async fn describe_on_this_host(&self, vm_record: VmRecord, machine_type: String) -> Result<Description, Error> {
         let Version(major, minor, _) = self.version().await.map_err(Error::Host)?;
-        let processor = self.cached_host_cpu().await?.map(|host| host.processor.clone());
+        let processor = self.cached_host_cpu().await?.map(|host_cpu| host_cpu.processor.clone());
         let vsock = vsock_provider_name(&Vsock::of_host()).to_owned();
-        Ok(Description { board: machine_type, qemu: (major, minor), processor, vsock, vm })
+        Ok(Description { board: machine_type, qemu: (major, minor), processor, vsock, vm: vm_record })
     }
 
     /// Explains why this host cannot resume a VM.
-    async fn find_resume_obstacle(&self, on_source: &Description) -> Result<Option<String>, Error> {
-        let on_this_host = self.describe_on_this_host(on_source.vm.clone(), String::new()).await?;
-        Ok(resume_obstacle(on_source, &on_this_host, self.cached_host_cpu().await?.as_deref()))
+    async fn find_resume_obstacle(&self, source_description: &Description) -> Result<Option<String>, Error> {
+        let local_description = self.describe_on_this_host(source_description.vm.clone(), String::new()).await?;
+        Ok(resume_obstacle(source_description, &local_description, self.cached_host_cpu().await?.as_deref()))
     }
 
-    /// Describes a running VM. If something prevents its migration, returns an error that begins with `refusal`.
-    async fn describe_guest(&self, id: InstanceId, refusal: &str) -> Result<Description, Error> {
+    /// Describes a running VM. If something prevents its migration, returns an error that begins with `refusal_prefix`.
+    async fn describe_guest(&self, id: InstanceId, refusal_prefix: &str) -> Result<Description, Error> {
         self.require_running(id).await?;
-        let vm = self.host.read_vm_record(id)?;
-        let refusal_error = |why: String| Error::Unsupported(format!("{refusal}: {why}"));
-        let devices = vm.devices.as_ref();
+        let vm_record = self.host.read_vm_record(id)?;
+        let refusal_error = |reason: String| Error::Unsupported(format!("{refusal_prefix}: {reason}"));
+        let devices = vm_record.devices.as_ref();
         let devices =
             devices.ok_or_else(|| refusal_error("it was started by an earlier release: restart it first".into()))?;
-        if let Some(why) = devices.migration_blocker() {
-            return Err(refusal_error(why));
+        if let Some(reason) = devices.migration_blocker() {
+            return Err(refusal_error(reason));
         }
         let query = async {
             let mut qmp = self.connect_qmp(id).await?;
-            let board = qmp.run(&QomGet { path: "/machine", property: "type" }).await?;
-            let blocked = qmp.run(&QueryMigrate {}).await?.blocked_reasons;
+            let machine_type = qmp.run(&QomGet { path: "/machine", property: "type" }).await?;
+            let blockers = qmp.run(&QueryMigrate {}).await?.blocked_reasons;
             let growth =
                 MemoryGrowth { uses_kvm: qmp.run(&QueryKvm {}).await?.enabled, has_grown: has_grown(&mut qmp).await? };
-            Ok((board, blocked, growth, count_processors(&mut qmp).await?))
+            Ok((machine_type, blockers, growth, count_processors(&mut qmp).await?))
         };
-        let (board, blocked, growth, processors) = query.await.map_err(qmp_error(id, "describe"))?;
-        if let Some(why) = growth.migration_obstacle(vm.memory) {
-            return Err(refusal_error(why));
+        let (machine_type, blockers, growth, processor_count) = query.await.map_err(qmp_error(id, "describe"))?;
+        if let Some(reason) = growth.migration_obstacle(vm_record.memory) {
+            return Err(refusal_error(reason));
         }
-        let vm = VmRecord { processors, ..vm };
-        // Ignore the helper's vsock device as a blocker, because it is unplugged for the move.
+        let vm_record = VmRecord { processors: processor_count, ..vm_record };
+        // Ignore the vsock helper's device as a blocker, because it is unplugged for the migration.
         let uses_vsock_helper = vsock::uses_helper(self.directory(id).path());
-        if let Some(why) = blocked.into_iter().find(|why| !(uses_vsock_helper && why.contains("vhost-user"))) {
-            return Err(refusal_error(obstacles::explain_blocker(why)));
+        if let Some(reason) = blockers.into_iter().find(|reason| !(uses_vsock_helper && reason.contains("vhost-user")))
+        {
+            return Err(refusal_error(obstacles::explain_blocker(reason)));
         }
-        let recorded = HardwareRecord::read_any_version(&vm.state)
+        let recorded_processor = HardwareRecord::read_any_version(&vm_record.state)
             .map_err(step_error(id, READ_HARDWARE_STEP))?
-            .and_then(|last| last.processor);
-        let on_this_host = self.describe_on_this_host(vm, board.trim_end_matches("-machine").to_owned()).await?;
-        let processor = match (recorded, on_this_host.processor) {
+            .and_then(|hardware_record| hardware_record.processor);
+        let local_description =
+            self.describe_on_this_host(vm_record, machine_type.trim_end_matches("-machine").to_owned()).await?;
+        let processor = match (recorded_processor, local_description.processor) {
             (Some(vm_processor), Some(host_processor)) => Some(vm_processor.limited_to_host(&host_processor)),
             (_, host_processor) => host_processor,
         };
         // Report the vsock that the VM uses: the host may have loaded `vhost_vsock` since the VM started.
-        let vsock = if uses_vsock_helper { HELPER_VSOCK.to_owned() } else { on_this_host.vsock };
-        Ok(Description { processor, vsock, ..on_this_host })
+        let vsock = if uses_vsock_helper { HELPER_VSOCK.to_owned() } else { local_description.vsock };
+        Ok(Description { processor, vsock, ..local_description })
     }
 }
 
@@ -281,12 +279,12 @@ fn parse_description<T: DeserializeOwned>(description: &str) -> Result<T, Error>
 #[async_trait]
 impl Migratable for QemuDriver {
     async fn has_channels(&self, description: &str) -> bool {
-        let (Ok(on_source), Ok(Version(local_major, ..))) =
+        let (Ok(source_description), Ok(Version(local_major, ..))) =
             (parse_description::<Description>(description), self.version().await)
         else {
             return false;
         };
-        on_source.qemu.0.min(local_major) >= multifd::MIN_QEMU_MAJOR
+        source_description.qemu.0.min(local_major) >= multifd::MIN_QEMU_MAJOR
     }
 
     async fn describe(&self, id: InstanceId) -> Result<String, Error> {
@@ -303,21 +301,24 @@ impl Migratable for QemuDriver {
 
     async fn check_description(&self, description: &str) -> Result<(), Error> {
         match self.find_resume_obstacle(&parse_description(description)?).await? {
-            Some(why) => Err(Error::Host(format!("this member cannot take over the running VM: {why}"))),
+            Some(reason) => Err(Error::Host(format!("this member cannot take over the running VM: {reason}"))),
             None => Ok(()),
         }
     }
 
-    async fn hardware(&self, state: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
+    async fn hardware(&self, state_directory: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
         let read_error = |error: std::io::Error| Error::Host(format!("cannot {READ_HARDWARE_STEP}: {error}"));
-        let Some(recorded) = HardwareRecord::read(state, version).map_err(read_error)? else { return Ok(None) };
-        serde_json::to_string(&recorded).map(Some).map_err(|error| Error::Host(error.to_string()))
+        let Some(hardware_record) = HardwareRecord::read(state_directory, version).map_err(read_error)? else {
+            return Ok(None);
+        };
+        serde_json::to_string(&hardware_record).map(Some).map_err(|error| Error::Host(error.to_string()))
     }
 
-    async fn machine_type(&self, state: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
-        let recorded = HardwareRecord::read(state, version);
-        let recorded = recorded.map_err(|error| Error::Host(format!("cannot {READ_HARDWARE_STEP}: {error}")))?;
-        Ok(recorded.map(|recorded| recorded.board))
+    async fn machine_type(&self, state_directory: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
+        let hardware_record = HardwareRecord::read(state_directory, version);
+        let hardware_record =
+            hardware_record.map_err(|error| Error::Host(format!("cannot {READ_HARDWARE_STEP}: {error}")))?;
+        Ok(hardware_record.map(|hardware_record| hardware_record.board))
     }
 
     async fn host_cpu(&self) -> Option<CpuModel> {
@@ -331,28 +332,28 @@ impl Migratable for QemuDriver {
     }
 
     async fn check_hardware(&self, hardware: &str) -> Result<(), Error> {
-        let recorded: HardwareRecord = parse_description(hardware)?;
+        let hardware_record: HardwareRecord = parse_description(hardware)?;
         let program = probe::find_qemu().ok_or_else(|| Error::Host(probe::no_qemu_message()))?;
-        self.check_machine_type(&program, &recorded.board).await
+        self.check_machine_type(&program, &hardware_record.board).await
     }
 
     async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.require_running(id).await {
             // A stopped VM does not write to its disks, so there is nothing to track.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
-            running => running?,
+            result => result?,
         };
         volume.map_or(Ok(()), |disk| self.check_disk(id, disk))?;
         if volume.is_some_and(|disk| disk.readonly) {
             return Ok(());
         }
-        let node = name_in_guest(volume.map_or(ROOT, |disk| &disk.device));
-        let tracked = async {
+        let node_name = name_in_guest(volume.map_or(ROOT, |disk| &disk.device));
+        let reset_bitmap = async {
             let mut qmp = self.connect_qmp(id).await?;
-            qmp.run_removal(&BlockDirtyBitmapRemove { node: node.clone(), name: DIRTY_BITMAP_NAME }).await?;
-            qmp.run(&BlockDirtyBitmapAdd { node, name: DIRTY_BITMAP_NAME }).await
+            qmp.run_removal(&BlockDirtyBitmapRemove { node: node_name.clone(), name: DIRTY_BITMAP_NAME }).await?;
+            qmp.run(&BlockDirtyBitmapAdd { node: node_name, name: DIRTY_BITMAP_NAME }).await
         };
-        tracked.await.map(drop).map_err(qmp_error(id, "follow its disk"))
+        reset_bitmap.await.map(drop).map_err(qmp_error(id, "follow its disk"))
     }
 
     async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
@@ -367,8 +368,9 @@ impl Migratable for QemuDriver {
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
         // Interfaces on bridges stay down, because they have no filters on this host yet.
-        let logical = devices.iter().flat_map(Devices::interfaces).filter(|interface| interface.bridge.is_none());
-        self.bring_up_interfaces(id, logical.collect()).await
+        let logical_interfaces =
+            devices.iter().flat_map(Devices::interfaces).filter(|interface| interface.bridge.is_none());
+        self.bring_up_interfaces(id, logical_interfaces.collect()).await
     }
 
     async fn verify_and_flush(&self, id: InstanceId) -> Result<(), Error> {
@@ -386,7 +388,7 @@ impl Migratable for QemuDriver {
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
         if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
-            // It was about to resume from saved memory when the agent was killed.
+            // The VM was about to resume from saved memory when `basaltd` was killed.
             return self.resume_guest(id).await;
         }
         self.delete_saved_memory(id).await?;

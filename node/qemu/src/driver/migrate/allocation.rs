@@ -1,4 +1,4 @@
-//! Host memory that a migration allocates.
+//! Checks that the host has enough free memory for the guest pages that a migration allocates.
 //!
 //! QEMU reads every page of a VM that it sends or receives, and reading a page of shared memory allocates it. So the VM then
 //! occupies its full size, even if it never used its memory or has returned it. The scheduler reserves that size, but a member
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::driver::QemuDriver;
 use crate::hardware::Devices;
 
-/// The shared memory of a QEMU that is being allocated.
+/// The shared memory of a QEMU process, which a migration in progress allocates.
 #[derive(Debug)]
 pub(super) struct Allocation {
     pid: u32,
@@ -27,9 +27,9 @@ impl Allocation {
     fn unallocated_bytes(&self) -> u64 {
         // A process that has ended allocates nothing.
         let Ok(status) = fs::read_to_string(format!("/proc/{}/status", self.pid)) else { return 0 };
-        let resident = status.lines().find_map(|line| line.strip_prefix("RssShmem:")?.split_whitespace().next());
-        let kibibytes: u64 = resident.and_then(|number| number.parse().ok()).unwrap_or(0);
-        self.size.saturating_sub(kibibytes << 10)
+        let resident_field = status.lines().find_map(|line| line.strip_prefix("RssShmem:")?.split_whitespace().next());
+        let resident_kib: u64 = resident_field.and_then(|number| number.parse().ok()).unwrap_or(0);
+        self.size.saturating_sub(resident_kib << 10)
     }
 }
 
@@ -38,28 +38,33 @@ impl Allocation {
 pub(in crate::driver) struct Allocations(Mutex<Vec<Weak<Allocation>>>);
 
 impl Allocations {
-    /// Counts an allocation until the result is dropped. `available` returns the bytes that the host can provide.
+    /// Counts an allocation until the result is dropped. `available_bytes` returns the bytes that the host can provide.
     ///
     /// # Errors
     /// The host lacks the memory for this allocation in addition to the others.
-    fn reserve(&self, requested: Allocation, available: impl FnOnce() -> u64) -> Result<Arc<Allocation>, Error> {
-        let mut in_progress = self.0.lock();
-        in_progress.retain(|allocation| allocation.strong_count() > 0);
-        let reserved: u64 =
-            in_progress.iter().filter_map(Weak::upgrade).map(|allocation| allocation.unallocated_bytes()).sum();
-        let needed = requested.unallocated_bytes();
-        // Last, so that pages which the others allocate meanwhile count twice, rather than not at all.
-        let free = available().saturating_sub(reserved);
-        if needed > free {
+    fn reserve(
+        &self,
+        new_allocation: Allocation,
+        available_bytes: impl FnOnce() -> u64,
+    ) -> Result<Arc<Allocation>, Error> {
+        let mut allocations = self.0.lock();
+        allocations.retain(|allocation| allocation.strong_count() > 0);
+        let reserved_bytes: u64 =
+            allocations.iter().filter_map(Weak::upgrade).map(|allocation| allocation.unallocated_bytes()).sum();
+        let needed_bytes = new_allocation.unallocated_bytes();
+        // Read the free memory last, so that pages which other migrations allocate meanwhile count twice, rather than
+        // not at all.
+        let free_bytes = available_bytes().saturating_sub(reserved_bytes);
+        if needed_bytes > free_bytes {
             return Err(Error::Host(format!(
                 "not enough memory: transferring the VM's shared memory allocates {} MiB more on a member that has {} MiB \
                  available. Free memory on the source or the target, or stop the VM first",
-                needed >> 20,
-                free >> 20
+                needed_bytes >> 20,
+                free_bytes >> 20
             )));
         }
-        let allocation = Arc::new(requested);
-        in_progress.push(Arc::downgrade(&allocation));
+        let allocation = Arc::new(new_allocation);
+        allocations.push(Arc::downgrade(&allocation));
         Ok(allocation)
     }
 }
@@ -69,13 +74,14 @@ impl QemuDriver {
     pub(super) async fn reserve_memory(&self, id: InstanceId) -> Result<Option<Arc<Allocation>>, Error> {
         let pid = self.require_running(id).await?.pid;
         let record = self.host.read_vm_record(id)?;
-        // Huge pages are set aside beforehand, and private memory stays free when it is read.
+        // Huge pages are preallocated, and reading private memory does not allocate it.
         if record.huge_pages || !record.devices.as_ref().is_some_and(Devices::shares_memory) {
             return Ok(None);
         }
-        let available =
-            || host_info::meminfo("MemAvailable").map_or(u64::MAX, |free| free + host_info::zfs_cache_bytes());
-        self.host.migration_allocations.reserve(Allocation { pid, size: record.memory }, available).map(Some)
+        let available_bytes = || {
+            host_info::meminfo("MemAvailable").map_or(u64::MAX, |free_bytes| free_bytes + host_info::zfs_cache_bytes())
+        };
+        self.host.migration_allocations.reserve(Allocation { pid, size: record.memory }, available_bytes).map(Some)
     }
 }
 

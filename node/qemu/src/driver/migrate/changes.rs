@@ -1,14 +1,14 @@
 //! Copies the changed blocks of a disk: repeatedly while the VM runs, and a last time while it is paused.
 //!
 //! ```text
-//!   first node, which the VM uses       bitmap `changes`: all writes since the last copy
-//!      | in one step
+//!   first block node, which the VM uses     bitmap `changes`: all writes since the last copy
+//!      | dirty bits move in one transaction
 //!      v
-//!   second node of the same disk             bitmap `changes`: what this copy takes == blockdev-backup ==> target
+//!   second block node of the same disk      bitmap `changes`: the blocks of this copy == blockdev-backup ==> target
 //! ```
-//! The second node is only read. A copy of the first would have to read each block before the VM may write to it: the
-//! writes would wait for the target, and fail if the connection is lost. So a copy may contain a partial write, but
-//! that write is in the next copy.
+//! The second node is only read. A backup job on the first node would have to read each block before the VM may
+//! overwrite it: the VM's writes would wait for the target, and fail if the connection is lost. With the second node, a
+//! copy may contain a partial write, but the next copy includes that block again.
 //!
 //! **Failure.** Blocks that a failed copy did not transfer stay in its bitmap, and the next copy includes them.
 
@@ -41,8 +41,8 @@ pub(super) fn read_only_twin(drive: &Drive) -> Drive {
 pub(super) enum SecondNodeSource {
     /// The raw disk, opened again.
     File(File),
-    /// The node of its top layer, or of its remote disk. Opening a layer again would miss the metadata that QEMU has
-    /// cached.
+    /// The name of the node for the disk's top layer, or for its remote disk. Opening a layer again would miss the
+    /// metadata that QEMU has cached.
     Node(String),
 }
 
@@ -66,7 +66,8 @@ impl IncrementalCopy {
         self.node_name(SECOND_ROOT_NODE, "here-")
     }
 
-    /// `prefix` replaces the prefix of the first node's name, because that name may already have QEMU's maximum length.
+    /// Returns `root_name` for the root disk. For another disk, `prefix` replaces the prefix of the first node's name,
+    /// because that name may already have QEMU's maximum length.
     fn node_name(&self, root_name: &str, prefix: &str) -> String {
         if self.device == ROOT {
             root_name.to_owned()
@@ -84,20 +85,22 @@ impl IncrementalCopy {
         let mut qmp = self.connect_qmp().await?;
         self.cancel_and_disconnect(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
-        // Zeros that are read, because the guest wrote them or the disk does not report holes, are sent as holes too.
+        // Also send zeroed blocks as holes: the guest may have written zeros, or the disk may not report its holes.
         let node = json!({
             "driver": "nbd", "node-name": self.target_node(), "server": server, "export": self.device, "discard": "unmap",
             "detect-zeroes": "unmap",
         });
         qmp.run(&BlockdevAdd { node }).await?;
-        let named = |mut node: Value| {
+        let with_node_name = |mut node: Value| {
             node["node-name"] = self.second_node().into();
             node
         };
         match source {
-            SecondNodeSource::File(file) => qmp.add_disk(file, |filename| named(disk.block_node(filename))).await?,
-            SecondNodeSource::Node(top) => {
-                let mut node = named(disk.raw_node_over(top.as_str().into()));
+            SecondNodeSource::File(file) => {
+                qmp.add_disk(file, |filename| with_node_name(disk.block_node(filename))).await?
+            }
+            SecondNodeSource::Node(top_node_name) => {
+                let mut node = with_node_name(disk.raw_node_over(top_node_name.as_str().into()));
                 // The copy would otherwise forbid writes to the layer.
                 node["force-share"] = true.into();
                 qmp.run(&BlockdevAdd { node }).await?;
@@ -106,20 +109,20 @@ impl IncrementalCopy {
         qmp.run(&BlockDirtyBitmapAdd { node: self.second_node(), name: DIRTY_BITMAP_NAME }).await.map(drop)
     }
 
-    /// Copies the changed blocks once, at most `rate` bytes per second. The inner error is that of the backup job.
-    pub(super) async fn copy_dirty_blocks(&self, rate: Option<u64>) -> Result<Result<(), String>, QmpError> {
+    /// Copies the changed blocks once, at most `rate_limit` bytes per second. The inner error is that of the backup job.
+    pub(super) async fn copy_dirty_blocks(&self, rate_limit: Option<u64>) -> Result<Result<(), String>, QmpError> {
         let mut job = json!({
             "job-id": self.target_node(), "device": self.second_node(), "target": self.target_node(), "sync": "bitmap", "bitmap": DIRTY_BITMAP_NAME,
             "bitmap-mode": "on-success", "auto-dismiss": false,
         });
-        if let Some(rate) = rate {
-            job["speed"] = rate.into();
+        if let Some(rate_limit) = rate_limit {
+            job["speed"] = rate_limit.into();
         }
         let mut qmp = self.connect_qmp().await?;
         if self.find_job(&mut qmp).await?.is_some() {
-            // An abandoned job still runs. Update its rate limit: the VM may be paused by now, and must not wait for
-            // it.
-            let speed = rate.unwrap_or(0);
+            // An abandoned job still runs. Update its rate limit, because the VM may have been paused and must not wait
+            // for a throttled job.
+            let speed = rate_limit.unwrap_or(0);
             match qmp.run(&BlockJobSetSpeed { device: self.target_node(), speed }).await {
                 // The job has just ended.
                 Ok(_) | Err(QmpError::Refused { .. }) => {}
@@ -157,13 +160,13 @@ impl IncrementalCopy {
 
     /// Returns the transaction actions that move the disk's dirty bits to the bitmap of the next copy.
     fn move_dirty_bits_actions(&self) -> Value {
-        let changed = json!({ "node": name_in_guest(&self.device), "name": DIRTY_BITMAP_NAME });
+        let disk_bitmap = json!({ "node": name_in_guest(&self.device), "name": DIRTY_BITMAP_NAME });
         json!([
             {
                 "type": "block-dirty-bitmap-merge",
-                "data": { "node": self.second_node(), "target": DIRTY_BITMAP_NAME, "bitmaps": [changed] },
+                "data": { "node": self.second_node(), "target": DIRTY_BITMAP_NAME, "bitmaps": [disk_bitmap] },
             },
-            { "type": "block-dirty-bitmap-clear", "data": changed },
+            { "type": "block-dirty-bitmap-clear", "data": disk_bitmap },
         ])
     }
 

@@ -1,4 +1,5 @@
-//! The process that holds the multifd channels of a source QEMU open, even if the agent is killed.
+//! The holder: a process that keeps the multifd channels of a source QEMU open, even if `basaltd` (the agent) is
+//! killed.
 //!
 //! QEMU 10.0 does not always survive a write error on a channel. The other channel threads then exit without waking the
 //! migration thread, which may be waiting for them with the global lock: the VM stays paused forever. So a failed
@@ -21,7 +22,9 @@ pub const SUBCOMMAND: &str = "hold-channels";
 /// The agent's handle on a holder, which begins to drain the channels when this is dropped.
 #[derive(Debug)]
 pub(super) struct ChannelHolder {
+    /// A pipe to the holder, which starts to drain the channels when this end closes.
     _lifeline: PipeWriter,
+    /// Receives the connections that the holder has accepted.
     reply_socket: UnixStream,
 }
 
@@ -33,39 +36,39 @@ impl ChannelHolder {
         listener: UnixListener,
         channel_count: usize,
     ) -> io::Result<Self> {
-        let (holder, input) = ChannelHolder::new(listener)?;
-        // The program that runs now, even if an upgrade has replaced its file.
+        let (holder, holder_stdin) = ChannelHolder::new(listener)?;
+        // Run the current executable, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation =
             Invocation::new("setsid").args(["--fork", &program, SUBCOMMAND, &channel_count.to_string()]).directory("/");
-        let null = block_in_place(|| File::options().write(true).open("/dev/null"))?;
-        let stdio = [input.into(), null.try_clone()?.into(), null.into()];
-        let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
-        started.wait().await.map_err(io::Error::other)?;
+        let dev_null = block_in_place(|| File::options().write(true).open("/dev/null"))?;
+        let stdio = [holder_stdin.into(), dev_null.try_clone()?.into(), dev_null.into()];
+        let child = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
+        child.wait().await.map_err(io::Error::other)?;
         Ok(holder)
     }
 
     /// Returns the handle, and the socket to use as the holder's standard input.
     fn new(listener: UnixListener) -> io::Result<(Self, UnixStream)> {
         let (lifeline_reader, lifeline) = io::pipe()?;
-        let (reply, holder_reply_socket) = UnixStream::pair()?;
-        let (sender, input) = UnixStream::pair()?;
+        let (reply_socket, holder_reply_socket) = UnixStream::pair()?;
+        let (sender, holder_stdin) = UnixStream::pair()?;
         hand_over::send(sender, &[listener.into(), lifeline_reader.into(), holder_reply_socket.into()])?;
-        Ok((ChannelHolder { _lifeline: lifeline, reply_socket: reply }, input))
+        Ok((ChannelHolder { _lifeline: lifeline, reply_socket }, holder_stdin))
     }
 
     /// Waits until QEMU has opened all connections, and returns them, the main one first. Empty if the holder has failed.
     pub(super) async fn receive_connections(&self) -> io::Result<Vec<OwnedFd>> {
-        let reply = self.reply_socket.try_clone()?;
+        let reply_socket = self.reply_socket.try_clone()?;
         // Ends when `self` is dropped, because the holder then closes its end.
-        spawn_blocking("multifd connections", || hand_over::receive(reply)).await.map_err(io::Error::other)?
+        spawn_blocking("multifd connections", || hand_over::receive(reply_socket)).await.map_err(io::Error::other)?
     }
 }
 
 /// Runs the holder, until the agent has released the channels and QEMU has closed them.
 pub fn run(arguments: &[String]) -> io::Result<()> {
     let channel_count = arguments.first().and_then(|number| number.parse().ok()).ok_or_else(usage_error)?;
-    // Its name would be `exe` otherwise.
+    // The process name would be `exe` otherwise.
     rustix::thread::set_name(c"basalt-channels")?;
     hold_then_drain(hand_over::receive(io::stdin())?, channel_count)
 }
@@ -74,21 +77,22 @@ fn usage_error() -> io::Error {
     io::Error::new(ErrorKind::InvalidInput, format!("{SUBCOMMAND}: only the agent starts this command"))
 }
 
-fn hold_then_drain(input: Vec<OwnedFd>, channel_count: usize) -> io::Result<()> {
-    let [listener, lifeline, reply] = <[OwnedFd; 3]>::try_from(input).map_err(|_| usage_error())?;
+fn hold_then_drain(descriptors: Vec<OwnedFd>, channel_count: usize) -> io::Result<()> {
+    let [listener, lifeline, reply_socket] = <[OwnedFd; 3]>::try_from(descriptors).map_err(|_| usage_error())?;
     let listener = UnixListener::from(listener);
     thread::scope(|scope| {
-        let accepting = scope.spawn(|| {
-            let accepted = listener.incoming().map_while(Result::ok).take(channel_count + 1);
-            let connections: Vec<OwnedFd> = accepted.map(OwnedFd::from).collect();
+        let accept_thread = scope.spawn(|| {
+            let streams = listener.incoming().map_while(Result::ok).take(channel_count + 1);
+            let connections: Vec<OwnedFd> = streams.map(OwnedFd::from).collect();
             // Fails if the agent is gone.
-            let _ = hand_over::send(reply.into(), &connections);
+            let _ = hand_over::send(reply_socket.into(), &connections);
             connections.into_iter().skip(1).collect::<Vec<_>>()
         });
         drain(lifeline);
-        // Refuses further connections, which is safe. Unlike closing, it does not reset those in the backlog.
+        // Refuse further connections, which QEMU survives. Unlike closing, a shutdown does not reset the connections in
+        // the backlog.
         shutdown(&listener, Shutdown::Read)?;
-        for channel in accepting.join().unwrap_or_default() {
+        for channel in accept_thread.join().unwrap_or_default() {
             scope.spawn(|| drain(channel));
         }
         Ok(())
@@ -99,7 +103,7 @@ fn hold_then_drain(input: Vec<OwnedFd>, channel_count: usize) -> io::Result<()> 
 fn drain(input: OwnedFd) {
     let mut input = File::from(input);
     while io::copy(&mut input, &mut io::sink()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-        // The next read reports a failure.
+        // If polling fails, the next read reports the error.
         let _ = poll(&mut [PollFd::new(input.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
     }
 }

@@ -1,4 +1,5 @@
-//! The connections for the memory: one, or QEMU's multifd with parallel channels for the pages.
+//! Relays the memory of a migrating VM, over one connection or over QEMU's multifd, which adds parallel channels for
+//! the pages.
 //!
 //! ```text
 //!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
@@ -79,14 +80,14 @@ impl MemoryConnections {
         let path = directory.join("memory.sock");
         let holder = ChannelHolder::start(runner, listen_for_qemu(&path, user)?, self.channels.len()).await?;
         let endpoint = self.multifd_endpoint(&path);
-        let forward = async move {
+        let relay = async move {
             let connections = holder.receive_connections().await;
             let _ = fs::remove_file(path);
             if let Err(error) = async { self.forward(connections?).await }.await {
                 tracing::debug!(%error, "a connection for the memory of a VM has ended");
             }
         };
-        Ok((endpoint, spawn(TASK_NAME, forward)))
+        Ok((endpoint, spawn(TASK_NAME, relay)))
     }
 
     /// Ends all connections as soon as one fails: QEMU only notices a failure of the main one.
@@ -121,10 +122,10 @@ impl MemoryConnections {
         block_in_place(|| chown(&socket_directory, Some(user), None))?;
         let path = socket_directory.join("in.sock");
         let endpoint = self.multifd_endpoint(&path);
-        let forward = async move {
-            let connected = connect_once_all_have_data(&path, self.into_all()).await;
+        let relay = async move {
+            let connect_result = connect_once_all_have_data(&path, self.into_all()).await;
             let _ = fs::remove_dir_all(socket_directory);
-            match connected {
+            match connect_result {
                 Ok(pairs) => {
                     join_relays(
                         pairs
@@ -137,7 +138,7 @@ impl MemoryConnections {
                 Err(error) => tracing::warn!(%error, "cannot connect the memory of an incoming VM"),
             }
         };
-        Ok((endpoint, spawn(TASK_NAME, forward)))
+        Ok((endpoint, spawn(TASK_NAME, relay)))
     }
 
     fn start_single_relay(self) -> io::Result<(Endpoint, Task<()>)> {
@@ -164,30 +165,30 @@ pub(super) fn listen_for_qemu(path: &Path, user: u32) -> io::Result<UnixListener
     })
 }
 
-/// Connects to QEMU once per connection, but only when all have data: QEMU's main loop, which also serves the disks,
-/// waits for the first bytes of each connection. Nothing is forwarded yet, so no data from the source has reached the
-/// process that owns the path.
+/// Opens one socket to QEMU for each connection from the source, and returns the pairs. Waits until all connections
+/// have data, because QEMU's main loop, which also serves the disks, blocks until the first bytes of each socket
+/// arrive. Forwards nothing yet, so no data from the source reaches the process that listens at `path`.
 async fn connect_once_all_have_data(
     path: &Path,
     connections: impl Iterator<Item = Box<dyn ByteStream>>,
 ) -> io::Result<Vec<(UnixStream, Box<dyn ByteStream>)>> {
-    let mut with_data: Vec<Box<dyn ByteStream>> = Vec::new();
+    let mut ready_connections: Vec<Box<dyn ByteStream>> = Vec::new();
     for connection in connections {
         let mut connection = BufReader::new(connection);
         if connection.fill_buf().await?.is_empty() {
             return Err(UnexpectedEof.into());
         }
-        with_data.push(Box::new(connection));
+        ready_connections.push(Box::new(connection));
     }
     let mut pairs = Vec::new();
-    for connection in with_data {
+    for connection in ready_connections {
         let qemu_socket = loop {
             match UnixStream::connect(path).await {
-                // QEMU does not listen yet, or has not accepted the earlier ones.
+                // QEMU does not listen yet, or has not accepted the earlier connections.
                 Err(error) if matches!(error.kind(), NotFound | ConnectionRefused | WouldBlock) => {
                     tokio::time::sleep(MIN_POLL_INTERVAL).await
                 }
-                connected => break connected?,
+                result => break result?,
             }
         };
         pairs.push((qemu_socket, connection));

@@ -1,7 +1,7 @@
 //! Relays the NBD connection of an incoming disk, so that holes stay holes.
 //!
-//! `blockdev-backup` sends a hole as a request to write zeros with the flag `NO_HOLE`, and has no option against it. The
-//! server then allocates the range. Without the flag, it frees the range, which reads as zeros all the same.
+//! `blockdev-backup` sends a hole as a request to write zeros with the flag `NO_HOLE`, and has no option to omit the
+//! flag. The server then allocates the range. Without the flag, the server frees the range, which still reads as zeros.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use super::COPY_BUFFER_BYTES;
 const OPTION_MAGIC: [u8; 4] = *b"IHAV";
 const REQUEST_MAGIC: [u8; 4] = 0x2560_9513_u32.to_be_bytes();
 const EXTENDED_REQUEST_MAGIC: [u8; 4] = 0x21e4_1c71_u32.to_be_bytes();
-/// Commands.
+/// NBD command codes.
 const COMMAND_WRITE: u64 = 1;
 const COMMAND_WRITE_ZEROES: u64 = 6;
 /// Flags of a request, all in the second byte of their field.
@@ -51,7 +51,7 @@ async fn forward_requests(
         }
         let mut magic = [0; 4];
         from.read_exact(&mut magic).await?;
-        let (size, length_offset) = match magic {
+        let (header_size, length_offset) = match magic {
             OPTION_MAGIC => (16, 12),
             REQUEST_MAGIC => (28, 24),
             EXTENDED_REQUEST_MAGIC => (32, 24),
@@ -59,7 +59,7 @@ async fn forward_requests(
             _ => return copy_buf(&mut magic.chain(from), to).await.map(drop),
         };
         let mut header = magic.to_vec();
-        header.resize(size, 0);
+        header.resize(header_size, 0);
         from.read_exact(&mut header[magic.len()..]).await?;
         let command = (magic != OPTION_MAGIC).then(|| parse_big_endian(&header[6..8]));
         if command == Some(COMMAND_WRITE_ZEROES) {

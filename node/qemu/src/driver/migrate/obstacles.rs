@@ -1,17 +1,17 @@
-//! What prevents a running VM from resuming elsewhere, and how to fix it.
+//! Explains what prevents a running VM from resuming on another member, and how to fix it.
 
 use super::{Description, HELPER_VSOCK, KERNEL_VSOCK};
 use crate::hardware::HostCpu;
 use crate::vsock::INSTALL_COMMAND;
 
 /// Rewrites one of QEMU's migration blockers as a message for users.
-pub(super) fn explain_blocker(why: String) -> String {
+pub(super) fn explain_blocker(blocker: String) -> String {
     // QEMU advises changing an option such as 'hv-passthrough', which only Windows guests have.
-    if why.contains("'hv-") {
+    if blocker.contains("'hv-") {
         "an earlier release started it with Hyper-V enlightenments that cannot be migrated: stop it and start it again"
             .into()
     } else {
-        why
+        blocker
     }
 }
 
@@ -23,11 +23,11 @@ pub(super) struct MemoryGrowth {
 }
 
 impl MemoryGrowth {
-    /// Returns why a VM that started with `memory` bytes cannot migrate, although QEMU allows it: see
+    /// Returns why a VM that started with `boot_bytes` bytes cannot migrate, although QEMU allows it: see
     /// `hardware::headroom`.
-    pub(super) fn migration_obstacle(self, memory: u64) -> Option<String> {
+    pub(super) fn migration_obstacle(self, boot_bytes: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
-            let boot_mib = memory >> 20;
+            let boot_mib = boot_bytes >> 20;
             format!(
                 "it is emulated, and has more memory than it started with: restart it, or set limits.memory={boot_mib}MiB"
             )
@@ -37,27 +37,28 @@ impl MemoryGrowth {
 
 /// Explains why this host cannot resume a VM.
 pub(super) fn resume_obstacle(
-    on_source: &Description,
-    on_this_host: &Description,
-    host: Option<&HostCpu>,
+    source_description: &Description,
+    local_description: &Description,
+    host_cpu: Option<&HostCpu>,
 ) -> Option<String> {
-    let digits = on_source.board.trim_start_matches("pc-q35-").split_once('.');
-    let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
-    if board.is_none_or(|board| board > on_this_host.qemu) {
-        let (major, minor) = on_this_host.qemu;
-        let board = &on_source.board;
-        return Some(format!("its QEMU {major}.{minor} does not know the machine type {board}: upgrade it"));
+    let version_parts = source_description.board.trim_start_matches("pc-q35-").split_once('.');
+    let machine_version =
+        version_parts.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
+    if machine_version.is_none_or(|machine_version| machine_version > local_description.qemu) {
+        let (major, minor) = local_description.qemu;
+        let machine_type = &source_description.board;
+        return Some(format!("its QEMU {major}.{minor} does not know the machine type {machine_type}: upgrade it"));
     }
-    if on_source.vsock != on_this_host.vsock {
-        return Some(vsock_mismatch_message(&on_source.vsock, &on_this_host.vsock));
+    if source_description.vsock != local_description.vsock {
+        return Some(vsock_mismatch_message(&source_description.vsock, &local_description.vsock));
     }
-    match (&on_source.processor, host) {
-        (Some(vm_processor), Some(host)) => match &on_source.vm.cpu {
-            Some(cpu) => cpu.incompatibility_with(&host.model),
-            None => vm_processor.describe_missing_flags(&host.processor, &host.known_feature_names),
+    match (&source_description.processor, host_cpu) {
+        (Some(vm_processor), Some(host_cpu)) => match &source_description.vm.cpu {
+            Some(cpu) => cpu.incompatibility_with(&host_cpu.model),
+            None => vm_processor.describe_missing_flags(&host_cpu.processor, &host_cpu.known_feature_names),
         },
-        (None, None) if on_source.qemu != on_this_host.qemu => {
-            let (major, minor) = on_source.qemu;
+        (None, None) if source_description.qemu != local_description.qemu => {
+            let (major, minor) = source_description.qemu;
             Some(format!("the VM is emulated, which needs the same QEMU on both members ({major}.{minor})"))
         }
         (None, None) => None,
@@ -67,17 +68,17 @@ pub(super) fn resume_obstacle(
 }
 
 /// Explains why a host whose vsock differs from the VM's cannot resume it.
-fn vsock_mismatch_message(on_source: &str, on_this_host: &str) -> String {
-    match (on_source, on_this_host) {
+fn vsock_mismatch_message(source_provider: &str, local_provider: &str) -> String {
+    match (source_provider, local_provider) {
         (KERNEL_VSOCK, _) => "it has no /dev/vhost-vsock, which the VM uses: modprobe vhost_vsock".to_owned(),
         (_, KERNEL_VSOCK) => {
-            let why = "it has /dev/vhost-vsock, which the VM was started without";
-            format!("{why}: modprobe -r vhost_vsock, or load it on both members, then stop and start the VM")
+            let reason = "it has /dev/vhost-vsock, which the VM was started without";
+            format!("{reason}: modprobe -r vhost_vsock, or load it on both members, then stop and start the VM")
         }
         (HELPER_VSOCK, _) => format!("it has no vhost-device-vsock, which the VM uses: {INSTALL_COMMAND}"),
         (_, _) => {
-            let why = "it has vhost-device-vsock, which the VM was started without";
-            format!("{why}: install that on both members, then stop and start the VM")
+            let reason = "it has vhost-device-vsock, which the VM was started without";
+            format!("{reason}: install that on both members, then stop and start the VM")
         }
     }
 }

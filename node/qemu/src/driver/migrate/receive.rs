@@ -29,12 +29,13 @@ use crate::qmp::{
     QueryMigrate, QueryStatus, RunState,
 };
 
-/// How long the connection for the memory may take to end.
+/// How long to wait for the memory connection to close after the migration has completed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which received disk data is flushed to the host's storage.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Connects each disk to QEMU's NBD socket once the source starts to use it. The source uses them in this order.
+/// Connects each disk to QEMU's NBD socket at `path` once the source starts to use it. The source uses the disks in the
+/// order of `connections`.
 pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection>) {
     let mut relays = Vec::new();
     for (device, mut connection) in connections {
@@ -42,7 +43,7 @@ pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection
             return;
         }
         match UnixStream::connect(&path).await {
-            Ok(disk) => relays.push(spawn("disk of a VM", nbd::relay(connection, disk))),
+            Ok(nbd_socket) => relays.push(spawn("disk of a VM", nbd::relay(connection, nbd_socket))),
             Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
@@ -56,26 +57,30 @@ pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection
 }
 
 /// Tells QEMU to start receiving the memory of a VM.
-pub(super) async fn start_incoming_migration(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpError> {
-    // The VM is announced to the switches when it runs here. QEMU's earlier announcements are lost, as the interfaces
-    // are still down. With zero rounds, its NICs have no timer, and QEMU crashes when the guest resets them, as some
-    // systems do before they reboot.
+pub(super) async fn start_incoming_migration(qmp: &mut Qmp, endpoint: Endpoint) -> Result<(), QmpError> {
+    // Use the fewest possible announce rounds: these are lost while the interfaces are down, and the VM is announced
+    // again when it resumes. Zero rounds would leave the NICs without a timer, and QEMU would crash when the guest
+    // resets them, as some guests do before they reboot.
     qmp.run(&MigrateSetParameters { parameters: json!({ "announce-rounds": 1 }) }).await?;
-    let uri = memory.prepare(qmp).await?;
+    let uri = endpoint.prepare(qmp).await?;
     qmp.run(&MigrateIncoming { uri }).await.map(drop)
 }
 
 impl QemuDriver {
     /// Creates the VM as it is on the source.
-    pub(super) async fn create_incoming_vm(&self, guest: &GuestSpec, on_source: &Description) -> Result<(), Error> {
-        let source_devices = on_source.vm.devices.as_ref();
+    pub(super) async fn create_incoming_vm(
+        &self,
+        guest: &GuestSpec,
+        source_description: &Description,
+    ) -> Result<(), Error> {
+        let source_devices = source_description.vm.devices.as_ref();
         let source_devices = source_devices.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;
         let configured_devices = Device::list_for_guest(guest, source_devices.revision)
             .map(|(_, device)| device)
             .collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::arrange_like_source(source_devices, configured_devices)?;
         self.clean_up(guest.id).await?;
-        let (guest, hardware) = on_source.spec_and_hardware_to_resume(guest, devices, None)?;
+        let (guest, hardware) = source_description.spec_and_hardware_to_resume(guest, devices, None)?;
         self.create_vm(&guest, &hardware, None).await?;
         // Register the interfaces now, while the VM still runs on the source: the network needs a moment to learn them.
         for interface in hardware.devices.interfaces() {
@@ -88,7 +93,7 @@ impl QemuDriver {
     pub(super) async fn receive_guest(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
         let _allocation = self.reserve_memory(id).await?;
         tokio::select! {
-            received = self.receive_memory_and_disks(id, connections) => received,
+            result = self.receive_memory_and_disks(id, connections) => result,
             never = self.flush_periodically(id) => match never {},
         }
     }
@@ -112,9 +117,9 @@ impl QemuDriver {
             Ok(File::from(OwnedFd::from(UnixListener::bind(&path)?)))
         };
         let listener = listen().map_err(step_error(id, "connect its disk"))?;
-        let (memory, disks) = split_connections(connections);
-        let connected = memory.start_incoming_relay(self.directory(id).path(), engine_user(id));
-        let (endpoint, memory) = connected.map_err(step_error(id, "connect its memory"))?;
+        let (memory_connections, disks) = split_connections(connections);
+        let relay_result = memory_connections.start_incoming_relay(self.directory(id).path(), engine_user(id));
+        let (endpoint, memory_relay) = relay_result.map_err(step_error(id, "connect its memory"))?;
         let devices: Vec<&String> = disks.iter().map(|(device, _)| device).collect();
         let setup = async {
             let mut qmp = self.connect_qmp(id).await?;
@@ -129,20 +134,20 @@ impl QemuDriver {
         };
         setup.await.map_err(qmp_error(id, "start receiving it"))?;
         drop(listener);
-        let _disks = spawn("disks of a VM", connect_disks(path, disks));
+        let _disk_relays = spawn("disks of a VM", connect_disks(path, disks));
         loop {
             let event = self.host.migration_events.notified();
-            let has_ended = memory.is_finished();
+            let has_relay_ended = memory_relay.is_finished();
             let query = async { self.connect_qmp(id).await?.run(&QueryMigrate {}).await };
             match query.await.map(|migration| progress_unless_in_state(migration, "completed")) {
                 Ok(Ok(None)) => {
-                    // Its last messages may still be in transit: without them, the source would consider the migration
-                    // failed.
-                    let _ = timeout(CLOSE_TIMEOUT, memory.join()).await;
+                    // QEMU's last messages may still be in transit: without them, the source would consider the
+                    // migration failed.
+                    let _ = timeout(CLOSE_TIMEOUT, memory_relay.join()).await;
                     return Ok(());
                 }
                 // With multifd, QEMU does not notice the loss of a connection that never reached it.
-                Ok(Ok(Some(migration))) if has_ended && migration.status.as_deref() != Some("active") => {
+                Ok(Ok(Some(migration))) if has_relay_ended && migration.status.as_deref() != Some("active") => {
                     let detail = "the connection to the source has ended".to_owned();
                     return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
                 }
@@ -193,7 +198,7 @@ impl QemuDriver {
     async fn flush_disks(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.read_vm_record(id)?.devices;
         let sync = move || all_drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
-        let synced = spawn_blocking("sync disks", sync).await;
-        synced.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step_error(id, "write its disk"))
+        let sync_result = spawn_blocking("sync disks", sync).await;
+        sync_result.unwrap_or_else(|panic| Err(std::io::Error::other(panic))).map_err(step_error(id, "write its disk"))
     }
 }

@@ -1,5 +1,5 @@
-//! VMs that resume with their memory state, from another member or from a file. They are recreated as they were
-//! started, regardless of later configuration changes.
+//! Builds the spec and hardware of a VM that resumes with its memory, from another member or from a file. The VM is
+//! recreated as it was started, regardless of later configuration changes.
 
 use std::path::PathBuf;
 
@@ -12,36 +12,42 @@ use crate::hardware::{Devices, HardwareRecord};
 
 impl Description {
     /// Returns the spec and hardware for a VM that resumes here with these `devices`. `memory_directory` holds its
-    /// saved memory, if it resumes from a file. Blocks.
+    /// saved memory, if it resumes from a file. Does blocking I/O.
     pub(super) fn spec_and_hardware_to_resume(
         &self,
         guest: &GuestSpec,
         devices: Devices,
         memory_directory: Option<PathBuf>,
     ) -> Result<(GuestSpec, Hardware), Error> {
-        let as_started = &self.vm;
-        let configured = guest.vm()?;
+        let source_record = &self.vm;
+        let configured_vm = guest.vm()?;
         // The hardware record was copied with the disk, unless an earlier release started the VM.
-        let last_recorded = HardwareRecord::read_any_version(&configured.state_directory)
+        let last_hardware_record = HardwareRecord::read_any_version(&configured_vm.state_directory)
             .map_err(step_error(guest.id, READ_HARDWARE_STEP))?
             .unwrap_or_else(|| HardwareRecord::new(None));
         let vm = Vm {
-            processors: as_started.processors,
-            firmware: as_started.firmware.unwrap_or(configured.firmware),
-            huge_pages: as_started.huge_pages,
+            processors: source_record.processors,
+            firmware: source_record.firmware.unwrap_or(configured_vm.firmware),
+            huge_pages: source_record.huge_pages,
             merges_memory: devices.merges_memory,
             // A copy of an instance with saved memory has its own vsock address.
-            vsock_id: if memory_directory.is_some() { configured.vsock_id } else { as_started.vsock_id },
-            hardware_version: last_recorded.version.clone(),
-            ..configured.clone()
+            vsock_id: if memory_directory.is_some() { configured_vm.vsock_id } else { source_record.vsock_id },
+            hardware_version: last_hardware_record.version.clone(),
+            ..configured_vm.clone()
         };
-        let limits = Limits { memory: Some(as_started.memory), ..guest.limits.clone() };
-        let processor = self.processor.clone().or(last_recorded.processor);
-        let recorded = HardwareRecord { board: self.board.clone(), processor, ..last_recorded };
+        let limits = Limits { memory: Some(source_record.memory), ..guest.limits.clone() };
+        let processor = self.processor.clone().or(last_hardware_record.processor);
+        let hardware_record = HardwareRecord { board: self.board.clone(), processor, ..last_hardware_record };
         let spec = GuestSpec { limits, guest: Guest::Vm(vm), ..guest.clone() };
         Ok((
             spec,
-            Hardware { recorded, devices, cpu: as_started.cpu.clone(), resumes_from_memory: true, memory_directory },
+            Hardware {
+                recorded: hardware_record,
+                devices,
+                cpu: source_record.cpu.clone(),
+                resumes_from_memory: true,
+                memory_directory,
+            },
         ))
     }
 }

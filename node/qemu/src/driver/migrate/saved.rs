@@ -44,40 +44,41 @@ const DISCARD_MEMORY_HINT: &str = "`start --stateless` discards its saved memory
 /// Interval at which QEMU's progress is queried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The first line of a file.
+/// The first line of a saved memory file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
+    /// Identifies this saved memory.
     name: Uuid,
     #[serde(rename = "machine")]
     vm: Description,
 }
 
-/// Reads the first line of a VM's file, if there is one.
+/// Reads the header of the saved memory file in `directory`, if the file exists.
 async fn read_header(directory: PathBuf) -> io::Result<Option<Header>> {
     let read = move || match memory::open(&directory)? {
         None => Ok(None),
-        Some((head, _)) => Ok(Some(serde_json::from_str(&head)?)),
+        Some((header_line, _)) => Ok(Some(serde_json::from_str(&header_line)?)),
     };
-    spawn_blocking("read saved memory", read).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+    spawn_blocking("read saved memory", read).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
 async fn remove_memory_file(directory: PathBuf) -> io::Result<()> {
-    let removed = spawn_blocking("delete saved memory", move || memory::remove(&directory)).await;
-    removed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+    let result = spawn_blocking("delete saved memory", move || memory::remove(&directory)).await;
+    result.unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
 /// Returns the name of a writable disk that is not saved with the VM, and could later differ from the saved memory.
 fn writable_non_root_disk(devices: &Devices) -> Option<&str> {
-    let is_writable_non_root = |attached: &&PluggedDevice| matches!(&attached.device, Device::Drive(drive) if drive.name != "root" && !drive.readonly);
-    devices.plugged.iter().find(is_writable_non_root).map(|attached| attached.device.name())
+    let is_writable_non_root = |plugged: &&PluggedDevice| matches!(&plugged.device, Device::Drive(drive) if drive.name != "root" && !drive.readonly);
+    devices.plugged.iter().find(is_writable_non_root).map(|plugged| plugged.device.name())
 }
 
 /// Returns the directory of a VM's root volume, given its state directory.
-fn root_volume_directory(state: &Path) -> &Path {
-    state.parent().unwrap_or(state)
+fn root_volume_directory(state_directory: &Path) -> &Path {
+    state_directory.parent().unwrap_or(state_directory)
 }
 
-/// Sends a file to QEMU.
+/// Sends the saved memory in `directory` to QEMU, without the header.
 fn send_file_to_qemu(directory: &Path, mut qemu_socket: UnixStream) -> io::Result<()> {
     let (_, mut memory) = memory::open(directory)?.ok_or(io::ErrorKind::NotFound)?;
     io::copy(&mut memory, &mut qemu_socket)?;
@@ -85,25 +86,26 @@ fn send_file_to_qemu(directory: &Path, mut qemu_socket: UnixStream) -> io::Resul
 }
 
 impl QemuDriver {
-    async fn save_guest(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
+    async fn save_guest(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
         let process = self.require_running(id).await?;
-        let cannot_save_error = |why: String| Error::Unsupported(format!("its memory cannot be saved: {why}"));
+        let cannot_save_error = |reason: String| Error::Unsupported(format!("its memory cannot be saved: {reason}"));
         if self.query_state(id, process).await.0 == State::Frozen {
             return Err(cannot_save_error("it is paused: resume it first".into()));
         }
-        let vm = self.describe_guest(id, "its memory cannot be saved").await?;
-        if let Some(disk) = vm.vm.devices.as_ref().and_then(writable_non_root_disk) {
+        let description = self.describe_guest(id, "its memory cannot be saved").await?;
+        if let Some(disk) = description.vm.devices.as_ref().and_then(writable_non_root_disk) {
             return Err(cannot_save_error(format!(
                 "disk {disk} would no longer match it: make it read-only, or remove it"
             )));
         }
-        let directory = vm.vm.state.clone();
-        let head = serde_json::to_string(&Header { name, vm }).map_err(|error| Error::Host(error.to_string()))?;
+        let directory = description.vm.state.clone();
+        let header_line =
+            serde_json::to_string(&Header { name, vm: description }).map_err(|error| Error::Host(error.to_string()))?;
         let _allocation = self.reserve_memory(id).await?;
         let writer = MemoryWriter { id, directory: self.directory(id), process };
         self.event_listeners.stop(id);
-        let saved = writer.write(directory.clone(), head, limit).await;
-        if saved.is_err() {
+        let write_result = writer.write(directory.clone(), header_line, max_bytes).await;
+        if write_result.is_err() {
             if let Err(error) = remove_memory_file(directory).await {
                 tracing::warn!(instance = %id, %error, "cannot remove the saved memory that was written so far");
             }
@@ -112,7 +114,7 @@ impl QemuDriver {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
             }
         }
-        saved
+        write_result
     }
 
     /// Deletes the saved memory of a VM that is about to run: it would not match its disk any more.
@@ -131,26 +133,28 @@ impl QemuDriver {
         guest: &GuestSpec,
     ) -> Result<Option<(GuestSpec, Hardware)>, Error> {
         let directory = guest.vm()?.state_directory.clone();
-        let refusal_message = |why: String| format!("it cannot restore its saved memory: {why}. {DISCARD_MEMORY_HINT}");
+        let refusal_message =
+            |reason: String| format!("it cannot restore its saved memory: {reason}. {DISCARD_MEMORY_HINT}");
         let header = read_header(directory.clone())
             .await
             .map_err(|error| Error::Unsupported(refusal_message(error.to_string())))?;
         let Some(Header { vm: description, .. }) = header else { return Ok(None) };
-        if let Some(why) = self.find_resume_obstacle(&description).await? {
-            // Another member may have what is missing on this one.
-            return Err(Error::Host(refusal_message(why)));
+        if let Some(reason) = self.find_resume_obstacle(&description).await? {
+            // This is a host error, because another member may be able to resume the VM.
+            return Err(Error::Host(refusal_message(reason)));
         }
-        let saved =
+        let saved_devices =
             description.vm.devices.as_ref().ok_or_else(|| Error::Unsupported(refusal_message("no devices".into())))?;
-        let configured_devices =
-            Device::list_for_guest(guest, saved.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
+        let configured_devices = Device::list_for_guest(guest, saved_devices.revision)
+            .map(|(_, device)| device)
+            .collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::arrange_as_saved(
-            saved,
+            saved_devices,
             configured_devices,
             root_volume_directory(&description.vm.state),
             root_volume_directory(&directory),
         );
-        let devices = devices.map_err(|why| Error::Unsupported(refusal_message(why.to_string())))?;
+        let devices = devices.map_err(|reason| Error::Unsupported(refusal_message(reason.to_string())))?;
         description.spec_and_hardware_to_resume(guest, devices, Some(directory)).map(Some)
     }
 
@@ -162,18 +166,18 @@ impl QemuDriver {
             receive::start_incoming_migration(&mut self.connect_qmp(id).await?, Endpoint::Socket(qemu_end)).await
         };
         setup.await.map_err(qmp_error(id, LOAD_STEP))?;
-        let (send_result, loaded) = tokio::join!(
+        let (send_result, load_result) = tokio::join!(
             spawn_blocking(LOAD_STEP, move || send_file_to_qemu(&directory, agent_end)),
             self.wait_until_loaded(id)
         );
-        let send_result = send_result.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
-        let why = match (loaded, send_result) {
+        let send_result = send_result.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+        let reason = match (load_result, send_result) {
             (Ok(()), _) => return Ok(()),
             // A broken pipe means that QEMU exited first, and then QEMU's error is the cause.
             (Err(_), Err(error)) if !matches!(error.kind(), BrokenPipe | ConnectionReset) => error.to_string(),
-            (Err(why), _) => why,
+            (Err(reason), _) => reason,
         };
-        Err(Error::Step { id, doing: LOAD_STEP, detail: format!("{why}. {DISCARD_MEMORY_HINT}"), source: None })
+        Err(Error::Step { id, doing: LOAD_STEP, detail: format!("{reason}. {DISCARD_MEMORY_HINT}"), source: None })
     }
 
     async fn wait_until_loaded(&self, id: InstanceId) -> Result<(), String> {
@@ -199,18 +203,18 @@ impl QemuDriver {
 
 #[async_trait]
 impl Stateful for QemuDriver {
-    async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
-        self.save_guest(id, name, limit).await
+    async fn save(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
+        self.save_guest(id, name, max_bytes).await
     }
 
     async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
         let header = read_header(directory.to_owned()).await;
         let header = header.map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
-        Ok(header.map(|head| head.name))
+        Ok(header.map(|header| header.name))
     }
 
     async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error> {
-        let removed = remove_memory_file(directory.to_owned()).await;
-        removed.map_err(|error| Error::Host(format!("cannot delete its saved memory: {error}")))
+        let result = remove_memory_file(directory.to_owned()).await;
+        result.map_err(|error| Error::Host(format!("cannot delete its saved memory: {error}")))
     }
 }

@@ -22,7 +22,7 @@ use crate::driver::{CONNECT_TIMEOUT, qmp_error};
 use crate::memory;
 use crate::qmp::{MigrateSetParameters, Qmp, QmpError, QueryMigrate};
 
-/// The QEMU of a running VM.
+/// Saves the memory of one running VM through its QEMU process.
 #[derive(Debug)]
 pub(super) struct MemoryWriter {
     pub(super) id: InstanceId,
@@ -35,31 +35,31 @@ impl MemoryWriter {
     /// Writes the file, which begins with `header`. The VM is paused after that.
     ///
     /// # Errors
-    /// The VM runs on, perhaps without its vsock device. A part of the file may be left.
+    /// After an error, the VM keeps running, perhaps without its vsock device. A partial file may remain.
     pub(super) async fn write(
         &self,
         state_directory: PathBuf,
         header: String,
-        limit: Option<u64>,
+        max_bytes: Option<u64>,
     ) -> Result<(), Error> {
         let save_error = || step_error(self.id, SAVE_STEP);
         let (qemu_end, agent_end) = UnixStream::pair().map_err(save_error())?;
         self.start_sending(OwnedFd::from(qemu_end).into()).await.map_err(qmp_error(self.id, SAVE_STEP))?;
         let directory = state_directory.clone();
-        let write = spawn_blocking(SAVE_STEP, move || memory::write(&directory, &header, agent_end, limit));
-        let (written, sent) = tokio::join!(write, self.wait_until_sent());
-        match (written.unwrap_or_else(|panicked| Err(io::Error::other(panicked))), sent) {
+        let write_task = spawn_blocking(SAVE_STEP, move || memory::write(&directory, &header, agent_end, max_bytes));
+        let (write_result, send_result) = tokio::join!(write_task, self.wait_until_sent());
+        match (write_result.unwrap_or_else(|panic| Err(io::Error::other(panic))), send_result) {
             (Err(error), _) if error.kind() == io::ErrorKind::FileTooLarge => {
-                let mebibytes = limit.unwrap_or_default() >> 20;
-                let why = format!("it needs more than {mebibytes} MiB, the size.state of the root disk");
-                Err(Error::OverLimit(format!("its memory cannot be saved: {why}")))
+                let mebibytes = max_bytes.unwrap_or_default() >> 20;
+                let reason = format!("it needs more than {mebibytes} MiB, the size.state of the root disk");
+                Err(Error::OverLimit(format!("its memory cannot be saved: {reason}")))
             }
             // Report the write error: QEMU's error only says that the socket was closed.
             (Err(error), _) => Err(save_error()(error)),
             (Ok(()), Err(error)) => Err(error),
             (Ok(()), Ok(())) => {
-                let complete = spawn_blocking(SAVE_STEP, move || memory::commit(&state_directory)).await;
-                complete.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).map_err(save_error())
+                let commit_result = spawn_blocking(SAVE_STEP, move || memory::commit(&state_directory)).await;
+                commit_result.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(save_error())
             }
         }
     }
@@ -68,7 +68,8 @@ impl MemoryWriter {
         Qmp::connect(&self.directory.file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    /// Tells QEMU to send the VM to `socket`. QEMU then holds the only copy, so the end of the stream ends the memory.
+    /// Tells QEMU to send the VM's state to `socket`. QEMU then holds the only descriptor of that socket, so the reader
+    /// sees the end of the stream when QEMU has finished.
     async fn start_sending(&self, socket: File) -> Result<(), QmpError> {
         send::start_outgoing_migration(
             &mut self.connect_qmp().await?,
@@ -87,8 +88,8 @@ impl MemoryWriter {
             let query = async {
                 let mut qmp = self.connect_qmp().await?;
                 let migration = qmp.run(&QueryMigrate {}).await?;
-                // After the first full pass, allow any downtime. A guest that writes much would never be paused
-                // otherwise.
+                // After the first full pass over the memory, allow any downtime. Otherwise, a guest that writes heavily
+                // would never be paused.
                 if !allows_any_downtime && migration.ram.as_ref().is_some_and(|ram| ram.dirty_sync_count > 1) {
                     qmp.run(&MigrateSetParameters { parameters: json!({ "downtime-limit": MAX_DOWNTIME_MS }) }).await?;
                     allows_any_downtime = true;
