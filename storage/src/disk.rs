@@ -3,7 +3,7 @@
 //! ```text
 //! <volume>/root.img     a disk: a sparse raw file of the size that the guest sees
 //!          root.iso     or an ISO image, with its exact length
-//!          state/       small files of the engine
+//!          state/       small files of the VM driver
 //! ```
 //!
 //! Otherwise the volume is like that of a container, so snapshots, copies and streams treat the disk like any other
@@ -27,9 +27,9 @@ use crate::{Attached, Content, Error, Root, TreeView};
 /// The disk, in the directory of its volume or image.
 pub const DISK_FILE: &str = "root.img";
 const ISO_FILE: &str = "root.iso";
-/// The directory for the engine's small files.
+/// The directory for the VM driver's small files.
 pub const STATE_DIRECTORY: &str = "state";
-/// Entries of a volume that the host opens by their paths, and whether they are directories.
+/// Entries of a volume that the host opens by path: the name, and whether the entry is a directory.
 const HOST_OPENED_ENTRIES: [(&str, bool); 4] =
     [(ROOTFS, true), (STATE_DIRECTORY, true), (DISK_FILE, false), (ISO_FILE, false)];
 /// Size of a disk if none is requested.
@@ -55,7 +55,7 @@ pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Att
     Ok(Attached::Device { disk: device, state: ensure_state_directory(directory)?, size })
 }
 
-/// The directory for the engine's small files.
+/// Creates the directory for the VM driver's small files if it is missing, and returns its path.
 pub fn ensure_state_directory(directory: &Path) -> io::Result<PathBuf> {
     block_in_place(|| {
         let state = directory.join(STATE_DIRECTORY);
@@ -85,10 +85,10 @@ pub fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
 }
 
-/// Returns the length of the disk in a view, if there is one, and ends the view.
+/// Returns the length in bytes of the disk of an opened volume or snapshot, if it has one, and closes `view`.
 pub(crate) async fn length_in(view: TreeView) -> Result<Option<u64>, Error> {
     let measure = move || match image(&view) {
-        Ok(found) => Ok(found.map(|(_, length)| length)),
+        Ok(disk) => Ok(disk.map(|(_, length)| length)),
         Err(error) => Err(Error::io(view.volume().display().to_string(), "measure disk", error)),
     };
     basalt_runtime::spawn_blocking("measure disk", measure).await?
@@ -99,19 +99,19 @@ pub(crate) fn length(disk: &Path) -> io::Result<u64> {
     File::open(disk)?.seek(SeekFrom::End(0))
 }
 
-/// Copies what is not zero from a disk to an empty one of at least this size.
+/// Copies the non-zero data of a disk to an empty disk of at least `size` bytes.
 pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
-    let mut piece = vec![0; ZERO_SCAN_BYTES];
-    let mut at = 0;
-    while let Some((start, end)) = next_data_extent(from, at, size)? {
-        at = start;
-        while at < end {
-            let want = ZERO_SCAN_BYTES.min(usize::try_from(end - at).unwrap_or(ZERO_SCAN_BYTES));
-            from.read_exact_at(&mut piece[..want], at)?;
-            if piece[..want].iter().any(|byte| *byte != 0) {
-                to.write_all_at(&piece[..want], at)?;
+    let mut buffer = vec![0; ZERO_SCAN_BYTES];
+    let mut offset = 0;
+    while let Some((start, end)) = next_data_extent(from, offset, size)? {
+        offset = start;
+        while offset < end {
+            let chunk_length = ZERO_SCAN_BYTES.min(usize::try_from(end - offset).unwrap_or(ZERO_SCAN_BYTES));
+            from.read_exact_at(&mut buffer[..chunk_length], offset)?;
+            if buffer[..chunk_length].iter().any(|byte| *byte != 0) {
+                to.write_all_at(&buffer[..chunk_length], offset)?;
             }
-            at += want as u64;
+            offset += chunk_length as u64;
         }
     }
     Ok(())
@@ -134,7 +134,7 @@ fn detect_content(directory: &Path) -> io::Result<(Content, u64)> {
     for (content, name) in [(Content::Block, DISK_FILE), (Content::Iso, ISO_FILE)] {
         match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            found => return Ok((content, found?.len())),
+            metadata => return Ok((content, metadata?.len())),
         }
     }
     Ok((Content::Files, 0))
@@ -150,8 +150,8 @@ pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
 /// errors.
 pub fn check_directory(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
-    let (found, size) = detect_content(directory).map_err(|error| prepare_error(directory, error))?;
-    check_content(found, content, origin).map(|()| size)
+    let (actual_content, size) = detect_content(directory).map_err(|error| prepare_error(directory, error))?;
+    check_content(actual_content, content, origin).map(|()| size)
 }
 
 /// Refuses a directory in which the host would follow a link. `origin` is named in errors.
@@ -160,7 +160,7 @@ pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
         match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(prepare_error(directory, error)),
-            Ok(found) if (is_directory && found.is_dir()) || (!is_directory && found.is_file()) => {}
+            Ok(metadata) if (is_directory && metadata.is_dir()) || (!is_directory && metadata.is_file()) => {}
             // A symbolic link could lead to files of the host.
             Ok(_) => return Err(Error::invalid(origin, format!("its {name} is of the wrong type"))),
         }
@@ -168,17 +168,17 @@ pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses content of another kind than the wanted one. `origin` is named in errors.
-pub fn check_content(found: Content, wanted: Content, origin: &str) -> Result<(), Error> {
-    let name = |content| match content {
+/// Refuses content of another kind than the expected one. `origin` is named in errors.
+pub fn check_content(actual: Content, expected: Content, origin: &str) -> Result<(), Error> {
+    let describe = |content| match content {
         Content::Files => "a file system",
         Content::Block => "the disk of a virtual machine",
         Content::Iso => "an ISO image",
     };
-    if found == wanted {
+    if actual == expected {
         Ok(())
     } else {
-        Err(Error::invalid(origin, format!("holds {}, not {}", name(found), name(wanted))))
+        Err(Error::invalid(origin, format!("holds {}, not {}", describe(actual), describe(expected))))
     }
 }
 
@@ -208,8 +208,8 @@ pub fn check_and_resize(
 pub fn new_size(origin_size: u64, size: Option<u64>, min_size: u64, origin: &str) -> Result<u64, Error> {
     match size {
         Some(size) if aligned_size(size) < origin_size => {
-            let why = format!("its disk of {origin_size} bytes is larger than the requested size of {size} bytes");
-            Err(Error::invalid(origin, why))
+            let reason = format!("its disk of {origin_size} bytes is larger than the requested size of {size} bytes");
+            Err(Error::invalid(origin, reason))
         }
         Some(size) => Ok(aligned_size(size)),
         None => Ok(aligned_size(origin_size.max(min_size))),
@@ -219,27 +219,28 @@ pub fn new_size(origin_size: u64, size: Option<u64>, min_size: u64, origin: &str
 /// Gives a disk or ISO image under construction this size, which may be smaller. Its content is not adapted.
 pub fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
     block_in_place(|| {
-        let work = || -> io::Result<()> {
+        let resize_file = || -> io::Result<()> {
             let (content, _) = detect_content(directory)?;
             let (Some(name), Some(size)) = (content_file_name(content), size) else { return Ok(()) };
             let size = if content == Content::Block { aligned_size(size) } else { size };
             File::options().write(true).open(directory.join(name))?.set_len(size)
         };
-        work().map_err(|error| prepare_error(directory, error))
+        resize_file().map_err(|error| prepare_error(directory, error))
     })
 }
 
-/// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
+/// Grows the disk to `size` bytes. Fails if the disk would shrink, or if the size of an ISO image would change.
 pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
     block_in_place(|| {
         if let (Content::Iso, current_size) =
             detect_content(directory).map_err(|error| prepare_error(directory, error))?
         {
-            let why = format!("an ISO image has a fixed size of {current_size} bytes");
-            return if size == current_size { Ok(()) } else { Err(Error::invalid("size", why)) };
+            let reason = format!("an ISO image has a fixed size of {current_size} bytes");
+            return if size == current_size { Ok(()) } else { Err(Error::invalid("size", reason)) };
         }
         let size = aligned_size(size);
-        let work = || -> io::Result<Option<u64>> {
+        // Returns the current size if the disk is already larger than `size`.
+        let try_grow = || -> io::Result<Option<u64>> {
             let disk = File::options().read(true).write(true).open(directory.join(DISK_FILE))?;
             let current_size = disk.metadata()?.len();
             if size < current_size {
@@ -249,7 +250,7 @@ pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
             extend_partition_table(&disk, size)?;
             Ok(None)
         };
-        match work().map_err(|error| prepare_error(directory, error))? {
+        match try_grow().map_err(|error| prepare_error(directory, error))? {
             None => Ok(()),
             Some(current_size) => Err(cannot_shrink_error(current_size, size)),
         }
@@ -258,7 +259,7 @@ pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
 
 /// Moves the backup partition table to the end of a disk that has grown to `size`, unless the disk is in use.
 pub fn extend_partition_table(disk: &File, size: u64) -> io::Result<()> {
-    // An engine that uses the disk holds locks on it. Its guest sees the new size and moves its tables itself.
+    // A hypervisor that uses the disk holds locks on it. Its guest sees the new size and moves the table itself.
     match rustix::fs::fcntl_lock(disk, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => gpt::extend(disk, size)?,
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {}

@@ -1,7 +1,8 @@
-//! Point-in-time copies of a volume that is in use, in pools that copy file by file.
+//! Drafts: point-in-time copies of a volume that is in use, in pools that copy file by file. Most data is copied while
+//! the guests run, and only the last changes while they are paused.
 //!
 //! ```text
-//!  Snapshots::draft: copies while guests run --> the caller pauses them: catch_up --> it resumes them: a snapshot or a volume
+//!  begin_draft_copy (guests run) --> catch_up (guests paused) --> into_snapshot or into_volume (guests run)
 //! ```
 
 use std::fmt::Debug;
@@ -14,13 +15,15 @@ use crate::{Attached, Error, NewVolume, Progress, Selection};
 /// Whether another draft of the volume follows soon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recurrence {
+    /// No further draft is planned.
     Once,
-    /// When the snapshot is removed, the pool keeps its files for a while, so that the next such draft only copies
-    /// changes.
+    /// Drafts are made periodically. When the resulting snapshot is removed, the pool keeps its files for a while, so
+    /// that the next draft copies only changes.
     Regular,
 }
 
-/// A copy of a volume that was made while it changed. Nobody else sees it, and it is removed when it is dropped.
+/// A copy of a volume that was made while the volume was being written. It is not listed in the pool, and is removed
+/// when it is dropped.
 #[async_trait]
 pub trait Draft: Send + Debug {
     /// Copies the changes since the last pass. If nothing writes to the volume meanwhile, the draft is then consistent.

@@ -1,4 +1,5 @@
-//! Errors, with the pool or volume and the step. Callers branch on [`Error::kind`].
+//! Errors of the storage layer. Each names the affected pool or volume, and the step that failed. Callers match on
+//! [`Error::kind`].
 
 use std::io;
 
@@ -10,15 +11,15 @@ use basalt_runtime::{BoxError, ExecError};
 pub enum ErrorKind {
     /// The object does not exist.
     NotFound,
-    /// The pool, or the disk below it, is full. Repeating helps once there is space.
+    /// The pool, or the disk below it, is full. A retry can succeed once space is freed.
     NoSpace,
-    /// The input is wrong (a hostile image, a bad key, a stale epoch): repeating does not help.
+    /// The input is invalid (a hostile image, a bad key, a stale epoch). A retry does not help.
     Invalid,
-    /// This host or driver cannot do it.
+    /// This host or driver does not support the operation.
     Unsupported,
-    /// Something else uses it; repeating later may help.
+    /// The object is in use. A later retry may succeed.
     Busy,
-    /// The host failed; repeating may help.
+    /// A system call or command on the host failed. A retry may succeed.
     Host,
 }
 
@@ -31,7 +32,7 @@ pub enum Error {
         /// Volume, image or pool.
         what: String,
     },
-    /// No space.
+    /// The pool or its disk is full.
     #[error("{place}: no space left ({step})")]
     NoSpace {
         /// The pool or directory that is full.
@@ -40,7 +41,7 @@ pub enum Error {
         step: String,
         source: BoxError,
     },
-    /// Wrong input.
+    /// The input is invalid.
     #[error("{what}: {why}")]
     Invalid {
         /// The object with the wrong input.
@@ -56,7 +57,7 @@ pub enum Error {
         /// The caller's epoch.
         wanted: Epoch,
     },
-    /// Not possible here.
+    /// This host or driver does not support the operation.
     #[error("{what}: {why}")]
     Unsupported {
         /// The requested feature.
@@ -64,14 +65,14 @@ pub enum Error {
         /// Why it is not supported.
         why: String,
     },
-    /// In use.
+    /// The object is in use.
     #[error("{what} is in use: {why}")]
     Busy {
         what: String,
         /// What uses the object.
         why: String,
     },
-    /// The host failed.
+    /// A system call or command on the host failed.
     #[error("{place}: {step}")]
     Host {
         /// The pool, volume or directory.
@@ -95,19 +96,19 @@ impl Error {
         }
     }
 
-    pub fn invalid(what: impl Into<String>, why: impl Into<String>) -> Self {
-        Error::Invalid { what: what.into(), why: why.into() }
+    pub fn invalid(object: impl Into<String>, reason: impl Into<String>) -> Self {
+        Error::Invalid { what: object.into(), why: reason.into() }
     }
 
-    pub fn unsupported(what: impl Into<String>, why: impl Into<String>) -> Self {
-        Error::Unsupported { what: what.into(), why: why.into() }
+    pub fn unsupported(feature: impl Into<String>, reason: impl Into<String>) -> Self {
+        Error::Unsupported { what: feature.into(), why: reason.into() }
     }
 
-    pub fn not_found(what: impl Into<String>) -> Self {
-        Error::NotFound { what: what.into() }
+    pub fn not_found(object: impl Into<String>) -> Self {
+        Error::NotFound { what: object.into() }
     }
 
-    /// Names the pool that is full, instead of a directory in it.
+    /// Makes a `NoSpace` error name the pool, instead of a directory in the pool.
     pub(crate) fn in_pool(self, pool: &str) -> Self {
         match self {
             Error::NoSpace { step, source, .. } => Error::NoSpace { place: pool.to_owned(), step, source },
@@ -134,11 +135,11 @@ impl Error {
         let context = context.into();
         let step = step.into();
         let stderr = source.stderr().to_ascii_lowercase();
-        let contains = |words: &[&str]| words.iter().any(|word| stderr.contains(word));
+        let stderr_contains_any = |phrases: &[&str]| phrases.iter().any(|phrase| stderr.contains(phrase));
         if let ExecError::NotFound { program } = &source {
             return Error::unsupported(context, format!("program {program} is not installed"));
         }
-        if contains(&[
+        if stderr_contains_any(&[
             "out of space",
             "no space left",
             "quota exceeded",
@@ -147,14 +148,14 @@ impl Error {
         ]) {
             return Error::NoSpace { place: context, step, source: source.into() };
         }
-        if contains(&["is busy", "device busy", "resource busy"]) {
+        if stderr_contains_any(&["is busy", "device busy", "resource busy"]) {
             return Error::Busy { what: format!("{context} ({step})"), why: source.stderr().trim().to_owned() };
         }
         Error::Host { place: context, step, source: source.into() }
     }
 }
 
-/// A panic in one of our blocking tasks.
+/// Converts the panic of a blocking storage task.
 impl From<basalt_runtime::Panicked> for Error {
     fn from(panicked: basalt_runtime::Panicked) -> Self {
         Error::Host { place: "storage".into(), step: panicked.name.into(), source: panicked.into() }

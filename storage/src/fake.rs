@@ -1,4 +1,4 @@
-//! A fake pool: volumes are records in memory and directories below a given one.
+//! A fake storage pool for tests. Each volume is a record in memory and a directory below a base directory.
 //!
 //! It passes the conformance suite, except that volumes do not contain the content of their images: files that a test
 //! writes into a root appear in its snapshots, copies and streams. Faults can be injected.
@@ -38,6 +38,7 @@ pub struct FakeStore {
 struct State {
     volumes: BTreeMap<VolumeId, Volume>,
     images: BTreeSet<Fingerprint>,
+    /// Injected faults in order: the name of the method that fails, and the kind of its error.
     faults: VecDeque<(&'static str, ErrorKind)>,
 }
 
@@ -56,21 +57,23 @@ impl Volume {
 }
 
 impl FakeStore {
-    /// A pool of 10 GiB with its roots below `base`. With the kind zfs it accepts sizes, with dir it refuses them.
+    /// A pool of 10 GiB with its volumes below `base`. A fake zfs pool accepts size limits; a fake dir pool refuses
+    /// them.
     pub fn new(kind: PoolKind, base: impl Into<PathBuf>) -> Self {
         FakeStore { kind, base: base.into(), state: Arc::default() }
     }
 
-    /// Makes the next call of `method` fail with this kind, without any effect. The method has its name in the port,
-    /// with `_image` appended for images. Several faults are used in order.
+    /// Makes the next call of `method` fail with this kind, without any effect. `method` is the name of the trait
+    /// method, with `_image` appended for methods of `Images`. Several faults are used in order.
     pub fn fail_next(&self, method: &'static str, kind: ErrorKind) {
         self.state.lock().faults.push_back((method, kind));
     }
 
     fn lock_or_inject_fault(&self, method: &'static str) -> Result<MutexGuard<'_, State>, Error> {
         let mut state = self.state.lock();
-        let injected = state.faults.iter().position(|(name, _)| *name == method).and_then(|at| state.faults.remove(at));
-        match injected {
+        let fault =
+            state.faults.iter().position(|(name, _)| *name == method).and_then(|index| state.faults.remove(index));
+        match fault {
             None => Ok(state),
             Some((_, kind)) => Err(injected_error(method, kind)),
         }
@@ -84,7 +87,7 @@ impl FakeStore {
         disk::attach(&self.path(id), true).map_err(host_error)
     }
 
-    /// The volume if it is complete; one with another epoch is an error, unless it will be replaced.
+    /// Attaches the volume if it exists. A volume with another epoch is an error, unless it will be replaced.
     fn attach_existing(&self, state: &State, new_volume: &NewVolume) -> Result<Option<Attached>, Error> {
         if new_volume.content == Content::Files {
             self.check_size_supported(new_volume.size)?;
@@ -112,15 +115,15 @@ fn require_volume(state: &State, id: VolumeId) -> Result<&Volume, Error> {
 }
 
 fn injected_error(method: &'static str, kind: ErrorKind) -> Error {
-    let what = "fake pool".to_owned();
-    let why = format!("injected fault in {method}");
+    let pool_name = "fake pool".to_owned();
+    let message = format!("injected fault in {method}");
     match kind {
-        ErrorKind::NotFound => Error::NotFound { what: why },
-        ErrorKind::NoSpace => Error::NoSpace { place: what, step: why, source: "injected".into() },
-        ErrorKind::Invalid => Error::Invalid { what, why },
-        ErrorKind::Unsupported => Error::Unsupported { what, why },
-        ErrorKind::Busy => Error::Busy { what, why },
-        ErrorKind::Host => Error::Host { place: what, step: why, source: "injected".into() },
+        ErrorKind::NotFound => Error::NotFound { what: message },
+        ErrorKind::NoSpace => Error::NoSpace { place: pool_name, step: message, source: "injected".into() },
+        ErrorKind::Invalid => Error::Invalid { what: pool_name, why: message },
+        ErrorKind::Unsupported => Error::Unsupported { what: pool_name, why: message },
+        ErrorKind::Busy => Error::Busy { what: pool_name, why: message },
+        ErrorKind::Host => Error::Host { place: pool_name, step: message, source: "injected".into() },
     }
 }
 
@@ -140,14 +143,14 @@ fn host_error(error: std::io::Error) -> Error {
 impl Volumes for FakeStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
         let state = self.lock_or_inject_fault("list")?;
-        let found = |(id, volume): (&VolumeId, &Volume)| FoundVolume {
+        let describe_volume = |(id, volume): (&VolumeId, &Volume)| FoundVolume {
             id: *id,
             owner: volume.owner,
             epoch: volume.epoch,
             bytes_used: None,
             complete: true,
         };
-        Ok(state.volumes.iter().map(found).collect())
+        Ok(state.volumes.iter().map(describe_volume).collect())
     }
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {

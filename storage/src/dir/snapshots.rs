@@ -1,4 +1,4 @@
-//! Snapshots of a dir pool: copies of whole volume directories, or links to their layers.
+//! Snapshots in a dir pool. A snapshot is a copy of the volume's whole directory, or hard links to its qcow2 layers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -84,10 +84,10 @@ impl Snapshots for DirStore {
         }
         self.run_blocking("measure snapshot", move |inner| {
             let directory = inner.find_state_directory(id, Point::Snapshot(snapshot))?.directory;
-            let counted =
+            let accounted_bytes =
                 inner.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.used_if_accounted(&directory));
-            match counted.map_err(|error| inner.io_error("measure snapshot", error))? {
-                Some(counted) => Ok(counted),
+            match accounted_bytes.map_err(|error| inner.io_error("measure snapshot", error))? {
+                Some(accounted_bytes) => Ok(accounted_bytes),
                 None => inner.exclusive_bytes(&directory, &format!("snapshot {snapshot}")),
             }
         })
@@ -105,8 +105,8 @@ impl Inner {
         let stamp = self.read_stamp(id)?;
         let snapshots_root = self.base.join("snapshots");
         let directory = snapshots_root.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots_name()));
-        if let Some(arrived) = stamp.and_then(|stamp| stamp.refresh_snapshots_name()) {
-            move_arrived_snapshots(&snapshots_root.join(arrived), &directory)
+        if let Some(refresh_name) = stamp.and_then(|stamp| stamp.refresh_snapshots_name()) {
+            move_refresh_snapshots(&snapshots_root.join(refresh_name), &directory)
                 .map_err(|error| self.io_error("gather snapshots", error))?;
         }
         Ok(directory)
@@ -114,9 +114,9 @@ impl Inner {
 
     /// Finds the directory of a complete volume or of one of its snapshots.
     pub(super) fn find_state_directory(&self, id: VolumeId, point: Point) -> Result<StateDirectory, Error> {
-        let volume = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
+        let volume_stamp = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let Point::Snapshot(snapshot) = point else {
-            return Ok(StateDirectory { directory: self.volume_path(id), layered: volume.layered });
+            return Ok(StateDirectory { directory: self.volume_path(id), layered: volume_stamp.layered });
         };
         let directory = self.snapshots_directory(id)?.join(snapshot.to_string());
         match SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))? {
@@ -132,8 +132,8 @@ impl Inner {
         let directory = self.snapshots_directory(id)?;
         let names = match std::fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            found => {
-                found.and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>())
+            listing => {
+                listing.and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>())
             }
         };
         let mut stamps = Vec::new();
@@ -172,21 +172,21 @@ impl Inner {
         self.discard(&target, "remove incomplete snapshot")?;
         let number = stamps.last().map_or(1, |stamp| stamp.number + 1);
         let temp = self.temp_path();
-        let begun = Some(filesystem::unix_time());
-        let taken = fill(&temp).and_then(|layered| {
-            let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun, layered };
+        let started_at = Some(filesystem::unix_time());
+        let result = fill(&temp).and_then(|layered| {
+            let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun: started_at, layered };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             make_directory(&directory, 0o700).map_err(|error| self.io_error("make directory", error))?;
             cancellation.commit(|| self.rename_durably(&temp, &target))
         });
-        taken.inspect_err(|_| self.remove_temp(&temp))
+        result.inspect_err(|_| self.remove_temp(&temp))
     }
 
     fn restore(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<Attached, Error> {
         let stamp = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let temp = self.temp_path();
-        let on_copied = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
-        let restored = on_copied.and_then(|layered| {
+        let copy_result = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
+        let result = copy_result.and_then(|layered| {
             if layered {
                 self.add_top_layer(&temp, None, "the snapshot")?;
             } else if stamp.layered {
@@ -199,11 +199,12 @@ impl Inner {
         });
         // `tmp` now holds the old volume, or the new one if the exchange failed.
         self.remove_temp(&temp);
-        restored.and_then(|()| self.attach(id))
+        result.and_then(|()| self.attach(id))
     }
 
-    /// Copies a volume at some point to a new directory, without its stamp. The copy shares its layers, if there are
-    /// any and it `may_share` them; otherwise it is raw. Returns whether it has layers.
+    /// Copies a volume or one of its snapshots to a new directory, without its stamp. If the source has qcow2 layers
+    /// and `may_share` is set, the copy shares those layers; otherwise the copy is raw. Returns whether the copy has
+    /// layers.
     pub(super) fn copy_state(
         &self,
         id: VolumeId,
@@ -233,36 +234,39 @@ impl Inner {
     }
 
     /// Writes the stamp of a copy, and syncs both.
-    fn stamp_copy(&self, copy: &Path, stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
-        stamp().and_then(|()| self.capabilities.trees.sync_copies(copy)).map_err(|error| self.io_error("sync", error))
+    fn stamp_copy(&self, copy: &Path, write_stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
+        write_stamp()
+            .and_then(|()| self.capabilities.trees.sync_copies(copy))
+            .map_err(|error| self.io_error("sync", error))
     }
 
+    /// Opens a volume or one of its snapshots for reading.
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let StateDirectory { directory, layered: false } = self.find_state_directory(id, point)? else {
             return self.view_layers(id, point);
         };
-        let map = shift::finish_interrupted(&directory.join(ROOTFS))?;
-        let begun = match point {
+        let id_map = shift::finish_interrupted(&directory.join(ROOTFS))?;
+        let started_at = match point {
             Point::Now => None,
             Point::Snapshot(_) => {
                 let stamp = SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))?;
                 stamp.and_then(|stamp| stamp.begun)
             }
         };
-        Ok(TreeView::new(directory, map, None).with_start_time(begun))
+        Ok(TreeView::new(directory, id_map, None).with_start_time(started_at))
     }
 }
 
 /// Moves the snapshots that a refresh has added into the volume's snapshot directory. Safe to call concurrently.
-fn move_arrived_snapshots(arrived: &Path, directory: &Path) -> io::Result<()> {
-    let entries = match std::fs::read_dir(arrived) {
+fn move_refresh_snapshots(refresh_directory: &Path, directory: &Path) -> io::Result<()> {
+    let entries = match std::fs::read_dir(refresh_directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        listing => listing?,
     };
     make_directory(directory, 0o700)?;
     for entry in entries {
         let entry = entry?;
         ignore_missing(std::fs::rename(entry.path(), directory.join(entry.file_name())))?;
     }
-    ignore_missing(std::fs::remove_dir(arrived))
+    ignore_missing(std::fs::remove_dir(refresh_directory))
 }

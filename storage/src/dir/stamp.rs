@@ -24,7 +24,7 @@ const SNAPSHOT_STAMP: &str = "snapshot.json";
 /// Stamps of volumes and snapshots, which copies of a whole directory leave out.
 pub(super) const STAMPS: [&str; 2] = [VOLUME_STAMP, SNAPSHOT_STAMP];
 
-/// Identifies a pool directory and its owner.
+/// Identifies a pool directory and the member that uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PoolStamp {
     pub(super) pool: PoolName,
@@ -43,10 +43,11 @@ pub(super) struct VolumeStamp {
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) custom: bool,
-    /// Id of the last refresh that added snapshots. They arrive in a separate directory with this id in its name.
+    /// Id of the last refresh (an update of the volume from its source) that added snapshots. Those snapshots are first
+    /// stored in a separate directory with this id in its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refresh: Option<Uuid>,
-    /// Whether its disk consists of [layers](super::layers).
+    /// Whether the volume's disk consists of [qcow2 layers](super::layers).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) layered: bool,
 }
@@ -59,13 +60,13 @@ pub(super) struct SnapshotStamp {
     pub(super) snapshot: SnapshotId,
     /// Higher than the number of each earlier snapshot.
     pub(super) number: u64,
-    /// Guid of the snapshot's state, if it differs from the snapshot's id because the state was copied.
+    /// Identity of the snapshot's content, which copies of the snapshot share. `None` if it equals the snapshot's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) guid: Option<Guid>,
     /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) begun: Option<i64>,
-    /// Whether its disk consists of [layers](super::layers).
+    /// Whether the snapshot's disk consists of [qcow2 layers](super::layers).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) layered: bool,
 }
@@ -91,7 +92,7 @@ impl SnapshotStamp {
 }
 
 impl PoolStamp {
-    /// Whether this is the name of a stamp, maybe of one that is being written.
+    /// Whether `name` is the pool stamp, or the temporary file to which a new stamp is written.
     pub(super) fn is_stamp_file(name: &OsStr) -> bool {
         name == POOL_STAMP || name == TEMPORARY_POOL_STAMP
     }
@@ -143,8 +144,8 @@ pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
 }
 
 /// The volume whose snapshots are in a directory of this name.
-pub(super) fn volume_of_snapshots(snapshots: &str) -> Option<VolumeId> {
-    snapshots.split('.').next()?.parse().ok()
+pub(super) fn volume_of_snapshots(directory_name: &str) -> Option<VolumeId> {
+    directory_name.split('.').next()?.parse().ok()
 }
 
 impl VolumeStamp {
@@ -153,7 +154,7 @@ impl VolumeStamp {
         if self.replaced { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
     }
 
-    /// Name of the directory in which the snapshots of the last refresh arrived.
+    /// Name of the directory in which the last refresh stored its snapshots.
     pub(super) fn refresh_snapshots_name(&self) -> Option<String> {
         self.refresh.map(|refresh| format!("{}.{refresh}", self.volume))
     }
@@ -164,23 +165,23 @@ impl VolumeStamp {
     }
 
     /// `None` for a missing or unreadable stamp: the volume is incomplete.
-    pub(super) fn read(volume: &Path) -> io::Result<Option<Self>> {
-        ignore_unreadable(read(&volume.join(VOLUME_STAMP)))
+    pub(super) fn read(directory: &Path) -> io::Result<Option<Self>> {
+        ignore_unreadable(read(&directory.join(VOLUME_STAMP)))
     }
 
     /// Writes and syncs the stamp.
-    pub(super) fn write(&self, volume: &Path) -> io::Result<()> {
-        write(&volume.join(VOLUME_STAMP), self)
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+        write(&directory.join(VOLUME_STAMP), self)
     }
 
     /// Replaces the stamp of a complete volume atomically.
-    pub(super) fn replace(&self, volume: &Path) -> io::Result<()> {
-        Tree::open(volume)?.replace(VOLUME_STAMP, &serde_json::to_vec(self)?, 0o644)
+    pub(super) fn replace(&self, directory: &Path) -> io::Result<()> {
+        Tree::open(directory)?.replace(VOLUME_STAMP, &serde_json::to_vec(self)?, 0o644)
     }
 }
 
-fn ignore_unreadable<T>(found: io::Result<Option<T>>) -> io::Result<Option<T>> {
-    match found {
+fn ignore_unreadable<T>(result: io::Result<Option<T>>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotADirectory) => Ok(None),
         other => other,
     }
@@ -203,7 +204,7 @@ fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
             fs::remove_file(path)?;
             File::create_new(path)?
         }
-        created => created?,
+        result => result?,
     };
     file.write_all(&serde_json::to_vec(value)?)?;
     file.sync_data()

@@ -1,4 +1,4 @@
-//! The volumes of a dir pool.
+//! Opens a dir pool, and creates, finds, measures and removes its volumes.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -22,17 +22,17 @@ impl DirStore {
     /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
     pub(super) fn open(pool: PoolName, base: &PoolBase, host: StorageHost) -> Result<Self, Error> {
         let StorageHost { state_dir, runner, engine, .. } = host;
-        let failed = |error| Error::io(format!("pool {pool}"), "open", error);
-        let capabilities = (base.detect_capabilities)(&base.path).map_err(failed)?;
-        let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(failed)?;
-        let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
-        let is_on_state_disk = device(&base.path).is_ok_and(|own| device(&state_dir) == Ok(own));
+        let io_error = |error| Error::io(format!("pool {pool}"), "open", error);
+        let capabilities = (base.detect_capabilities)(&base.path).map_err(io_error)?;
+        let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(io_error)?;
+        let device_of = |path: &Path| rustix::fs::stat(path).map(|stat| stat.st_dev);
+        let is_on_state_disk = device_of(&base.path).is_ok_and(|pool_device| device_of(&state_dir) == Ok(pool_device));
         let inner = Inner {
             pool,
             base: base.path.clone(),
             idmap_mounts,
             is_on_state_disk,
-            device: device(&base.path).ok(),
+            device: device_of(&base.path).ok(),
             runner,
             engine,
             chain_locks: Default::default(),
@@ -48,7 +48,7 @@ impl DirStore {
         inner.recover_exchanges()?;
         match inner.finish_renames() {
             Ok(()) => inner.sweep_snapshots(None)?,
-            // Skip the sweep, which would mistake the snapshots of that volume for leftovers.
+            // Skip the removal of orphaned snapshots, which would delete the snapshots of the half-renamed volume.
             Err(error) => tracing::warn!(pool = %inner.pool, %error, "cannot complete the rename of a volume"),
         }
         let lock = stamp::lock(&base.lock_file()).ok().map(Arc::new);
@@ -64,7 +64,7 @@ impl DirStore {
         spawn_blocking(name, move || work(&inner).map_err(|error| error.in_pool(&inner.error_context()))).await?
     }
 
-    /// Like `blocking`, for work that ends with a visible change.
+    /// Like `run_blocking`, for work that ends with a visible change. Dropping the future cancels that change.
     pub(super) async fn run_cancellable<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -166,9 +166,9 @@ impl Volumes for DirStore {
 
     async fn fault(&self) -> Result<Option<String>, Error> {
         self.run_blocking("inspect file system", |inner| {
-            let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.io_error("look at", error))?;
-            let readonly = readonly.then(|| "its file system is read-only".to_owned());
-            Ok(readonly.or_else(|| crate::btrfs_kernel::devices::describe_faults(&inner.base)))
+            let is_readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.io_error("look at", error))?;
+            let readonly_fault = is_readonly.then(|| "its file system is read-only".to_owned());
+            Ok(readonly_fault.or_else(|| crate::btrfs_kernel::devices::describe_faults(&inner.base)))
         })
         .await
     }
@@ -184,8 +184,8 @@ impl Inner {
     }
 
     pub(super) fn no_quota_error(&self) -> Error {
-        let why = "plain directories support size limits only on ext4 and xfs mounted with prjquota";
-        Error::unsupported(self.error_context(), why)
+        let reason = "plain directories support size limits only on ext4 and xfs mounted with prjquota";
+        Error::unsupported(self.error_context(), reason)
     }
 
     pub(super) fn volume_path(&self, id: VolumeId) -> PathBuf {
@@ -226,11 +226,11 @@ impl Inner {
     }
 
     pub(super) fn list_names(&self, directory: &str) -> Result<Vec<String>, Error> {
-        let read = || -> io::Result<Vec<String>> {
+        let read_names = || -> io::Result<Vec<String>> {
             let entries = std::fs::read_dir(self.base.join(directory))?;
             entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
         };
-        read().map_err(|error| self.io_error("list", error))
+        read_names().map_err(|error| self.io_error("list", error))
     }
 
     fn list(&self) -> Result<Vec<FoundVolume>, Error> {
@@ -273,7 +273,7 @@ impl Inner {
         }
         let stamp = self.new_stamp(volume)?;
         let temp = self.temp_path();
-        let made = self.fill_new_volume(&temp, volume, image).and_then(|()| {
+        let result = self.fill_new_volume(&temp, volume, image).and_then(|()| {
             stamp.write(&temp).map_err(|error| self.io_error("stamp volume", error))?;
             // Set the limit after the stamp is written, as the content may leave no space for it.
             self.limit_new_volume(&temp, volume)?;
@@ -283,34 +283,34 @@ impl Inner {
             }
             self.commit(volume.id, cancellation, || self.move_into_place(&temp, stamp.volume))
         });
-        if made.is_err() || stamp.replaced {
+        if result.is_err() || stamp.replaced {
             // `temp` holds the incomplete volume, or the volume that was replaced.
             self.remove_temp(&temp);
         }
-        made?;
+        result?;
         self.remove_replaced_snapshots(&stamp);
         self.attach(volume.id)
     }
 
     fn fill_new_volume(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
         let trees = &self.capabilities.trees;
-        let failed = |error| self.io_error("fill volume", error);
+        let io_error = |error| self.io_error("fill volume", error);
         let Some(fingerprint) = image else {
-            trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(failed)?;
+            trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(io_error)?;
             if volume.content == Content::Files {
                 return Ok(());
             }
             disk::check_and_resize(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.error_context())?;
             return if volume.layered { self.convert_to_layers(temp) } else { Ok(()) };
         };
-        let missing = || Error::not_found(format!("image {fingerprint} in {}", self.error_context()));
+        let missing_image_error = || Error::not_found(format!("image {fingerprint} in {}", self.error_context()));
         if volume.layered {
-            self.image_path(fingerprint).try_exists().map_err(failed)?.ok_or_else(missing)?;
+            self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
             self.clone_image(temp, volume, fingerprint)?;
         } else {
             match trees.copy(&self.image_path(fingerprint), temp, &STAMPS, &mut |_| {}) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing()),
-                copied => copied.map_err(failed)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing_image_error()),
+                result => result.map_err(io_error)?,
             }
             disk::check_and_resize(
                 temp,
@@ -321,26 +321,28 @@ impl Inner {
             )?;
         }
         // The stamp marks the volume as complete, so its content must be on disk first.
-        trees.sync_copies(temp).map_err(failed)
+        trees.sync_copies(temp).map_err(io_error)
     }
 
-    /// Bytes that a volume holds, with those that it shares with others.
+    /// Bytes that a volume occupies, including blocks that it shares with other volumes or snapshots.
     fn referenced_bytes(&self, id: VolumeId) -> Result<u64, Error> {
         let directory = self.volume_path(id);
-        let counted = self.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.used_if_accounted(&directory));
-        let used = counted.and_then(|counted| counted.map_or_else(|| allocated_bytes(&directory), Ok));
-        used.map_err(|error| self.io_error("measure volume", error))
+        let accounted_bytes =
+            self.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.used_if_accounted(&directory));
+        let used_bytes =
+            accounted_bytes.and_then(|accounted_bytes| accounted_bytes.map_or_else(|| allocated_bytes(&directory), Ok));
+        used_bytes.map_err(|error| self.io_error("measure volume", error))
     }
 
-    /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.
-    pub(super) fn exclusive_bytes(&self, directory: &Path, what: &str) -> Result<u64, Error> {
-        let used = self
+    /// Bytes that a directory tree occupies, excluding shared blocks. `description` names the tree in errors.
+    pub(super) fn exclusive_bytes(&self, directory: &Path, description: &str) -> Result<u64, Error> {
+        let used_bytes = self
             .capabilities
             .trees
             .exclusive_bytes(directory)
             .map_err(|error| self.io_error("measure volume", error))?;
-        used.ok_or_else(|| {
-            Error::unsupported(what, "its usage is not tracked: no volume in the pool has had a size yet")
+        used_bytes.ok_or_else(|| {
+            Error::unsupported(description, "its usage is not tracked: no volume in the pool has had a size yet")
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Copies within a dir pool, and the start of builds.
+//! The `Streams` trait for dir pools: copies and renames volumes within the pool, and starts builds, in which the
+//! caller writes a volume's content.
 
 use std::path::Path;
 
@@ -24,10 +25,10 @@ impl Streams for DirStore {
         let new_volume = *new_volume;
         let progress = progress.clone();
         self.run_cancellable("copy volume", move |inner, cancellation| {
-            let mut content = |directory: &Path| {
+            let mut copy_content = |directory: &Path| {
                 inner.copy_state(from, selection.point, directory, new_volume.layered, &mut |bytes| progress.add(bytes))
             };
-            inner.copy_with(from, &selection, &new_volume, &progress, cancellation, &mut content)
+            inner.copy_with(from, &selection, &new_volume, &progress, cancellation, &mut copy_content)
         })
         .await
     }
@@ -39,8 +40,11 @@ impl Streams for DirStore {
         new_volume: &NewVolume,
     ) -> Result<(), Error> {
         let selection = Selection { point: Point::Now, snapshots: snapshots.clone() };
-        let new = *new_volume;
-        if !self.run_blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &new)).await? {
+        let target_volume = *new_volume;
+        if !self
+            .run_blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &target_volume))
+            .await?
+        {
             self.copy(from, &selection, new_volume, &Progress::new()).await?;
         }
         Ok(())
@@ -53,10 +57,10 @@ impl Streams for DirStore {
                 self.run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, base)).await?
             }
             None => {
-                let found = self
+                let existing_volume = self
                     .run_blocking("find volume", move |inner| inner.attach_existing_or_clean_up(&new_volume))
                     .await?;
-                if let Some(attached) = found {
+                if let Some(attached) = existing_volume {
                     return Ok(BuildStart::Already(attached));
                 }
                 self.run_blocking("prepare volume", move |inner| inner.stage_empty(&new_volume)).await?
@@ -92,26 +96,34 @@ impl Inner {
             shift::finish_interrupted(&self.volume_path(from).join(ROOTFS))?;
         }
         let mut staged = self.stage()?;
-        let mut copied = |bytes| progress.add(bytes);
-        let mut fill = || {
-            for (number, (old, new)) in (1..).zip(&selection.snapshots) {
-                let source = self.find_state_directory(from, Point::Snapshot(*old))?.directory;
-                let target = staged.snapshot_path(*new);
-                let layered = self.copy_state(from, Point::Snapshot(*old), &target, new_volume.layered, &mut copied)?;
+        let mut report_progress = |bytes| progress.add(bytes);
+        let mut copy_snapshots_and_volume = || {
+            for (number, (old_id, new_id)) in (1..).zip(&selection.snapshots) {
+                let source = self.find_state_directory(from, Point::Snapshot(*old_id))?.directory;
+                let target = staged.snapshot_path(*new_id);
+                let layered =
+                    self.copy_state(from, Point::Snapshot(*old_id), &target, new_volume.layered, &mut report_progress)?;
                 let old_stamp = SnapshotStamp::read(&source).map_err(|error| self.io_error("read stamp", error))?;
-                let guid = Some(old_stamp.map_or((*old).into(), |stamp| stamp.guid()));
-                let begun = old_stamp.and_then(|stamp| stamp.begun);
-                let stamp = SnapshotStamp { volume: new_volume.id, snapshot: *new, number, guid, begun, layered };
+                let guid = Some(old_stamp.map_or((*old_id).into(), |stamp| stamp.guid()));
+                let started_at = old_stamp.and_then(|stamp| stamp.begun);
+                let stamp = SnapshotStamp {
+                    volume: new_volume.id,
+                    snapshot: *new_id,
+                    number,
+                    guid,
+                    begun: started_at,
+                    layered,
+                };
                 self.stamp_snapshot(&target, stamp)?;
             }
             fill_volume(&staged.volume_path())
         };
-        let done = fill().and_then(|layered| {
+        let result = copy_snapshots_and_volume().and_then(|layered| {
             staged.layered = layered;
             self.install(&staged, new_volume, cancellation)
         });
         drop(staged);
         self.remove_unused();
-        done
+        result
     }
 }

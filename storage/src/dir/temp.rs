@@ -1,4 +1,4 @@
-//! The directory `tmp`: everything is created there, and moved back before it is removed.
+//! Manages a dir pool's `tmp` directory. Every object is created there, and is moved back there before it is removed.
 
 use std::fs::File;
 use std::io;
@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 use super::{DirStore, Inner, make_directory};
 use crate::Error;
 
-/// A directory in `tmp` that outlives calls. Once nobody uses it, the next call that measures the pool or needs space
-/// removes it.
+/// A directory in `tmp` that is kept across calls. After it is dropped, the next call that measures the pool or needs
+/// space removes it.
 #[derive(Debug)]
 pub(crate) struct TempDirectory {
     pub(crate) path: PathBuf,
     unused: UnusedDirectories,
 }
 
-/// Directories in `tmp` that nobody uses any more.
+/// Paths of the dropped `TempDirectory` values that await removal.
 #[derive(Debug, Clone, Default)]
 pub(super) struct UnusedDirectories(Arc<Mutex<Vec<PathBuf>>>);
 
@@ -35,7 +35,7 @@ impl DirStore {
         self.run_blocking("make temporary directory", Inner::temp_directory).await
     }
 
-    /// Removes the directories that nobody uses any more.
+    /// Removes the directories of all dropped `TempDirectory` values.
     pub(crate) async fn remove_unused(&self) -> Result<(), Error> {
         self.run_blocking("remove temporary directories", |inner| {
             inner.remove_unused();
@@ -59,28 +59,28 @@ impl Inner {
         Ok(directory)
     }
 
-    /// Removes the directories that nobody uses any more.
+    /// Removes the directories of all dropped `TempDirectory` values.
     pub(super) fn remove_unused(&self) {
-        let unused = std::mem::take(&mut *self.unused_directories.0.lock());
-        unused.iter().for_each(|temp| self.remove_temp(temp));
+        let unused_paths = std::mem::take(&mut *self.unused_directories.0.lock());
+        unused_paths.iter().for_each(|temp| self.remove_temp(temp));
     }
 
     pub(super) fn rename_durably(&self, from: &Path, to: &Path) -> Result<(), Error> {
         let parent = to.parent().unwrap_or(&self.base);
-        let moved = std::fs::rename(from, to).and_then(|()| File::open(parent)?.sync_all());
-        moved.map_err(|error| self.io_error("move into place", error))
+        let result = std::fs::rename(from, to).and_then(|()| File::open(parent)?.sync_all());
+        result.map_err(|error| self.io_error("move into place", error))
     }
 
     /// Hides `path` at once, by moving it to `tmp`, then removes it as far as possible.
     pub(super) fn discard(&self, path: &Path, step: &str) -> Result<(), Error> {
-        let failed = |error| self.io_error(step, error);
+        let io_error = |error| self.io_error(step, error);
         let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
-        let hidden = self.base.join("tmp").join(format!("{number}-gone"));
-        match std::fs::rename(path, &hidden) {
+        let hidden_path = self.base.join("tmp").join(format!("{number}-gone"));
+        match std::fs::rename(path, &hidden_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            other => other.map_err(failed)?,
+            other => other.map_err(io_error)?,
         }
-        self.remove_temp(&hidden);
+        self.remove_temp(&hidden_path);
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Best effort: leftovers are logged, and tried again when the pool is opened next.
+    /// Removes an entry of `tmp`. A failure is logged, and the removal is retried when the pool is next opened.
     pub(super) fn remove_temp(&self, temp: &Path) {
         if let Err(error) = self.capabilities.trees.remove(temp) {
             tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary directory not removed");

@@ -21,14 +21,14 @@ pub(crate) struct Capabilities {
     pub(crate) limits: Option<Arc<dyn Limits>>,
 }
 
-/// Makes, copies and removes trees. Everything here blocks.
+/// Creates, copies and removes directory trees. All methods do blocking I/O.
 pub(crate) trait Trees: Debug + Send + Sync {
-    /// Makes an empty tree, closed to all but root.
+    /// Creates an empty tree that only root can access.
     fn make(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a copy of a tree, without the files that `exclude` names in its top directory. `copied` is called with the
-    /// size of each file whose data is copied.
-    fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()>;
+    /// Copies a tree, without the files that `exclude` names in its top directory. `on_copied` is called with the size
+    /// of each file whose data is copied.
+    fn copy(&self, from: &Path, to: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()>;
 
     /// Whether copies are atomic, and so consistent even if the tree changes concurrently.
     fn has_atomic_copies(&self) -> bool;
@@ -36,29 +36,30 @@ pub(crate) trait Trees: Debug + Send + Sync {
     /// Makes the copies in a directory durable.
     fn sync_copies(&self, directory: &Path) -> io::Result<()>;
 
-    /// Removes a tree, or a directory of ours with all trees in it. A missing one is a success.
+    /// Removes a tree, or a directory of the pool with all trees in it. Succeeds if the path does not exist.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Bytes that a tree takes beyond those it shares with others, if that is known.
+    /// Bytes that a tree occupies, excluding blocks shared with other trees. `None` if that is not known.
     fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>>;
 
     /// Size and use of the file system that holds the pool.
     fn space(&self, base: &Path) -> io::Result<Space>;
 }
 
-/// Bytes that the files and directories of a tree take, with what they share with others.
+/// Bytes that the files and directories of a tree occupy, including blocks shared with other trees.
 pub(super) fn allocated_bytes(path: &Path) -> io::Result<u64> {
     let mut bytes = 0u64;
-    let mut seen = HashSet::new();
-    let mut add = |_: &Path, node: &Node, visit: Visit| {
+    let mut counted_inodes = HashSet::new();
+    let mut count_node = |_: &Path, node: &Node, visit: Visit| {
         let attributes = node.attributes();
-        let is_counted = attributes.links < 2 || attributes.kind == NodeKind::Dir || seen.insert(attributes.identity);
+        let is_counted =
+            attributes.links < 2 || attributes.kind == NodeKind::Dir || counted_inodes.insert(attributes.identity);
         if visit == Visit::Enter && is_counted {
             bytes = bytes.saturating_add(attributes.allocated);
         }
         Ok::<_, io::Error>(())
     };
-    Tree::open(path)?.walk(&mut add)?;
+    Tree::open(path)?.walk(&mut count_node)?;
     Ok(bytes)
 }
 
@@ -78,11 +79,11 @@ impl Trees for PlainDirectories {
         make_directory(path, 0o700)
     }
 
-    fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+    fn copy(&self, from: &Path, to: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
         // Fail before creating the target if the source is missing.
         std::fs::symlink_metadata(from)?;
         make_directory(to, 0o700)?;
-        copy::volume(from, to, exclude, copied)
+        copy::volume(from, to, exclude, on_copied)
     }
 
     fn has_atomic_copies(&self) -> bool {

@@ -1,5 +1,5 @@
-//! The backup of a partition table (GPT) belongs at the end of its disk: when the disk grows, the backup is moved, and
-//! the new space becomes available for partitions.
+//! Moves the backup GUID partition table (GPT) to the end of a disk that has grown, so that the new space becomes
+//! available for partitions.
 //!
 //! The disk belongs to a guest: everything read is validated, and an invalid table is left as it is.
 
@@ -16,10 +16,10 @@ const HEADER_BYTES: usize = 92;
 const MAX_TABLE_BYTES: u64 = 1 << 20;
 
 /// Offsets of the fields of a header.
-const CHECKSUM: usize = 16;
+const HEADER_CHECKSUM: usize = 16;
 const OWN_LBA: usize = 24;
 const BACKUP_LBA: usize = 32;
-const LAST_USABLE: usize = 48;
+const LAST_USABLE_LBA: usize = 48;
 const TABLE_LBA: usize = 72;
 const ENTRY_COUNT: usize = 80;
 const ENTRY_SIZE: usize = 84;
@@ -33,29 +33,30 @@ impl Header {
     fn read(sector: &[u8]) -> Option<Self> {
         let header = Header(*sector.first_chunk()?);
         let is_valid = header.0.starts_with(b"EFI PART") && header.u32_at(12) as usize == HEADER_BYTES;
-        (is_valid && header.u32_at(CHECKSUM) == header.checksum()).then_some(header)
+        (is_valid && header.u32_at(HEADER_CHECKSUM) == header.checksum()).then_some(header)
     }
 
-    fn u32_at(&self, at: usize) -> u32 {
-        u32::from_le_bytes(std::array::from_fn(|i| self.0[at + i]))
+    fn u32_at(&self, offset: usize) -> u32 {
+        u32::from_le_bytes(std::array::from_fn(|i| self.0[offset + i]))
     }
 
-    fn u64_at(&self, at: usize) -> u64 {
-        u64::from_le_bytes(std::array::from_fn(|i| self.0[at + i]))
+    fn u64_at(&self, offset: usize) -> u64 {
+        u64::from_le_bytes(std::array::from_fn(|i| self.0[offset + i]))
     }
 
     fn checksum(&self) -> u32 {
         let mut bytes = self.0;
-        bytes[CHECKSUM..CHECKSUM + 4].fill(0);
+        bytes[HEADER_CHECKSUM..HEADER_CHECKSUM + 4].fill(0);
         crc32fast::hash(&bytes)
     }
 
+    /// Sets 64-bit fields, each given as its offset and its value, and updates the checksum.
     fn with_fields(mut self, fields: &[(usize, u64)]) -> Self {
-        for (at, value) in fields {
-            self.0[*at..at + 8].copy_from_slice(&value.to_le_bytes());
+        for (offset, value) in fields {
+            self.0[*offset..offset + 8].copy_from_slice(&value.to_le_bytes());
         }
         let sum = self.checksum();
-        self.0[CHECKSUM..CHECKSUM + 4].copy_from_slice(&sum.to_le_bytes());
+        self.0[HEADER_CHECKSUM..HEADER_CHECKSUM + 4].copy_from_slice(&sum.to_le_bytes());
         self
     }
 
@@ -68,28 +69,28 @@ impl Header {
 
 /// Moves the backup to the end of a disk that now has `size` bytes.
 pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
-    let mut start = [0; LEADING_BYTES];
-    if size < start.len() as u64 {
+    let mut leading_sectors = [0; LEADING_BYTES];
+    if size < leading_sectors.len() as u64 {
         return Ok(());
     }
-    disk.read_exact_at(&mut start, 0)?;
-    let (mbr, sector) = start.split_at(LEADING_BYTES / 2);
+    disk.read_exact_at(&mut leading_sectors, 0)?;
+    let (mbr, sector) = leading_sectors.split_at(LEADING_BYTES / 2);
     let last_lba = size / SECTOR_BYTES - 1;
     let Some(header) = Header::read(sector).filter(|header| header.u64_at(BACKUP_LBA) < last_lba) else {
         return Ok(());
     };
-    let Some(bytes) = header.table_bytes() else { return Ok(()) };
+    let Some(table_bytes) = header.table_bytes() else { return Ok(()) };
     let old_table_lba = header.u64_at(TABLE_LBA);
-    let new_table_lba = last_lba.saturating_sub(bytes.div_ceil(SECTOR_BYTES));
+    let new_table_lba = last_lba.saturating_sub(table_bytes.div_ceil(SECTOR_BYTES));
     // Never overwrite the range that the table declares usable, whatever its fields say.
-    if new_table_lba <= header.u64_at(LAST_USABLE)
+    if new_table_lba <= header.u64_at(LAST_USABLE_LBA)
         || old_table_lba
             .checked_mul(SECTOR_BYTES)
-            .is_none_or(|old_table_lba| old_table_lba > size.saturating_sub(bytes))
+            .is_none_or(|table_offset| table_offset > size.saturating_sub(table_bytes))
     {
         return Ok(());
     }
-    let mut table = vec![0; usize::try_from(bytes).unwrap_or(0)];
+    let mut table = vec![0; usize::try_from(table_bytes).unwrap_or(0)];
     disk.read_exact_at(&mut table, old_table_lba * SECTOR_BYTES)?;
     if crc32fast::hash(&table) != header.u32_at(TABLE_CHECKSUM) {
         return Ok(());
@@ -98,14 +99,14 @@ pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
     let backup_header = header.clone().with_fields(&[
         (OWN_LBA, last_lba),
         (BACKUP_LBA, 1),
-        (LAST_USABLE, new_table_lba - 1),
+        (LAST_USABLE_LBA, new_table_lba - 1),
         (TABLE_LBA, new_table_lba),
     ]);
     disk.write_all_at(&table, new_table_lba * SECTOR_BYTES)?;
     disk.write_all_at(&backup_header.0, last_lba * SECTOR_BYTES)?;
     disk.sync_data()?;
     disk.write_all_at(
-        &header.with_fields(&[(BACKUP_LBA, last_lba), (LAST_USABLE, new_table_lba - 1)]).0,
+        &header.with_fields(&[(BACKUP_LBA, last_lba), (LAST_USABLE_LBA, new_table_lba - 1)]).0,
         SECTOR_BYTES,
     )?;
     extend_protective_partition(disk, mbr, last_lba)
@@ -113,14 +114,14 @@ pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
 
 /// Extends the partition that protects the whole disk from tools without GPT support.
 fn extend_protective_partition(disk: &File, mbr: &[u8], last_lba: u64) -> io::Result<()> {
-    const FIRST: usize = 446;
-    const KIND: usize = FIRST + 4;
-    const LENGTH: usize = FIRST + 12;
-    if mbr.get(KIND) != Some(&0xEE) || !mbr.ends_with(&[0x55, 0xAA]) {
+    const FIRST_ENTRY_OFFSET: usize = 446;
+    const PARTITION_TYPE_OFFSET: usize = FIRST_ENTRY_OFFSET + 4;
+    const SECTOR_COUNT_OFFSET: usize = FIRST_ENTRY_OFFSET + 12;
+    if mbr.get(PARTITION_TYPE_OFFSET) != Some(&0xEE) || !mbr.ends_with(&[0x55, 0xAA]) {
         return Ok(());
     }
-    let length = u32::try_from(last_lba).unwrap_or(u32::MAX);
-    disk.write_all_at(&length.to_le_bytes(), LENGTH as u64)
+    let sector_count = u32::try_from(last_lba).unwrap_or(u32::MAX);
+    disk.write_all_at(&sector_count.to_le_bytes(), SECTOR_COUNT_OFFSET as u64)
 }
 
 #[cfg(test)]
@@ -138,7 +139,8 @@ mod tests {
         header[8..16].copy_from_slice(&[0, 0, 1, 0, 92, 0, 0, 0]);
         header[ENTRY_COUNT..ENTRY_COUNT + 8].copy_from_slice(&[128, 0, 0, 0, 128, 0, 0, 0]);
         header[TABLE_CHECKSUM..].copy_from_slice(&crc32fast::hash(&table).to_le_bytes());
-        let fields = [(OWN_LBA, 1), (BACKUP_LBA, sectors - 1), (40, 34), (LAST_USABLE, sectors - 34), (TABLE_LBA, 2)];
+        let fields =
+            [(OWN_LBA, 1), (BACKUP_LBA, sectors - 1), (40, 34), (LAST_USABLE_LBA, sectors - 34), (TABLE_LBA, 2)];
         disk.write_all_at(&[0xEE], 450).unwrap();
         disk.write_all_at(&[0x55, 0xAA], 510).unwrap();
         disk.write_all_at(&Header(header).with_fields(&fields).0, SECTOR_BYTES).unwrap();
@@ -160,7 +162,7 @@ mod tests {
             extend(&disk, sectors * SECTOR_BYTES).unwrap();
             let first = read(&disk, 1).unwrap();
             let second = read(&disk, sectors - 1).unwrap();
-            assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE)], [sectors - 1, sectors - 34]);
+            assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE_LBA)], [sectors - 1, sectors - 34]);
             assert_eq!([second.u64_at(OWN_LBA), second.u64_at(BACKUP_LBA)], [sectors - 1, 1]);
             let mut one = [0; 64];
             let mut two = [0; 64];
@@ -184,7 +186,7 @@ mod tests {
         let spoil: [fn(&File); 5] = [
             |disk| disk.write_all_at(&[9], SECTOR_BYTES + 50).unwrap(),
             |disk| disk.write_all_at(&[9], 2 * SECTOR_BYTES + 5).unwrap(),
-            |disk| set(disk, &[(LAST_USABLE, u64::MAX)]),
+            |disk| set(disk, &[(LAST_USABLE_LBA, u64::MAX)]),
             |disk| set(disk, &[(TABLE_LBA, u64::MAX / 8)]),
             |disk| set(disk, &[(ENTRY_COUNT, u64::MAX)]),
         ];

@@ -1,4 +1,4 @@
-//! Volumes of the fake under construction.
+//! Builds volumes of the fake pool in a staging directory, one snapshot at a time, and then installs them.
 
 use std::path::{Path, PathBuf};
 
@@ -17,20 +17,20 @@ const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 pub(super) struct FakeBuild {
     store: FakeStore,
     new_volume: NewVolume,
-    /// Whether the volume exists, and keeps its snapshots.
+    /// Whether the build updates an existing volume, which keeps its snapshots.
     is_refresh: bool,
     directory: PathBuf,
     snapshots: Vec<(SnapshotId, Guid)>,
 }
 
 impl FakeBuild {
-    /// Starts a build. The caller must create the current state.
-    pub(super) fn new(store: &FakeStore, to: &NewVolume, refreshes: bool) -> Self {
+    /// Starts a build. The caller must create the volume's current content in `state_directory`.
+    pub(super) fn new(store: &FakeStore, new_volume: &NewVolume, is_refresh: bool) -> Self {
         let directory = store.base.join("builds").join(Uuid::new_v4().to_string());
-        FakeBuild { store: store.clone(), new_volume: *to, is_refresh: refreshes, directory, snapshots: Vec::new() }
+        FakeBuild { store: store.clone(), new_volume: *new_volume, is_refresh, directory, snapshots: Vec::new() }
     }
 
-    /// Directory of the present state.
+    /// Directory with the current content of the volume under construction.
     pub(super) fn state_directory(&self) -> PathBuf {
         self.directory.join("volume")
     }
@@ -40,9 +40,11 @@ impl FakeBuild {
     }
 
     pub(super) fn reset_to_empty(&self) -> Result<(), Error> {
-        let present = self.state_directory();
-        remove_directory(&present)?;
-        std::fs::create_dir_all(&present).and_then(|()| make_empty(&present, &self.new_volume)).map_err(host_error)
+        let content_directory = self.state_directory();
+        remove_directory(&content_directory)?;
+        std::fs::create_dir_all(&content_directory)
+            .and_then(|()| make_empty(&content_directory, &self.new_volume))
+            .map_err(host_error)
     }
 
     /// Adds a snapshot with the content of a directory.
@@ -93,14 +95,17 @@ fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
 }
 
 fn has_snapshot(state: &State, id: VolumeId, snapshot: SnapshotId) -> bool {
-    state.volumes.get(&id).is_some_and(|volume| volume.snapshots.iter().any(|(taken, _)| *taken == snapshot))
+    state
+        .volumes
+        .get(&id)
+        .is_some_and(|volume| volume.snapshots.iter().any(|(existing_id, _)| *existing_id == snapshot))
 }
 
 #[async_trait]
 impl Build for FakeBuild {
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+    async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         drop(self.store.lock_or_inject_fault("state")?);
-        if !keep {
+        if !keep_content {
             self.reset_to_empty()?;
         }
         disk::set_size(&self.state_directory(), size)?;
@@ -108,11 +113,11 @@ impl Build for FakeBuild {
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
-        let is_taken = {
+        let is_id_in_use = {
             let state = self.store.lock_or_inject_fault("snapshot")?;
             self.is_refresh && has_snapshot(&state, self.new_volume.id, id)
         };
-        if is_taken || self.snapshots.iter().any(|(taken, _)| *taken == id) {
+        if is_id_in_use || self.snapshots.iter().any(|(staged_id, _)| *staged_id == id) {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
         disk::check_directory(&self.state_directory(), self.new_volume.content, ORIGIN_IN_ERRORS)?;
