@@ -1,4 +1,8 @@
-//! One reconciliation pass: inspects the database, brings it to the desired state, and reports what was wrong.
+//! One reconciliation pass: inspects the northbound database, brings it to the desired state, and reports what was
+//! wrong.
+//!
+//! The marker is the row that records the Raft term of the leader that may write. A unit is a group of rows that is
+//! written in one transaction, such as the rows of one network.
 //!
 //! ```text
 //!  snapshot -> unchanged since it was found clean, for the same rows and term? --yes--> nothing is compared
@@ -29,7 +33,7 @@ pub enum PassError {
     /// A leader of a later term writes to the database.
     #[error("the northbound database was written by a leader of term {term}, which is newer than ours")]
     Superseded { term: u64 },
-    /// Somebody else wrote at the same time; the next pass starts again.
+    /// Another client wrote at the same time; the next pass starts again.
     #[error("another client wrote to the northbound database concurrently")]
     Conflict,
     /// The database cannot be reached, or the connection was lost during the pass.
@@ -43,7 +47,7 @@ pub enum PassError {
 /// A transaction that the database refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedTransaction {
-    /// The units that it would have changed.
+    /// The units that the transaction would have changed.
     pub units: Vec<String>,
     pub error: Error,
 }
@@ -61,22 +65,24 @@ pub struct PassReport {
 /// repairs from changes, and the last snapshot that needed no changes.
 #[derive(Debug)]
 pub struct Reconciler {
+    /// The id of the cluster that owns the rows.
     owner: Uuid,
     last_written: Option<Arc<Rows>>,
     clean: Option<CleanSnapshot>,
 }
 
-/// A snapshot that needed no changes. Any change to a row gives it another version.
+/// A snapshot that needed no changes. Any change to a row gives the database another version.
 #[derive(Debug, Clone)]
 struct CleanSnapshot {
     version: u64,
+    /// The number of the connection over which the snapshot was received.
     epoch: u64,
     term: u64,
     desired: Arc<Rows>,
 }
 
 impl Reconciler {
-    /// Creates a reconciler for the rows of the cluster `owner`.
+    /// Creates a reconciler for the rows of the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
         Reconciler { owner, last_written: None, clean: None }
     }
@@ -84,30 +90,31 @@ impl Reconciler {
     /// Runs one pass, as the leader of `term`.
     ///
     /// # Errors
-    /// Why the pass was aborted. Transactions that were complete until then remain.
+    /// Why the pass was aborted. Transactions that had completed are not rolled back.
     pub async fn run_pass(
         &mut self,
         northbound: &dyn Northbound,
         desired: Arc<Rows>,
         term: u64,
     ) -> Result<PassReport, PassError> {
-        let mut pass = PassReport::default();
+        let mut report = PassReport::default();
         let mut snapshot = northbound.snapshot()?;
-        let same = |clean: &CleanSnapshot| {
-            (clean.version, clean.epoch, clean.term) == (snapshot.version, snapshot.epoch, term)
+        let matches_snapshot = |clean_snapshot: &CleanSnapshot| {
+            (clean_snapshot.version, clean_snapshot.epoch, clean_snapshot.term)
+                == (snapshot.version, snapshot.epoch, term)
         };
-        let clean = self.clean.take().filter(same);
-        if clean.as_ref().is_some_and(|clean| Arc::ptr_eq(&clean.desired, &desired)) {
-            self.clean = clean;
-            return Ok(pass);
+        let clean_snapshot = self.clean.take().filter(matches_snapshot);
+        if clean_snapshot.as_ref().is_some_and(|clean_snapshot| Arc::ptr_eq(&clean_snapshot.desired, &desired)) {
+            self.clean = clean_snapshot;
+            return Ok(report);
         }
-        let mut plan = plan_changes(self.owner, &snapshot, &desired, clean).await?;
+        let mut plan = plan_changes(self.owner, &snapshot, &desired, clean_snapshot).await?;
         // Without rows, present or desired, no marker is needed either.
         if plan.is_empty() && desired.is_empty() {
             self.last_written = Some(desired);
-            return Ok(pass);
+            return Ok(report);
         }
-        // Claimed even if there is nothing to do, so that late transactions of an earlier leader are refused.
+        // Claims the marker even if there is nothing to do, so that late transactions of an earlier leader are refused.
         if self.claim_marker(northbound, &snapshot, term).await? {
             snapshot = northbound.snapshot()?;
             plan = plan_changes(self.owner, &snapshot, &desired, None).await?;
@@ -117,28 +124,28 @@ impl Reconciler {
             self.clean = Some(CleanSnapshot { version, epoch, term, desired: Arc::clone(&desired) });
         }
         for transaction in plan {
-            self.execute(northbound, &snapshot, transaction, term, &desired, &mut pass).await?;
+            self.execute(northbound, &snapshot, transaction, term, &desired, &mut report).await?;
         }
-        if pass.refused.is_empty() {
+        if report.refused.is_empty() {
             self.last_written = Some(desired);
         }
-        Ok(pass)
+        Ok(report)
     }
 
-    /// Claims the marker for `term`; returns whether that took a transaction.
+    /// Writes `term` to the marker unless it is there already; returns whether a transaction was needed.
     async fn claim_marker(
         &self,
         northbound: &dyn Northbound,
         snapshot: &Snapshot,
         term: u64,
     ) -> Result<bool, PassError> {
-        let found = snapshot.marker(self.owner);
-        match marker::holder(self.owner, term, found) {
+        let marker_row = snapshot.marker(self.owner);
+        match marker::holder(self.owner, term, marker_row) {
             Holder::Ours => Ok(false),
             Holder::Later(term) => Err(PassError::Superseded { term }),
             Holder::Free => {
                 northbound
-                    .transact(snapshot, marker::claim_operations(self.owner, term, found))
+                    .transact(snapshot, marker::claim_operations(self.owner, term, marker_row))
                     .await
                     .map_err(pass_error)?;
                 Ok(true)
@@ -153,22 +160,22 @@ impl Reconciler {
         transaction: Transaction,
         term: u64,
         desired: &Rows,
-        pass: &mut PassReport,
+        report: &mut PassReport,
     ) -> Result<(), PassError> {
         let Transaction { units, operations, changes } = transaction;
-        let mut all = vec![marker::guard_operation(self.owner, term)];
-        all.extend(operations);
-        all.push(Operation::Comment(format!("basalt: {}", units.join(" "))));
-        match northbound.transact(snapshot, all).await {
+        let mut guarded_operations = vec![marker::guard_operation(self.owner, term)];
+        guarded_operations.extend(operations);
+        guarded_operations.push(Operation::Comment(format!("basalt: {}", units.join(" "))));
+        match northbound.transact(snapshot, guarded_operations).await {
             Ok(_) => {
-                pass.transactions += 1;
+                report.transactions += 1;
                 for change in changes.iter().filter(|change| self.is_repair(change, desired)) {
-                    *pass.repairs.entry(change.fault).or_default() += 1;
+                    *report.repairs.entry(change.fault).or_default() += 1;
                 }
                 Ok(())
             }
             Err(error) if error.refusal().is_some() && !error.is_conflict() => {
-                pass.refused.push(RefusedTransaction { units, error });
+                report.refused.push(RefusedTransaction { units, error });
                 Ok(())
             }
             Err(error) => Err(pass_error(error)),
@@ -177,12 +184,12 @@ impl Reconciler {
 
     /// Whether the row was in its desired state before. After a change of leader this is unknown.
     fn is_repair(&self, change: &Change, desired: &Rows) -> bool {
-        let Some(written) = &self.last_written else { return false };
+        let Some(written_rows) = &self.last_written else { return false };
         match change.fault {
             Fault::Missing | Fault::Altered | Fault::Reference => {
-                desired.get(&change.row).is_some_and(|wanted| written.get(&change.row) == Some(wanted))
+                desired.get(&change.row).is_some_and(|desired_row| written_rows.get(&change.row) == Some(desired_row))
             }
-            Fault::Surplus => written.get(&change.row).is_none() || desired.get(&change.row).is_some(),
+            Fault::Surplus => written_rows.get(&change.row).is_none() || desired.get(&change.row).is_some(),
         }
     }
 }
@@ -191,23 +198,23 @@ fn pass_error(error: Error) -> PassError {
     if error.is_conflict() { PassError::Conflict } else { PassError::Northbound(error) }
 }
 
-/// With many ports this takes some milliseconds, so it runs on a blocking thread. The plan is empty if the same
-/// snapshot was `clean` for equal rows.
+/// Computes the transactions on a blocking thread, because that takes some milliseconds with many ports. The plan is
+/// empty if `clean_snapshot` shows that the same snapshot needed no changes for equal desired rows.
 async fn plan_changes(
     owner: Uuid,
     snapshot: &Snapshot,
     desired: &Arc<Rows>,
-    clean: Option<CleanSnapshot>,
+    clean_snapshot: Option<CleanSnapshot>,
 ) -> Result<Vec<Transaction>, PassError> {
     let snapshot = snapshot.clone();
     let desired = Arc::clone(desired);
-    let work = basalt_runtime::spawn_blocking("northbound plan", move || {
-        if clean.is_some_and(|clean| clean.desired == desired) {
+    let planning_task = basalt_runtime::spawn_blocking("northbound plan", move || {
+        if clean_snapshot.is_some_and(|clean_snapshot| clean_snapshot.desired == desired) {
             return Vec::new();
         }
         let mut actual = snapshot.actual_rows(owner);
         actual.adopt(&desired);
         diff(&desired, &actual)
     });
-    work.await.map_err(|panicked| PassError::Plan(panicked.to_string()))
+    planning_task.await.map_err(|panic| PassError::Plan(panic.to_string()))
 }

@@ -1,13 +1,14 @@
-//! A session with one database. Requests and monitors survive the loss of the underlying link.
+//! A session with one OVSDB database. Requests and monitors survive the loss of the underlying link, which is the
+//! connection to one remote (server address). A feed holds the replicated tables of one monitor.
 //!
 //! ```text
 //! transact --> queue --> link: handshake -> serving --.      handshake: check the schema, monitor _Server
 //!    (deadline)          ^  (schema, leader)          |
 //!                        '--- next remote, backoff ---'      lost | no response | no longer the leader | older data
 //! ```
-//! A request is taken from the queue once. If the link is lost, a request that was only written in part was not sent;
-//! one that was written completely but has no reply has an unknown outcome. Nothing is sent again automatically: the
-//! caller has to check first.
+//! A request is taken from the queue once. If the link is lost, a request that was only written in part counts as not
+//! sent, and a request that was written completely but has no reply has an unknown outcome. Nothing is sent again
+//! automatically: the caller has to check the database first.
 
 mod call;
 mod drive;
@@ -121,7 +122,7 @@ pub struct Counters {
 pub struct Counts {
     /// Bytes received from the database.
     pub received: u64,
-    /// Bytes sent to it.
+    /// Bytes sent to the database.
     pub sent: u64,
     /// Links that completed the handshake.
     pub links: u64,
@@ -222,7 +223,7 @@ impl Session {
     /// [`Error::NotSent`] with the errors of the remotes, if there is no link within the deadline.
     pub async fn wait_until_connected(&self, deadline: Duration) -> Result<Arc<Schema>, Error> {
         let mut status = self.status();
-        let up = async {
+        let wait_for_link = async {
             loop {
                 if let Status::Up { schema, .. } = &*status.borrow_and_update() {
                     return Arc::clone(schema);
@@ -231,7 +232,9 @@ impl Session {
                 let _ = status.changed().await;
             }
         };
-        tokio::time::timeout(deadline, up).await.map_err(|_| self.not_sent_error(&self.no_link_message(deadline)))
+        tokio::time::timeout(deadline, wait_for_link)
+            .await
+            .map_err(|_| self.not_sent_error(&self.no_link_message(deadline)))
     }
 
     /// The counters so far.
@@ -259,12 +262,12 @@ impl Session {
         }
     }
 
-    fn not_sent_error(&self, why: &str) -> Error {
-        Error::NotSent { database: self.database().to_owned(), why: why.to_owned() }
+    fn not_sent_error(&self, reason: &str) -> Error {
+        Error::NotSent { database: self.database().to_owned(), why: reason.to_owned() }
     }
 
-    fn unknown_outcome_error(&self, why: impl Into<String>) -> Error {
-        Error::Unknown { database: self.database().to_owned(), why: why.into() }
+    fn unknown_outcome_error(&self, reason: impl Into<String>) -> Error {
+        Error::Unknown { database: self.database().to_owned(), why: reason.into() }
     }
 
     fn refusal_error(&self, refusal: Refusal) -> Error {

@@ -5,11 +5,11 @@
 //!                        --2--> the ports of those datapaths
 //!  backend_health(basalt-net7, addresses) --> results of health checks on backends
 //! ```
-//! **Nothing is monitored.** Requests are rare and can come to any member, and in an OVN with many hosts this database
-//! is the bottleneck. Receiving updates for every port of every host would cost both sides more than two queries do.
-//! The link stays open as long as a clone of [`Southbound`] exists.
+//! **Nothing is monitored.** Requests are rare and can come to any member, and in an OVN deployment with many hosts
+//! this database is the bottleneck. Receiving updates for every port of every host would cost both sides more than two
+//! queries do. The connection stays open as long as a clone of [`Southbound`] exists.
 //!
-//! **Failure.** Each call returns within [`TIMEOUT`], or fails with the errors of the remotes.
+//! **Failure.** Each call returns within [`TIMEOUT`], or fails with the connection error of each server.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,9 +26,9 @@ use crate::session::{Remote, Session, SessionOptions, Tls};
 const DATABASE: &str = "OVN_Southbound";
 /// Time limit for connecting, and for each query.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The datapaths of a network: suffixes to its prefix.
+/// The names of a network's datapaths, without the network's prefix: its router, and its internal and external switch.
 const DATAPATHS: [&str; 3] = ["lr", "ls-int", "ls-ext"];
-/// Columns to read. Those missing from the database are omitted, except for the ones in [`REQUIRED_COLUMNS`].
+/// Columns to read. Those that the database lacks are omitted, unless they are in [`REQUIRED_COLUMNS`].
 const CHASSIS_COLUMNS: &[&str] = &["_uuid", "name", "hostname", "encaps", "external_ids", "other_config"];
 const CHASSIS_PRIVATE_COLUMNS: &[&str] = &["name", "nb_cfg"];
 const ENCAP_COLUMNS: &[&str] = &["_uuid", "type", "ip"];
@@ -43,7 +43,7 @@ const REQUIRED_COLUMNS: &[(&str, &[&str])] = &[
     ("Port_Binding", &["logical_port", "type", "chassis", "datapath"]),
 ];
 
-/// A southbound database. Cheap to clone; the link closes with the last clone.
+/// A southbound database. Cheap to clone; the connection closes with the last clone.
 #[derive(Debug, Clone)]
 pub struct Southbound {
     session: Session,
@@ -68,7 +68,7 @@ pub struct Binding {
     pub kind: String,
     /// The chassis where it is bound.
     pub chassis: Option<String>,
-    /// Whether its flows are installed there.
+    /// Whether the port's flows are installed on that chassis.
     pub up: bool,
 }
 
@@ -112,14 +112,15 @@ impl Southbound {
     /// # Errors
     /// There is no remote, or a remote with TLS but no certificates.
     pub fn connect(remotes: Vec<Remote>, tls: Option<Tls>) -> Result<Self, Error> {
-        let names = |columns: &[&str]| columns.iter().map(|column| Name::from(*column)).collect();
-        let needs = REQUIRED_COLUMNS.iter().map(|(table, columns)| ((*table).into(), names(columns))).collect();
-        let retry = (Duration::from_millis(100), Duration::from_secs(1));
+        let to_names = |columns: &[&str]| columns.iter().map(|column| Name::from(*column)).collect();
+        let required_columns =
+            REQUIRED_COLUMNS.iter().map(|(table, columns)| ((*table).into(), to_names(columns))).collect();
+        let retry_delays = (Duration::from_millis(100), Duration::from_secs(1));
         let options = SessionOptions {
-            required_columns: needs,
+            required_columns,
             tls,
             request_timeout: TIMEOUT,
-            retry_delays: retry,
+            retry_delays,
             ..SessionOptions::new(DATABASE)
         };
         Session::connect(remotes, options).map(|session| Southbound { session })
@@ -129,7 +130,7 @@ impl Southbound {
     pub async fn bindings(&self, prefix: &str) -> Result<Bindings, Error> {
         let schema = self.session.wait_until_connected(TIMEOUT).await?;
         let answers = self.session.transact(initial_queries(&schema, prefix)).await?;
-        let (datapaths, rest) = answers.split_at_checked(DATAPATHS.len()).unwrap_or_default();
+        let (datapaths, chassis_results) = answers.split_at_checked(DATAPATHS.len()).unwrap_or_default();
         let datapaths: Vec<Uuid> = datapaths.iter().flat_map(OpResult::rows).filter_map(uuid).collect();
         let ports = datapaths.iter().map(|datapath| {
             let where_ = vec![Condition::equal("datapath", *datapath)];
@@ -138,7 +139,7 @@ impl Southbound {
         let ports: Vec<Operation> = ports.collect();
         // A network that northd has not translated yet has no datapath. An empty transaction would be pointless.
         let ports = if ports.is_empty() { Vec::new() } else { self.session.transact(ports).await? };
-        Ok(read(rest, &ports))
+        Ok(read(chassis_results, &ports))
     }
 
     /// The health of the backends at these addresses, in the network whose rows have the prefix `prefix`.
@@ -153,23 +154,32 @@ impl Southbound {
         });
         let answers = self.session.transact(queries.collect()).await?;
         // Other networks may use the same addresses.
-        let own = format!("{prefix}-");
+        let port_prefix = format!("{prefix}-");
         let rows = answers.iter().flat_map(OpResult::rows);
-        Ok(rows.filter(|row| text(row, "logical_port").starts_with(&own)).filter_map(parse_backend_health).collect())
+        Ok(rows
+            .filter(|row| text(row, "logical_port").starts_with(&port_prefix))
+            .filter_map(parse_backend_health)
+            .collect())
     }
 }
 
+/// Queries for the network's datapaths, followed by those for the tables `Chassis`, `Encap`, `SB_Global` and
+/// `Chassis_Private`.
 fn initial_queries(schema: &Schema, prefix: &str) -> Vec<Operation> {
-    let datapath = |what: &&str| {
-        let name = Datum::map([("name", format!("{prefix}-{what}"))]);
+    let select_datapath = |suffix: &&str| {
+        let name = Datum::map([("name", format!("{prefix}-{suffix}"))]);
         Operation::select("Datapath_Binding", vec![Condition::includes("external_ids", name)], &["_uuid"])
     };
-    let all =
+    let select_all =
         |table: &str, columns: &[&str]| Operation::select(table, Vec::new(), &existing_columns(schema, table, columns));
-    let mut queries: Vec<Operation> = DATAPATHS.iter().map(datapath).collect();
-    queries.extend([all("Chassis", CHASSIS_COLUMNS), all("Encap", ENCAP_COLUMNS), all("SB_Global", &["nb_cfg"])]);
-    // Databases before 20.09 do not have it.
-    queries.extend(schema.has_table("Chassis_Private").then(|| all("Chassis_Private", CHASSIS_PRIVATE_COLUMNS)));
+    let mut queries: Vec<Operation> = DATAPATHS.iter().map(select_datapath).collect();
+    queries.extend([
+        select_all("Chassis", CHASSIS_COLUMNS),
+        select_all("Encap", ENCAP_COLUMNS),
+        select_all("SB_Global", &["nb_cfg"]),
+    ]);
+    // Databases before OVN 20.09 do not have this table.
+    queries.extend(schema.has_table("Chassis_Private").then(|| select_all("Chassis_Private", CHASSIS_PRIVATE_COLUMNS)));
     queries
 }
 
@@ -178,29 +188,32 @@ fn existing_columns<'a>(schema: &Schema, table: &str, columns: &[&'a str]) -> Ve
     columns.iter().copied().filter(|c| *c == "_uuid" || schema.column(table, c).is_some()).collect()
 }
 
-fn read(rest: &[OpResult], ports: &[OpResult]) -> Bindings {
-    let rows = |at: usize| rest.get(at).map(OpResult::rows).unwrap_or_default();
+/// `chassis_results` holds the rows of `Chassis`, `Encap`, `SB_Global` and `Chassis_Private`, in this order.
+fn read(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
+    let rows = |index: usize| chassis_results.get(index).map(OpResult::rows).unwrap_or_default();
     let encaps: BTreeMap<Uuid, (String, String)> =
         rows(1).iter().filter_map(|row| Some((uuid(row)?, (text(row, "type"), text(row, "ip"))))).collect();
-    let done: BTreeMap<String, i64> = rows(3).iter().map(|row| (text(row, "name"), number(row, "nb_cfg"))).collect();
-    let mut names = BTreeMap::new();
+    let applied_nb_cfgs: BTreeMap<String, i64> =
+        rows(3).iter().map(|row| (text(row, "name"), number(row, "nb_cfg"))).collect();
+    let mut chassis_names = BTreeMap::new();
     let mut chassis = BTreeMap::new();
     for row in rows(0) {
         let name = text(row, "name");
-        names.extend(uuid(row).map(|id| (id, name.clone())));
-        let ends = row.get("encaps").into_iter().flat_map(Datum::uuids).filter_map(|id| encaps.get(&id).cloned());
-        let found = Chassis {
+        chassis_names.extend(uuid(row).map(|id| (id, name.clone())));
+        let tunnel_endpoints =
+            row.get("encaps").into_iter().flat_map(Datum::uuids).filter_map(|id| encaps.get(&id).cloned());
+        let parsed_chassis = Chassis {
             hostname: text(row, "hostname"),
-            encaps: ends.collect(),
+            encaps: tunnel_endpoints.collect(),
             mappings: mappings(row),
-            applied_nb_cfg: done.get(&name).copied().unwrap_or_default(),
+            applied_nb_cfg: applied_nb_cfgs.get(&name).copied().unwrap_or_default(),
         };
-        chassis.insert(name, found);
+        chassis.insert(name, parsed_chassis);
     }
     let ports = ports.iter().flat_map(OpResult::rows).map(|row| {
-        let at = row.get("chassis").and_then(Datum::as_uuid).and_then(|id| names.get(&id).cloned());
-        let up = row.get("up").map_or(at.is_some(), |up| up.as_bool() == Some(true));
-        (text(row, "logical_port"), Binding { kind: text(row, "type"), chassis: at, up })
+        let bound_chassis = row.get("chassis").and_then(Datum::as_uuid).and_then(|id| chassis_names.get(&id).cloned());
+        let is_up = row.get("up").map_or(bound_chassis.is_some(), |datum| datum.as_bool() == Some(true));
+        (text(row, "logical_port"), Binding { kind: text(row, "type"), chassis: bound_chassis, up: is_up })
     });
     Bindings {
         ports: ports.collect(),
@@ -209,11 +222,11 @@ fn read(rest: &[OpResult], ports: &[OpResult]) -> Bindings {
     }
 }
 
-/// Parses `uplink:bridge,...`. Older versions have it in `external_ids`.
+/// Parses a chassis' bridge mappings, `uplink:bridge,...`. Older versions of OVN store them in `external_ids`.
 fn mappings(row: &Row) -> BTreeMap<String, String> {
-    let reported =
+    let mappings_text =
         ["other_config", "external_ids"].iter().find_map(|column| row.get(*column)?.get("ovn-bridge-mappings"));
-    let pairs = reported.unwrap_or_default().split(',').filter_map(|pair| pair.split_once(':'));
+    let pairs = mappings_text.unwrap_or_default().split(',').filter_map(|pair| pair.split_once(':'));
     pairs.map(|(uplink, bridge)| (uplink.trim().to_owned(), bridge.trim().to_owned())).collect()
 }
 

@@ -1,5 +1,6 @@
 //! Database schemas (RFC 7047, section 3.2), as far as a client needs them: which columns exist, their defaults
-//! (updates omit them), and which hold at most one value (their differences are written differently).
+//! (updates omit default values), and which hold at most one value (updates send the new value of these, not a
+//! difference).
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,7 @@ pub struct Column {
     kind: Kind,
 }
 
+/// The `<type>` of RFC 7047: an atomic type, or a set or map with limits on its number of elements.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(untagged)]
 enum Kind {
@@ -38,18 +40,19 @@ enum Kind {
     Full {
         key: Key,
         value: Option<Key>,
-        #[serde(default = "one")]
+        #[serde(default = "default_min")]
         min: u64,
         #[serde(default)]
         max: Max,
     },
 }
 
+/// The maximum number of elements of a column.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(untagged)]
 enum Max {
     Number(u64),
-    /// `unlimited`
+    /// The string `unlimited`.
     Word(String),
 }
 
@@ -59,10 +62,11 @@ impl Default for Max {
     }
 }
 
-fn one() -> u64 {
+fn default_min() -> u64 {
     1
 }
 
+/// The type of a column's keys or values (`<base-type>` in RFC 7047).
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(untagged)]
 enum Key {
@@ -73,6 +77,7 @@ enum Key {
     },
 }
 
+/// The `<atomic-type>` of RFC 7047.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Base {
@@ -99,17 +104,22 @@ impl Schema {
         self.tables.get(table).into_iter().flat_map(|t| t.columns.keys())
     }
 
-    /// The missing tables and columns, as `Table` or `Table.column`.
-    pub fn missing_columns<'a>(&self, needs: impl IntoIterator<Item = &'a (Name, Vec<Name>)>) -> Vec<String> {
-        let mut missing = Vec::new();
-        for (table, columns) in needs {
+    /// The missing tables and columns, as `Table` or `Table.column`. `required_columns` lists tables with their
+    /// columns.
+    pub fn missing_columns<'a>(
+        &self,
+        required_columns: impl IntoIterator<Item = &'a (Name, Vec<Name>)>,
+    ) -> Vec<String> {
+        let mut missing_names = Vec::new();
+        for (table, columns) in required_columns {
             match self.tables.get(table) {
-                None => missing.push(table.to_string()),
-                Some(found) => missing
-                    .extend(columns.iter().filter(|c| !found.columns.contains_key(*c)).map(|c| format!("{table}.{c}"))),
+                None => missing_names.push(table.to_string()),
+                Some(table_schema) => missing_names.extend(
+                    columns.iter().filter(|c| !table_schema.columns.contains_key(*c)).map(|c| format!("{table}.{c}")),
+                ),
             }
         }
-        missing
+        missing_names
     }
 }
 
@@ -129,7 +139,7 @@ impl Column {
         }
     }
 
-    /// Whether it holds at most one value. Its difference is then the new value.
+    /// Whether the column holds at most one value. Updates then send its new value instead of a difference.
     pub fn is_single(&self) -> bool {
         match &self.kind {
             Kind::Scalar(_) => true,

@@ -100,7 +100,7 @@ impl fmt::Display for Name {
 impl Atom {
     /// A number that may have a fraction. NaN and infinities cannot be written in JSON, and become 0.
     pub fn real(value: f64) -> Self {
-        // Powers of two, which a float represents exactly.
+        // 2^63, which a float represents exactly.
         const LIMIT: f64 = 9_223_372_036_854_775_808.0;
         match value {
             v if !v.is_finite() => Atom::Integer(0),
@@ -142,6 +142,7 @@ impl Atom {
         }
     }
 
+    /// The position of the atom's type in the sort order.
     fn rank(&self) -> u8 {
         match self {
             Atom::Integer(_) => 0,
@@ -206,8 +207,8 @@ impl From<bool> for Atom {
 }
 
 impl From<Uuid> for Atom {
-    fn from(row: Uuid) -> Self {
-        Atom::Uuid(row)
+    fn from(uuid: Uuid) -> Self {
+        Atom::Uuid(uuid)
     }
 }
 
@@ -293,27 +294,27 @@ impl Datum {
         }
     }
 
-    /// Applies the difference from a `modify` update. Columns of at most one value (`single`) are sent with their new
-    /// value. For sets, the difference contains the values that are in only one of old and new; for maps, the pairs
-    /// that are in only one of them or have changed, with their new values.
-    pub(crate) fn apply_difference(&mut self, difference: Datum, single: bool) {
+    /// Applies the difference from a `modify` update. Columns of at most one value (`is_single`) are sent with their
+    /// new value. For sets, the difference contains the values that are in only one of the old and the new set; for
+    /// maps, the pairs that are in only one of the two maps or have changed, with their new values.
+    pub(crate) fn apply_difference(&mut self, difference: Datum, is_single: bool) {
         match (self, difference) {
-            (Datum::Set(current), Datum::Set(changed)) if !single => {
-                for atom in changed {
-                    if !current.remove(&atom) {
-                        current.insert(atom);
+            (Datum::Set(current_value), Datum::Set(differences)) if !is_single => {
+                for atom in differences {
+                    if !current_value.remove(&atom) {
+                        current_value.insert(atom);
                     }
                 }
             }
-            (Datum::Map(current), Datum::Map(changed)) if !single => {
-                for (key, value) in changed {
-                    match current.get(&key) {
-                        Some(old) if *old == value => drop(current.remove(&key)),
-                        Some(_) | None => drop(current.insert(key, value)),
+            (Datum::Map(current_value), Datum::Map(differences)) if !is_single => {
+                for (key, value) in differences {
+                    match current_value.get(&key) {
+                        Some(old_value) if *old_value == value => drop(current_value.remove(&key)),
+                        Some(_) | None => drop(current_value.insert(key, value)),
                     }
                 }
             }
-            (current, new) => *current = new,
+            (current_value, new_value) => *current_value = new_value,
         }
     }
 }

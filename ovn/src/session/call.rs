@@ -1,4 +1,5 @@
-//! The caller's side of a request: queue, send and reply, under one deadline.
+//! The caller's side of an OVSDB request: queues the request and waits for its reply, under one deadline. The link, the
+//! session's current connection to a server, takes requests from the queue and sends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,7 +18,7 @@ use crate::{Error, Refusal};
 pub(super) struct Request {
     /// The message without its start, `{"id":N,`.
     pub(super) body: Vec<u8>,
-    /// The only link that it may be sent over; `None` for any.
+    /// The number of the only link over which the request may be sent; `None` for any link.
     pub(super) epoch: Option<u64>,
     pub(super) state: RequestState,
     pub(super) reply: oneshot::Sender<Outcome>,
@@ -26,8 +27,11 @@ pub(super) struct Request {
 /// The result of a request.
 #[derive(Debug)]
 pub(super) enum Outcome {
+    /// The JSON text of the reply's result, or of its error.
     Answered(Result<Bytes, Bytes>),
+    /// The request was not sent, for this reason.
     NotSent(String),
+    /// The request was sent, but no reply arrived, for this reason.
     Lost(String),
 }
 
@@ -55,8 +59,8 @@ impl RequestState {
         self.move_to(CANCELLED)
     }
 
-    fn move_to(&self, stage: u8) -> bool {
-        self.0.compare_exchange(QUEUED, stage, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    fn move_to(&self, new_state: u8) -> bool {
+        self.0.compare_exchange(QUEUED, new_state, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
@@ -75,19 +79,19 @@ impl Session {
             .map_err(|e| Error::invalid("transaction", e.to_string()))?;
         let (sender, reply) = oneshot::channel();
         let state = RequestState::new();
-        let waiting = CancelOnDrop(state.clone());
+        let cancel_guard = CancelOnDrop(state.clone());
         let request = Request { body, epoch, state, reply: sender };
         let deadline = self.inner.shared.options.request_timeout;
         let outcome = match timeout(deadline, send_and_wait(&self.inner.queue, request, reply)).await {
             Ok(outcome) => outcome,
-            Err(_) if waiting.0.try_cancel() => Outcome::NotSent(self.no_link_message(deadline)),
+            Err(_) if cancel_guard.0.try_cancel() => Outcome::NotSent(self.no_link_message(deadline)),
             Err(_) => Outcome::Lost(format!("no reply within {deadline:?}")),
         };
         match outcome {
             Outcome::Answered(Ok(result)) => self.parse_results(&result, operations),
             Outcome::Answered(Err(error)) => Err(self.request_error(&error)),
-            Outcome::NotSent(why) => Err(self.not_sent_error(&why)),
-            Outcome::Lost(why) => Err(self.unknown_outcome_error(why)),
+            Outcome::NotSent(reason) => Err(self.not_sent_error(&reason)),
+            Outcome::Lost(reason) => Err(self.unknown_outcome_error(reason)),
         }
     }
 
@@ -95,13 +99,13 @@ impl Session {
         let replies: Vec<Option<Reply>> = serde_json::from_slice(result)
             .map_err(|e| self.unknown_outcome_error(format!("cannot parse its reply: {e}")))?;
         let mut results = Vec::with_capacity(operations.len());
-        for (number, reply) in replies.into_iter().enumerate() {
+        for (index, reply) in replies.into_iter().enumerate() {
             match reply {
                 Some(Reply { error: Some(error), details, .. }) => {
                     // An error after the last operation is about the whole transaction.
-                    let operation = operations.get(number);
+                    let operation = operations.get(index);
                     return Err(self.refusal_error(Refusal {
-                        operation: operation.map(|_| number),
+                        operation: operation.map(|_| index),
                         operation_description: operation
                             .map_or_else(|| "the transaction".to_owned(), describe_operation),
                         error,
@@ -119,7 +123,8 @@ impl Session {
         }
     }
 
-    /// An error for the request as a whole. Nothing was executed, unless the server canceled it midway.
+    /// Converts an error of the request as a whole. Nothing was executed, unless the server canceled the request
+    /// midway.
     fn request_error(&self, error: &[u8]) -> Error {
         let refusal = parse_refusal(error);
         if refusal.error == "canceled" {

@@ -1,4 +1,5 @@
-//! Connects to the remotes in rotation, and performs the I/O of the current link.
+//! The background task of an OVSDB session: connects to the remotes (server addresses) in rotation, and performs the
+//! I/O of the current link (connection). Links are numbered by `epoch`.
 
 use std::io;
 use std::sync::Arc;
@@ -20,31 +21,31 @@ use crate::wire::{Decoder, Message};
 
 /// Runs forever; dropped with the session's last handle.
 pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mpsc::Receiver<Request>) {
-    let (min, max) = shared.options.retry_delays;
-    let mut backoff = Backoff::new(min, max);
+    let (min_delay, max_delay) = shared.options.retry_delays;
+    let mut backoff = Backoff::new(min_delay, max_delay);
     let mut errors = vec![String::new(); remotes.len()];
     let mut failures = 0;
     for epoch in 1.. {
         // The default is never used: the number of attempts fits into `usize`.
-        let at = usize::try_from(epoch - 1).unwrap_or_default() % remotes.len();
-        let Some(remote) = remotes.get(at) else { return };
-        let (why, served) = run_link(&shared, remote, epoch, &mut queue).await;
-        if served.is_some() {
+        let remote_index = usize::try_from(epoch - 1).unwrap_or_default() % remotes.len();
+        let Some(remote) = remotes.get(remote_index) else { return };
+        let (reason, uptime) = run_link(&shared, remote, epoch, &mut queue).await;
+        if uptime.is_some() {
             // The errors of the other remotes are out of date.
             errors.iter_mut().for_each(String::clear);
         }
-        if let Some(slot) = errors.get_mut(at) {
-            *slot = format!("{remote}: {why}");
+        if let Some(last_error) = errors.get_mut(remote_index) {
+            *last_error = format!("{remote}: {reason}");
         }
-        let all: Vec<&str> = errors.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
-        shared.status.send_replace(Status::Down { why: all.join("; ") });
+        let last_errors: Vec<&str> = errors.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
+        shared.status.send_replace(Status::Down { why: last_errors.join("; ") });
         let database = &shared.options.database;
-        match (served, failures) {
-            (Some(_), _) | (None, 0) => warn!(database, %remote, why, "no connection to the database"),
-            (None, _) => debug!(database, %remote, why, "still no connection to the database"),
+        match (uptime, failures) {
+            (Some(_), _) | (None, 0) => warn!(database, %remote, why = reason, "no connection to the database"),
+            (None, _) => debug!(database, %remote, why = reason, "still no connection to the database"),
         }
-        // A link that serves only briefly, again and again, does not reset the backoff.
-        if served.is_some_and(|time| time >= max) {
+        // Links that are lost soon after their handshake do not reset the backoff.
+        if uptime.is_some_and(|time| time >= max_delay) {
             failures = 0;
             backoff.reset();
         } else {
@@ -56,7 +57,8 @@ pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mp
     }
 }
 
-/// One link, from connecting to its end. Returns why it ended, and how long it served.
+/// Runs one link, from connecting to its end. Returns why it ended, and how long it was up, if it completed the
+/// handshake.
 async fn run_link(
     shared: &Arc<Shared>,
     remote: &Remote,
@@ -71,20 +73,21 @@ async fn run_link(
     };
     let mut link = Link::new(Arc::clone(shared), epoch);
     let mut driver = Driver { shared, remote, epoch, handshake_deadline, up_since: None };
-    let why = driver.drive(stream, &mut link, queue).await;
+    let reason = driver.drive(stream, &mut link, queue).await;
     // The status must be down before callers learn of lost requests.
-    let up = driver.up_since.map(|since| since.elapsed());
+    let uptime = driver.up_since.map(|since| since.elapsed());
     shared.status.send_if_modified(|status| match status {
         Status::Up { .. } => {
-            *status = Status::Down { why: format!("{remote}: {why}") };
+            *status = Status::Down { why: format!("{remote}: {reason}") };
             true
         }
         Status::Down { .. } => false,
     });
-    link.close(&format!("{remote}: {why}"));
-    (why, up)
+    link.close(&format!("{remote}: {reason}"));
+    (reason, uptime)
 }
 
+/// Performs the I/O of one link.
 struct Driver<'a> {
     shared: &'a Arc<Shared>,
     remote: &'a Remote,
@@ -104,25 +107,25 @@ impl Driver<'_> {
         probe.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_received = true;
         let mut is_probing = false;
-        let mut unflushed = false;
+        let mut needs_flush = false;
         loop {
-            let has_output = unflushed || !link.output.is_empty();
+            let has_output = needs_flush || !link.output.is_empty();
             let has_capacity = link.has_capacity();
-            let serving = link.is_serving();
+            let is_serving = link.is_serving();
             // All arms are cancel-safe: an unfinished read, write or receive has not moved any data.
             tokio::select! {
                 biased;
-                wrote = write(&mut writer, &mut link.output), if has_output => match wrote {
+                write_result = write(&mut writer, &mut link.output), if has_output => match write_result {
                     Ok(bytes) => {
                         // Zero bytes written means that the stream was flushed.
-                        unflushed = bytes > 0;
+                        needs_flush = bytes > 0;
                         link.record_written(bytes);
                     }
                     Err(error) => return error.to_string(),
                 },
-                read = read(&mut reader, &mut decoder) => match read.map(|bytes| self.handle_input(bytes, &mut decoder, link)) {
+                read_result = read(&mut reader, &mut decoder) => match read_result.map(|bytes| self.handle_input(bytes, &mut decoder, link)) {
                     Ok(Ok(())) => has_received = true,
-                    Ok(Err(why)) => return why,
+                    Ok(Err(reason)) => return reason,
                     Err(error) => return error.to_string(),
                 },
                 request = queue.recv(), if has_capacity => match request {
@@ -134,7 +137,7 @@ impl Driver<'_> {
                     }
                     None => return "the session has ended".into(),
                 },
-                () = self.shared.feed_added.notified(), if serving => link.start_feeds(),
+                () = self.shared.feed_added.notified(), if is_serving => link.start_feeds(),
                 _ = probe.tick() => match (std::mem::take(&mut has_received), is_probing) {
                     (true, _) => is_probing = false,
                     (false, false) => {
@@ -143,7 +146,7 @@ impl Driver<'_> {
                     }
                     (false, true) => return format!("no data for {:?}", 2 * period),
                 },
-                () = sleep_until(self.handshake_deadline), if !serving => {
+                () = sleep_until(self.handshake_deadline), if !is_serving => {
                     return format!("the handshake did not finish within {:?}", self.shared.options.connect_timeout);
                 }
             }
@@ -175,12 +178,12 @@ async fn read(reader: &mut (impl AsyncRead + Unpin), decoder: &mut Decoder) -> i
 }
 
 /// Writes pending output; flushes the stream if there is none.
-async fn write(writer: &mut (impl AsyncWrite + Unpin), out: &mut BytesMut) -> io::Result<usize> {
-    if out.is_empty() {
+async fn write(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<usize> {
+    if output.is_empty() {
         writer.flush().await.map(|()| 0)
     } else {
-        let bytes = writer.write(out).await?;
-        out.advance(bytes);
+        let bytes = writer.write(output).await?;
+        output.advance(bytes);
         Ok(bytes)
     }
 }

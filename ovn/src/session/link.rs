@@ -1,11 +1,12 @@
-//! The protocol state of one link, without I/O: messages in, bytes out.
+//! The protocol state of one link (connection to an OVSDB server), without I/O: messages in, bytes out. A feed holds
+//! the replicated tables of one monitor.
 //!
 //! ```text
 //! handshake --schema and _Server received and suitable--> serving
 //!     '------ unsuitable server, or invalid message ---------'--> Err: the link must be dropped
 //! ```
-//! Monitors are complete because of this order: they are requested before the first transaction is sent, and the server
-//! sends an update before the reply to the transaction that caused it.
+//! Monitors miss no change of a transaction, because they are requested before the first transaction is sent, and the
+//! server sends an update before the reply to the transaction that caused it.
 
 mod server;
 
@@ -36,9 +37,10 @@ const SERVER_FEED: u64 = 0;
 /// The state of one link.
 pub(super) struct Link {
     shared: Arc<Shared>,
+    /// The number of this link within its session.
     epoch: u64,
     pub(super) output: BytesMut,
-    /// Total bytes put into `out`, and written from it.
+    /// Total bytes put into `output`, and written from it.
     queued_bytes: u64,
     written_bytes: u64,
     next_request_id: u64,
@@ -47,6 +49,7 @@ pub(super) struct Link {
     schema: Option<Arc<Schema>>,
     /// Rows of `_Server.Database`; `None` until the reply.
     server_rows: Option<BTreeMap<Uuid, Row>>,
+    /// Whether the handshake is complete.
     serving: bool,
 }
 
@@ -55,13 +58,23 @@ struct ActiveFeed {
     method: MonitorMethod,
 }
 
+/// A request that awaits its reply.
 enum Pending {
     Schema,
+    /// The monitor of the database `_Server`.
     Server,
-    Feed { id: u64, method: MonitorMethod },
+    Feed {
+        id: u64,
+        method: MonitorMethod,
+    },
     Echo,
+    /// The cancellation of a monitor.
     Cancel,
-    Call { reply: oneshot::Sender<Outcome>, end: u64 },
+    /// A caller's transaction. `end_offset` is the position of its end in the link's output stream, in bytes.
+    Call {
+        reply: oneshot::Sender<Outcome>,
+        end_offset: u64,
+    },
 }
 
 impl Link {
@@ -102,7 +115,7 @@ impl Link {
         self.schema.as_ref()
     }
 
-    /// Records that this many bytes of `out` were written.
+    /// Records that this many bytes of `output` were written.
     pub(super) fn record_written(&mut self, bytes: usize) {
         self.written_bytes += bytes as u64;
         self.shared.counters.sent.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -111,14 +124,14 @@ impl Link {
     /// Sends a caller's request.
     pub(super) fn push(&mut self, request: Request) {
         let Request { body, epoch, state, reply } = request;
-        if epoch.is_some_and(|wanted| wanted != self.epoch) {
+        if epoch.is_some_and(|required_epoch| required_epoch != self.epoch) {
             let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
         if state.try_take() {
             let id = self.begin_request();
             self.append_output(&body);
-            self.pending.insert(id, Pending::Call { reply, end: self.queued_bytes });
+            self.pending.insert(id, Pending::Call { reply, end_offset: self.queued_bytes });
         }
     }
 
@@ -129,16 +142,16 @@ impl Link {
 
     /// Starts new feeds, and forgets those without a handle.
     pub(super) fn start_feeds(&mut self) {
-        let known: Vec<(u64, Weak<Feed>)> = {
+        let session_feeds: Vec<(u64, Weak<Feed>)> = {
             let mut feeds = self.shared.feeds.lock();
             feeds.retain(|_, feed| feed.strong_count() > 0);
             feeds.iter().map(|(id, feed)| (*id, Weak::clone(feed))).collect()
         };
-        for (id, weak) in known {
-            if let Some(feed) = weak.upgrade()
+        for (id, weak_feed) in session_feeds {
+            if let Some(feed) = weak_feed.upgrade()
                 && !self.feeds.contains_key(&id)
             {
-                self.feeds.insert(id, ActiveFeed { feed: weak, method: MonitorMethod::Since });
+                self.feeds.insert(id, ActiveFeed { feed: weak_feed, method: MonitorMethod::Since });
                 self.start_feed(&feed, MonitorMethod::Since);
             }
         }
@@ -146,18 +159,20 @@ impl Link {
 
     fn start_feed(&mut self, feed: &Feed, method: MonitorMethod) {
         let Some(schema) = self.schema.clone() else { return };
-        let (tables, last) = feed.prepare_request(&schema, method);
+        let (tables, last_transaction_id) = feed.prepare_request(&schema, method);
         let database = self.shared.options.database.clone();
         let pending = Pending::Feed { id: feed.id(), method };
         match method {
-            MonitorMethod::Since => self.request(method.name(), &(&database, feed.id(), tables, last), pending),
+            MonitorMethod::Since => {
+                self.request(method.name(), &(&database, feed.id(), tables, last_transaction_id), pending)
+            }
             MonitorMethod::Cond | MonitorMethod::Plain => {
                 self.request(method.name(), &(&database, feed.id(), tables), pending)
             }
         }
     }
 
-    /// Handles a message; replies to it are added to `out`.
+    /// Handles a message; replies to it are added to `output`.
     pub(super) fn receive(&mut self, message: Message) -> Result<(), String> {
         match message {
             Message::Reply { id, outcome } => match self.pending.remove(&id) {
@@ -199,9 +214,9 @@ impl Link {
     /// Completes the handshake once schema and server status are known, if the server is suitable.
     fn complete_handshake(&mut self) -> Result<(), String> {
         let (Some(schema), Some(_), false) = (&self.schema, &self.server_rows, self.serving) else { return Ok(()) };
-        let missing = schema.missing_columns(&self.shared.options.required_columns);
-        if !missing.is_empty() {
-            return Err(format!("its schema, version {}, is missing {}", schema.version, missing.join(", ")));
+        let missing_columns = schema.missing_columns(&self.shared.options.required_columns);
+        if !missing_columns.is_empty() {
+            return Err(format!("its schema, version {}, is missing {}", schema.version, missing_columns.join(", ")));
         }
         self.check_server()?;
         self.serving = true;
@@ -216,14 +231,14 @@ impl Link {
         method: MonitorMethod,
         outcome: Result<Bytes, Bytes>,
     ) -> Result<(), String> {
-        let Some(active) = self.feeds.get_mut(&id) else { return Ok(()) };
-        let Some(feed) = active.feed.upgrade() else { return Ok(()) };
+        let Some(active_feed) = self.feeds.get_mut(&id) else { return Ok(()) };
+        let Some(feed) = active_feed.feed.upgrade() else { return Ok(()) };
         let error = match outcome {
             Ok(text) => {
-                active.method = method;
-                let resumed = feed.apply_initial_reply(method, &text, self.epoch)?;
+                active_feed.method = method;
+                let is_resumed = feed.apply_initial_reply(method, &text, self.epoch)?;
                 let counters = &self.shared.counters;
-                if resumed { &counters.resumed_loads } else { &counters.full_loads }.fetch_add(1, Ordering::Relaxed);
+                if is_resumed { &counters.resumed_loads } else { &counters.full_loads }.fetch_add(1, Ordering::Relaxed);
                 feed.notify_waiters();
                 return Ok(());
             }
@@ -231,9 +246,9 @@ impl Link {
         };
         let fallback = if error.error.contains("unknown method") { method.older() } else { None };
         match fallback {
-            Some(older) => {
+            Some(older_method) => {
                 debug!(method = method.name(), "the server does not support this method");
-                self.start_feed(&feed, older);
+                self.start_feed(&feed, older_method);
             }
             None => {
                 warn!(database = self.shared.options.database, %error, "the server refused a monitor");
@@ -244,10 +259,10 @@ impl Link {
     }
 
     fn handle_notification(&mut self, method: &str, params: &[u8]) -> Result<(), String> {
-        let (id, last, updates) = match method {
+        let (id, last_transaction_id, updates) = match method {
             "update3" => {
-                let (id, last, updates): (u64, Uuid, Updates) = parse(params)?;
-                (id, Some(last), updates)
+                let (id, last_transaction_id, updates): (u64, Uuid, Updates) = parse(params)?;
+                (id, Some(last_transaction_id), updates)
             }
             "update2" => {
                 let (id, updates): (u64, Updates) = parse(params)?;
@@ -264,8 +279,8 @@ impl Link {
             // Lock notifications and unknown methods are ignored.
             _ => return Ok(()),
         };
-        match self.feeds.get(&id).and_then(|active| active.feed.upgrade()) {
-            Some(feed) => feed.update(last, updates),
+        match self.feeds.get(&id).and_then(|active_feed| active_feed.feed.upgrade()) {
+            Some(feed) => feed.update(last_transaction_id, updates),
             None => {
                 if self.feeds.remove(&id).is_some() {
                     self.request("monitor_cancel", &[id], Pending::Cancel);
@@ -313,15 +328,15 @@ impl Link {
         self.queued_bytes += bytes.len() as u64;
     }
 
-    /// Closes the link, and notifies all waiting callers of the known status of their requests.
-    pub(super) fn close(self, why: &str) {
+    /// Closes the link, and tells each waiting caller whether its request was sent.
+    pub(super) fn close(self, reason: &str) {
         for pending in self.pending.into_values() {
-            if let Pending::Call { reply, end } = pending {
+            if let Pending::Call { reply, end_offset } = pending {
                 // The server cannot execute a request that it only received in part.
-                let _ = reply.send(if end > self.written_bytes {
-                    Outcome::NotSent(why.to_owned())
+                let _ = reply.send(if end_offset > self.written_bytes {
+                    Outcome::NotSent(reason.to_owned())
                 } else {
-                    Outcome::Lost(why.to_owned())
+                    Outcome::Lost(reason.to_owned())
                 });
             }
         }

@@ -1,4 +1,4 @@
-//! The address of a database server, and the stream to it.
+//! The address of an OVSDB server, and how to connect to it.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -38,23 +38,22 @@ impl Remote {
     /// # Errors
     /// The list is empty, or a remote is invalid.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, Error> {
-        let all: Vec<Self> =
+        let remotes: Vec<Self> =
             text.split(',').map(str::trim).filter(|r| !r.is_empty()).map(str::parse).collect::<Result<_, _>>()?;
-        if all.is_empty() { Err(Error::invalid("remotes", "the list is empty")) } else { Ok(all) }
+        if remotes.is_empty() { Err(Error::invalid("remotes", "the list is empty")) } else { Ok(remotes) }
     }
 
-    /// Connects.
     pub(super) async fn dial(&self, tls: Option<&Tls>) -> io::Result<Box<dyn Stream>> {
         match self {
             Remote::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
-            Remote::Tcp(to) => Ok(Box::new(to.dial().await?)),
-            Remote::Ssl(to) => {
+            Remote::Tcp(endpoint) => Ok(Box::new(endpoint.dial().await?)),
+            Remote::Ssl(endpoint) => {
                 let tls = tls.ok_or_else(|| io::Error::other("TLS requires certificates"))?;
                 // The server is authenticated by the pinned authority; the name is only needed for the handshake.
-                let name = ServerName::try_from(to.host.clone())
+                let name = ServerName::try_from(endpoint.host.clone())
                     .or_else(|_| ServerName::try_from("ovsdb"))
                     .map_err(io::Error::other)?;
-                let stream = TlsConnector::from(tls.config()).connect(name, to.dial().await?).await?;
+                let stream = TlsConnector::from(tls.config()).connect(name, endpoint.dial().await?).await?;
                 Ok(Box::new(stream))
             }
         }
@@ -69,7 +68,7 @@ impl Endpoint {
     }
 }
 
-/// The stream of a link.
+/// A connected socket, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -78,13 +77,17 @@ impl FromStr for Remote {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = |mistake: &str| Error::invalid(format!("remote {text:?}"), mistake);
+        let syntax_error = |mistake: &str| Error::invalid(format!("remote {text:?}"), mistake);
         match text.split_once(':') {
-            Some(("unix", "")) => Err(wrong("the path is missing")),
+            Some(("unix", "")) => Err(syntax_error("the path is missing")),
             Some(("unix", path)) => Ok(Remote::Unix(path.into())),
-            Some(("tcp", to)) => Endpoint::parse(to).map(Remote::Tcp).ok_or_else(|| wrong(ENDPOINT_SYNTAX_HINT)),
-            Some(("ssl", to)) => Endpoint::parse(to).map(Remote::Ssl).ok_or_else(|| wrong(ENDPOINT_SYNTAX_HINT)),
-            Some(_) | None => Err(wrong("expected unix:PATH, tcp:HOST:PORT or ssl:HOST:PORT")),
+            Some(("tcp", endpoint)) => {
+                Endpoint::parse(endpoint).map(Remote::Tcp).ok_or_else(|| syntax_error(ENDPOINT_SYNTAX_HINT))
+            }
+            Some(("ssl", endpoint)) => {
+                Endpoint::parse(endpoint).map(Remote::Ssl).ok_or_else(|| syntax_error(ENDPOINT_SYNTAX_HINT))
+            }
+            Some(_) | None => Err(syntax_error("expected unix:PATH, tcp:HOST:PORT or ssl:HOST:PORT")),
         }
     }
 }
@@ -98,9 +101,9 @@ impl Endpoint {
             Some(rest) => rest.split_once("]:").filter(|(host, _)| host.parse::<std::net::Ipv6Addr>().is_ok())?,
             None => text.rsplit_once(':').filter(|(host, _)| !host.contains(':'))?,
         };
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
+        let is_host_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
         let port = port.parse().ok().filter(|p| *p != 0)?;
-        (!host.is_empty() && host.chars().all(plain)).then(|| Endpoint { host: host.to_owned(), port })
+        (!host.is_empty() && host.chars().all(is_host_character)).then(|| Endpoint { host: host.to_owned(), port })
     }
 }
 
@@ -108,8 +111,8 @@ impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Remote::Unix(path) => write!(f, "unix:{}", path.display()),
-            Remote::Tcp(to) => write!(f, "tcp:{to}"),
-            Remote::Ssl(to) => write!(f, "ssl:{to}"),
+            Remote::Tcp(endpoint) => write!(f, "tcp:{endpoint}"),
+            Remote::Ssl(endpoint) => write!(f, "ssl:{endpoint}"),
         }
     }
 }

@@ -23,7 +23,7 @@ impl Tls {
     /// key.
     ///
     /// # Errors
-    /// One of them is invalid, or certificate and key do not match. The text names it.
+    /// One of the texts is invalid, or certificate and key do not match. The error names the text.
     pub fn new(ca: &str, certificate: &str, key: &str) -> Result<Self, Error> {
         let pinned = certificates("CA certificate", ca)?;
         let chain = certificates("client certificate", certificate)?;
@@ -50,11 +50,15 @@ impl Tls {
     }
 }
 
-fn certificates(what: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+fn certificates(description: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let parsed_certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|e| Error::invalid(what, format!("not PEM: {e}")))?;
-    if found.is_empty() { Err(Error::invalid(what, "it contains no certificate")) } else { Ok(found) }
+        .map_err(|e| Error::invalid(description, format!("not PEM: {e}")))?;
+    if parsed_certificates.is_empty() {
+        Err(Error::invalid(description, "it contains no certificate"))
+    } else {
+        Ok(parsed_certificates)
+    }
 }
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Reads and writes values as JSON.
+//! Reads and writes OVSDB values as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,44 +11,48 @@ use uuid::Uuid;
 use super::{Atom, Datum, Name};
 
 impl Serialize for Name {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.0)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Name {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from).map(Name::from)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(Name::from)
     }
 }
 
 impl Serialize for Atom {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Atom::Integer(number) => to.serialize_i64(*number),
-            Atom::Real(number) => to.serialize_f64(*number),
-            Atom::Boolean(value) => to.serialize_bool(*value),
-            Atom::String(text) => to.serialize_str(text),
-            Atom::Uuid(row) => tagged(to, "uuid", row),
-            Atom::Named(name) => tagged(to, "named-uuid", name),
+            Atom::Integer(number) => serializer.serialize_i64(*number),
+            Atom::Real(number) => serializer.serialize_f64(*number),
+            Atom::Boolean(value) => serializer.serialize_bool(*value),
+            Atom::String(text) => serializer.serialize_str(text),
+            Atom::Uuid(uuid) => serialize_tagged(serializer, "uuid", uuid),
+            Atom::Named(name) => serialize_tagged(serializer, "named-uuid", name),
         }
     }
 }
 
 impl Serialize for Datum {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Datum::Set(set) => match (set.len(), set.first()) {
-                (1, Some(atom)) => atom.serialize(to),
-                _ => tagged(to, "set", set),
+                (1, Some(atom)) => atom.serialize(serializer),
+                _ => serialize_tagged(serializer, "set", set),
             },
-            Datum::Map(map) => tagged(to, "map", &Pairs(map)),
+            Datum::Map(map) => serialize_tagged(serializer, "map", &Pairs(map)),
         }
     }
 }
 
-fn tagged<S: Serializer, T: Serialize + ?Sized>(to: S, tag: &str, value: &T) -> Result<S::Ok, S::Error> {
-    let mut pair = to.serialize_tuple(2)?;
+fn serialize_tagged<S: Serializer, T: Serialize + ?Sized>(
+    serializer: S,
+    tag: &str,
+    value: &T,
+) -> Result<S::Ok, S::Error> {
+    let mut pair = serializer.serialize_tuple(2)?;
     pair.serialize_element(tag)?;
     pair.serialize_element(value)?;
     pair.end()
@@ -58,8 +62,8 @@ fn tagged<S: Serializer, T: Serialize + ?Sized>(to: S, tag: &str, value: &T) -> 
 struct Pairs<'a>(&'a BTreeMap<Atom, Atom>);
 
 impl Serialize for Pairs<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut list = to.serialize_seq(Some(self.0.len()))?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut list = serializer.serialize_seq(Some(self.0.len()))?;
         for pair in self.0 {
             list.serialize_element(&pair)?;
         }
@@ -68,14 +72,14 @@ impl Serialize for Pairs<'_> {
 }
 
 impl<'de> Deserialize<'de> for Datum {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(DatumVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(DatumVisitor)
     }
 }
 
 impl<'de> Deserialize<'de> for Atom {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match Datum::deserialize(from)? {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Datum::deserialize(deserializer)? {
             // The protocol writes a set of one like an atom. Accepting `["set", ["x"]]` as well does no harm.
             Datum::Set(set) if set.len() == 1 => {
                 set.into_iter().next().ok_or_else(|| de::Error::custom("expected one value, not an empty set"))
@@ -137,6 +141,7 @@ fn element<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(list: &mut A) -> Result<
     list.next_element()?.ok_or_else(|| de::Error::custom("a value with a missing element"))
 }
 
+/// The first element of a two-element JSON array, which gives the type of the second.
 #[derive(Deserialize)]
 enum Tag {
     #[serde(rename = "uuid")]

@@ -1,4 +1,4 @@
-//! Decides from the status in the database `_Server` whether a server can be used.
+//! Decides whether an OVSDB server can be used, from the status that it reports in its database `_Server`.
 
 use std::collections::BTreeMap;
 
@@ -10,31 +10,33 @@ impl Link {
     /// Checks the status in `_Server`: whether the server can be used for this database.
     pub(super) fn check_server(&self) -> Result<(), String> {
         let options = &self.shared.options;
-        let named = |row: &&Row| row.get("name").and_then(Datum::as_str) == Some(options.database.as_str());
-        let Some(row) = self.server_rows.iter().flat_map(BTreeMap::values).find(named) else { return Ok(()) };
-        let flag = |column| row.get(column).and_then(Datum::as_bool).unwrap_or(true);
-        match (flag("connected"), flag("leader")) {
+        let is_our_database = |row: &&Row| row.get("name").and_then(Datum::as_str) == Some(options.database.as_str());
+        let Some(row) = self.server_rows.iter().flat_map(BTreeMap::values).find(is_our_database) else { return Ok(()) };
+        let read_flag = |column| row.get(column).and_then(Datum::as_bool).unwrap_or(true);
+        match (read_flag("connected"), read_flag("leader")) {
             (false, _) => Err("it lost the connection to its cluster".into()),
             (true, false) if options.leader_only => Err("it is not the leader of its cluster".into()),
             (true, _) => self.check_index(row),
         }
     }
 
-    /// Refuses a server whose log is behind what another one of its cluster has shown: its data would be older than
-    /// what was read before. See ovsdb-server(5).
+    /// Refuses a server whose log index is lower than one that another server of its cluster has reported: its data
+    /// would be older than the data that the session has read. See ovsdb-server(5).
     fn check_index(&self, row: &Row) -> Result<(), String> {
         let cluster = row.get("cid").and_then(Datum::as_uuid);
         let index = row.get("index").and_then(Datum::as_integer);
-        // Only databases of clusters have both.
+        // Only clustered databases have a cluster id and a log index.
         let Some((cluster, index)) = cluster.zip(index) else { return Ok(()) };
-        let mut newest = self.shared.newest_log_index.lock();
-        match newest.filter(|(known, seen)| *known == cluster && index < *seen) {
-            Some((_, seen)) => Err(format!(
-                "its data is older (entry {index}) than previously seen from its cluster (entry {seen}); after \
+        let mut newest_log_index = self.shared.newest_log_index.lock();
+        match newest_log_index
+            .filter(|(known_cluster, newest_index)| *known_cluster == cluster && index < *newest_index)
+        {
+            Some((_, newest_index)) => Err(format!(
+                "its data is older (entry {index}) than previously seen from its cluster (entry {newest_index}); after \
                  restoring the whole cluster from copies of its servers, restart basaltd"
             )),
             None => {
-                *newest = Some((cluster, index));
+                *newest_log_index = Some((cluster, index));
                 Ok(())
             }
         }
@@ -42,10 +44,10 @@ impl Link {
 
     pub(super) fn apply_server_update(&mut self, updates: OldUpdates) -> Result<(), String> {
         let rows = self.server_rows.get_or_insert_default();
-        for (row, change) in updates.0.into_values().flatten() {
+        for (uuid, change) in updates.0.into_values().flatten() {
             match change.new {
-                Some(new) => drop(rows.insert(row, new)),
-                None => drop(rows.remove(&row)),
+                Some(new_row) => drop(rows.insert(uuid, new_row)),
+                None => drop(rows.remove(&uuid)),
             }
         }
         if self.serving { self.check_server() } else { Ok(()) }
