@@ -1,7 +1,7 @@
 //! Evacuates members for maintenance and restores them, in the steps returned by [`basalt_scheduler::evacuations`].
 //!
-//! **Failure.** All progress is in the replicated state; a new leader continues from there. It chooses new destinations for
-//! the instances that are left.
+//! **Failure.** All progress is in the replicated state, so a new leader continues from there. It chooses new
+//! destinations for the remaining instances.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::health::Heartbeats;
 use crate::placement::knows_liveness;
 use crate::{Controller, Wake};
 
-/// Pause after a refusal: the obstacle, such as a snapshot being taken, usually clears within moments.
+/// Delay after a rejected proposal. The obstacle, such as a snapshot being taken, usually clears quickly.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Shortest time between two passes while nothing is evacuated.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
@@ -35,14 +35,15 @@ pub struct Evacuations {
 impl Controller for Evacuations {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         if !has_evacuations(view) {
-            // That check reads all members, which is too much for each commit of a large cluster.
+            // `has_evacuations` reads all members, which is too expensive to repeat at every commit of a large cluster.
             return Wake::on_change(Duration::from_secs(2)).with_minimum_delay(IDLE_PAUSE);
         }
         if knows_liveness(&self.heartbeats, view) {
             let now = self.clock.now();
             let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
-            let outcomes = join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
-            if outcomes.contains(&false) {
+            let acceptances =
+                join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
+            if acceptances.contains(&false) {
                 return Wake::after(RETRY_DELAY);
             }
         }
@@ -54,6 +55,7 @@ impl Controller for Evacuations {
     }
 }
 
+/// Whether a member has a pending order to be evacuated or restored, or an instance is still being evacuated.
 fn has_evacuations(view: &StateView) -> bool {
     view.members.values().any(|m| m.order.is_some())
         || view.instances.unsettled().any(|i| i.pending.evacuation.is_some())

@@ -5,11 +5,13 @@
 //!  Begin: this leader decides now, and its members get leases
 //!  each pass: whose lease has ended? --> close it --> TakeOver for each guest with a copy --> members may have leases again
 //! ```
-//! An instance that its owner does not guard may still be running there. No member takes it over until an operator
-//! declares that the owner is off: see `stranded`. Neither is a copy started that is too old: see `old_copies`.
+//! An instance is guarded if its owner kills it when the owner's lease ends. An unguarded instance may still be running
+//! on a lost owner, so no member takes it over until an operator fences the owner: see `stranded`. A standby copy that
+//! is too old is not started either: see `old_copies`.
 //!
-//! **Failure.** If it is unknown whether a decision was applied, the lost members get no lease until another round has
-//! begun: from then on, decisions of the previous round are refused.
+//! **Failure.** Every decision carries a round: the leader's Raft term and a counter. If it is unknown whether a
+//! decision was applied, the lost members get no lease until the next round has begun, because from then on the
+//! decisions of the previous round are refused.
 
 mod attempts;
 mod old_copies;
@@ -51,8 +53,9 @@ pub struct Failover {
     pub heartbeats: Arc<Heartbeats>,
     pub standbys: Arc<dyn StandbyAges>,
     pub clock: Clock,
-    /// The next round, and whether it has begun.
+    /// The latest round that this leader has proposed.
     pub round: Round,
+    /// Whether `round` has been committed, so that decisions may be made in it.
     pub has_begun: bool,
     pub attempts: Attempts,
     pub takeovers: Takeovers,
@@ -61,10 +64,10 @@ pub struct Failover {
 /// An instance, the member that takes it over, and the command to propose.
 type Decision<'a> = (&'a Instance, NodeId, FailoverCommand);
 
-/// Finds the copies that members keep.
+/// Finds the standby copies on all members.
 #[async_trait]
 pub trait StandbyAges: Send + Sync + std::fmt::Debug {
-    /// Returns the members that have a copy of each instance, with its age in seconds.
+    /// Returns, for each instance, the members that have a standby copy and the age of each copy in seconds.
     async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 }
 
@@ -74,18 +77,19 @@ impl Controller for Failover {
         if self.begin_round_if_due().await {
             let view = self.cluster.view();
             self.takeovers.update_progress(&view, &self.heartbeats);
-            let lost = self.suspend_lost_members(&view);
-            let stranded = stranded::unguarded_warnings(&view, self.clock.now());
-            let is_reported = || view.warnings.values().any(|reported| reported.cause.kind == Kind::Failover);
-            if !lost.is_empty() || !stranded.is_empty() || is_reported() {
-                self.take_over(&view, &lost, stranded).await;
+            let lost_members = self.suspend_lost_members(&view);
+            let stranded_warnings = stranded::unguarded_warnings(&view, self.clock.now());
+            let has_failover_warnings = || view.warnings.values().any(|warning| warning.cause.kind == Kind::Failover);
+            if !lost_members.is_empty() || !stranded_warnings.is_empty() || has_failover_warnings() {
+                self.take_over(&view, &lost_members, stranded_warnings).await;
             }
         }
         Wake::after(PERIOD)
     }
 
     fn on_leadership(&mut self, term: u64) {
-        // Decisions of a round that it started earlier in this term may still be in flight.
+        // Continue the numbering within a term: decisions of a round that this leader started earlier may still be in
+        // flight.
         let number = if term == self.round.term { self.round.number } else { 0 };
         self.round = Round { term, number };
         self.has_begun = false;
@@ -110,24 +114,24 @@ impl Failover {
     /// Begins a failover round if due; leases are granted only afterwards. Returns whether decisions can be made.
     pub async fn begin_round_if_due(&mut self) -> bool {
         let term = self.round.term;
-        let due = self.leases.grants().length_to_record(term, Instant::now());
-        if self.has_begun && due.is_none() {
+        let lease_to_record = self.leases.grants().length_to_record(term, Instant::now());
+        if self.has_begun && lease_to_record.is_none() {
             return true;
         }
         self.round.number += 1;
-        let recorded = Duration::from_millis(self.cluster.view().failover.lease_ms);
-        let longest = match due {
+        let recorded_lease = Duration::from_millis(self.cluster.view().failover.lease_ms);
+        let longest_lease = match lease_to_record {
             Some(length) if self.has_begun => length,
             // Leases that this leader has granted earlier in the term may be longer.
-            Some(length) => length.max(recorded),
-            None => recorded,
+            Some(length) => length.max(recorded_lease),
+            None => recorded_lease,
         };
-        let lease_ms = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
-        let begin = FailoverCommand::Begin { round: self.round, lease_ms };
-        match self.cluster.propose(Command::Failover(begin)).await {
+        let lease_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
+        let begin_command = FailoverCommand::Begin { round: self.round, lease_ms };
+        match self.cluster.propose(Command::Failover(begin_command)).await {
             Ok(applied) => {
-                let recorded = Duration::from_millis(self.cluster.view().failover.lease_ms);
-                self.leases.grants().begin(term, recorded, applied.version, Instant::now());
+                let recorded_lease = Duration::from_millis(self.cluster.view().failover.lease_ms);
+                self.leases.grants().begin(term, recorded_lease, applied.version, Instant::now());
                 self.has_begun = true;
             }
             Err(error) => {
@@ -138,45 +142,48 @@ impl Failover {
         self.has_begun
     }
 
-    /// Returns the members whose instances others may take over now. They get no lease meanwhile.
+    /// Returns the lost members: those whose lease has ended and that own instances in need of failover. They get no
+    /// new lease until `allow_leases`.
     fn suspend_lost_members(&self, view: &StateView) -> BTreeSet<NodeId> {
         let now = Instant::now();
-        // The leases come first: while all members have one, no instance is read.
-        let expired = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
-        let owners = expired.filter(|node| view.assigned_to(*node).any(|instance| needs_failover(view, instance)));
+        // Check the leases first, so that no instance is read while all members have a lease.
+        let expired_members = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
+        let owners =
+            expired_members.filter(|node| view.assigned_to(*node).any(|instance| needs_failover(view, instance)));
         owners.filter(|node| self.leases.grants().close_if_ended(*node, now)).collect()
     }
 
-    /// Proposes failovers for the instances of the `lost` members, and warns about those that stay down. `stranded` has
-    /// the ones that are already known to stay down.
-    async fn take_over(&mut self, view: &StateView, lost: &BTreeSet<NodeId>, mut stranded: Stranded) {
-        let is_lost = |i: &&Instance| i.placement.owner().is_some_and(|(owner, _)| lost.contains(&owner));
+    /// Proposes failovers for the instances of `lost_members`, and warns about the instances that stay down.
+    /// `stranded_warnings` has the warnings that are already known.
+    async fn take_over(&mut self, view: &StateView, lost_members: &BTreeSet<NodeId>, mut stranded_warnings: Stranded) {
+        let has_lost_owner =
+            |i: &&Instance| i.placement.owner().is_some_and(|(owner, _)| lost_members.contains(&owner));
         let instances: Vec<&Instance> =
-            view.instances.values().filter(is_lost).filter(|i| needs_failover(view, i)).collect();
+            view.instances.values().filter(has_lost_owner).filter(|i| needs_failover(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
         self.attempts.update_fenced_members(view.failover.fenced.keys().copied().collect());
         if self.attempts.is_backing_off(&ids, Instant::now()) {
-            return self.allow_leases(lost, Version::default());
+            return self.allow_leases(lost_members, Version::default());
         }
         let mut copies = self.find_copies(view, &instances).await;
-        let mut too_old = Stranded::new();
+        let mut old_copy_warnings = Stranded::new();
         for instance in &instances {
             let reason = old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
-            too_old.extend(reason.map(|reason| (failover_cause(instance), reason)));
+            old_copy_warnings.extend(reason.map(|reason| (failover_cause(instance), reason)));
         }
         self.attempts.drop_failing_copies(&mut copies, Instant::now());
-        let (decisions, others) = self.decide(view, &instances, &copies);
-        stranded.extend(others);
-        stranded.extend(too_old);
+        let (decisions, undecided_warnings) = self.decide(view, &instances, &copies);
+        stranded_warnings.extend(undecided_warnings);
+        stranded_warnings.extend(old_copy_warnings);
         self.attempts.record_evaluation(ids, !decisions.is_empty(), Instant::now());
         let cluster = &self.cluster;
-        let outcomes = decisions.into_iter().map(|(instance, to, decision)| async move {
-            (instance, to, cluster.propose(Command::Failover(decision)).await)
+        let proposals = decisions.into_iter().map(|(instance, target, decision)| async move {
+            (instance, target, cluster.propose(Command::Failover(decision)).await)
         });
         let mut are_outcomes_known = true;
         let mut version = Version::default();
-        for (instance, to, outcome) in join_all(outcomes).await {
-            let mut refused = None;
+        for (instance, target, outcome) in join_all(proposals).await {
+            let mut refusal = None;
             match outcome {
                 Ok(applied) => {
                     tracing::warn!(instance = %instance.name, "its member is lost: another one takes over");
@@ -184,89 +191,102 @@ impl Failover {
                     self.takeovers.begin(instance, &self.heartbeats);
                 }
                 Err(ProposeError::Rejected(why)) => {
-                    stranded.insert(failover_cause(instance), stranded_message(&why.to_string()));
-                    refused = Some(why.to_string());
+                    stranded_warnings.insert(failover_cause(instance), stranded_message(&why.to_string()));
+                    refusal = Some(why.to_string());
                 }
                 Err(error) => {
                     tracing::warn!(instance = %instance.name, %error, "cannot choose a failover target; trying again");
                     are_outcomes_known = false;
                 }
             }
-            self.attempts.record_attempt(instance.id, to, refused, Instant::now());
+            self.attempts.record_attempt(instance.id, target, refusal, Instant::now());
         }
         self.has_begun = are_outcomes_known;
         if are_outcomes_known {
-            self.allow_leases(lost, version);
+            self.allow_leases(lost_members, version);
         }
-        self.update_warnings(view, stranded).await;
+        self.update_warnings(view, stranded_warnings).await;
     }
 
-    /// Returns how long the owner has not been heard, by this leader or an earlier one.
+    /// Returns the time since the owner's last heartbeat to this leader or an earlier one.
     fn silence_of_owner(&self, view: &StateView, instance: &Instance) -> Duration {
         let Some((owner, _)) = instance.placement.owner() else { return Duration::ZERO };
-        let recorded = match view.members.get(&owner).map(|member| member.health) {
+        let recorded_silence = match view.members.get(&owner).map(|member| member.health) {
             Some(Health::Offline { since }) => Duration::from_micros(self.clock.now().0.saturating_sub(since.0)),
             Some(Health::Online) | None => Duration::ZERO,
         };
-        recorded.max(self.heartbeats.silence(owner))
+        recorded_silence.max(self.heartbeats.silence(owner))
     }
 
-    /// Returns the members that have the data of the `lost` instances and their groups, with its age in seconds.
-    async fn find_copies(&self, view: &StateView, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        let are_shared = lost.iter().all(|lost| view.has_only_shared_volumes(lost));
-        let mut copies = if are_shared { BTreeMap::new() } else { self.standbys.copies().await };
-        copies.extend(basalt_scheduler::shared_copies(view, lost));
+    /// Returns the members that have the data of `lost_instances` and their instance groups, each with the age of its
+    /// data in seconds.
+    async fn find_copies(
+        &self,
+        view: &StateView,
+        lost_instances: &[&Instance],
+    ) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+        let are_all_volumes_shared = lost_instances.iter().all(|instance| view.has_only_shared_volumes(instance));
+        let mut copies = if are_all_volumes_shared { BTreeMap::new() } else { self.standbys.copies().await };
+        copies.extend(basalt_scheduler::shared_copies(view, lost_instances));
         copies
     }
 
-    /// Allows leases for the members again. `version` includes the decisions about their instances.
-    fn allow_leases(&self, lost: &BTreeSet<NodeId>, version: Version) {
+    /// Allows leases for the lost members again. `version` is a state version that includes the decisions about their
+    /// instances.
+    fn allow_leases(&self, lost_members: &BTreeSet<NodeId>, version: Version) {
         let mut grants = self.leases.grants();
-        lost.iter().for_each(|node| grants.reopen(*node, version));
+        lost_members.iter().for_each(|node| grants.reopen(*node, version));
     }
 
     /// Returns the failover decisions, and the reasons for the instances that no member can take over.
     fn decide<'a>(
         &self,
         view: &'a StateView,
-        lost: &[&Instance],
+        lost_instances: &[&Instance],
         copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
     ) -> (Vec<Decision<'a>>, Stranded) {
         let mut decisions = Vec::new();
-        let mut stranded = Stranded::new();
-        if lost.is_empty() {
+        let mut stranded_warnings = Stranded::new();
+        if lost_instances.is_empty() {
             // Skip the scheduler, which would sum up the resources of all other instances.
-            return (decisions, stranded);
+            return (decisions, stranded_warnings);
         }
-        for (id, successor) in basalt_scheduler::choose_successors(view, &*self.heartbeats, lost, copies) {
+        for (id, successor) in basalt_scheduler::choose_successors(view, &*self.heartbeats, lost_instances, copies) {
             let Some((instance, (_, epoch))) = view.instances.get(&id).and_then(|i| Some((i, i.placement.owner()?)))
             else {
                 continue;
             };
             match (successor, self.attempts.recent_attempt(id, Instant::now())) {
-                (Err(why), _) => drop(stranded.insert(failover_cause(instance), stranded_message(&why))),
-                // Its last attempt was refused or aborted a moment ago.
+                (Err(why), _) => drop(stranded_warnings.insert(failover_cause(instance), stranded_message(&why))),
+                // The last failover attempt for the instance was refused or aborted too recently for a retry.
                 (Ok(_), Some(attempt)) => {
                     let why = attempt
                         .refusal
                         .clone()
                         .or_else(|| instance.pending.move_failed.as_ref().map(ToString::to_string));
-                    stranded.extend(why.map(|why| (failover_cause(instance), stranded_message(&why))));
+                    stranded_warnings.extend(why.map(|why| (failover_cause(instance), stranded_message(&why))));
                 }
-                (Ok(to), None) => {
-                    decisions.push((instance, to, FailoverCommand::TakeOver { id, epoch, to, round: self.round }));
+                (Ok(target), None) => {
+                    decisions.push((
+                        instance,
+                        target,
+                        FailoverCommand::TakeOver { id, epoch, to: target, round: self.round },
+                    ));
                 }
             }
         }
-        (decisions, stranded)
+        (decisions, stranded_warnings)
     }
 
-    /// Brings the warnings in line with the instances that nobody can take over.
-    async fn update_warnings(&self, view: &StateView, mut stranded: Stranded) {
-        stranded.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
+    /// Makes the failover warnings equal to `stranded_warnings`: those about the instances that no member can take
+    /// over.
+    async fn update_warnings(&self, view: &StateView, mut stranded_warnings: Stranded) {
+        stranded_warnings.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
-        let is_own_cause = |cause: &Cause| cause.kind == Kind::Failover;
-        for command in warning::update_commands(view, &stranded, is_own_cause, self.clock.now(), new_warning_id) {
+        let is_failover_cause = |cause: &Cause| cause.kind == Kind::Failover;
+        for command in
+            warning::update_commands(view, &stranded_warnings, is_failover_cause, self.clock.now(), new_warning_id)
+        {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
             }

@@ -1,4 +1,5 @@
-//! Heartbeats and answered calls, in the leader's memory, and the members' health derived from them.
+//! Tracks the health of members. The leader keeps in memory each member's heartbeats and the results of its own calls
+//! to the member.
 //!
 //! A member is healthy when others can use it: its heartbeats arrive, and its cluster port answers. An unhealthy member
 //! is not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
@@ -26,12 +27,13 @@ use crate::{Controller, Wake};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The shortest interval between two heartbeats of a member.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval grows by one second for this many members: a heartbeat takes about 0.15 ms of the leader's CPU time.
+/// The interval grows by one second for each multiple of this number of members: a heartbeat takes about 0.15 ms of the
+/// leader's CPU time.
 const BEATS_PER_SECOND: usize = 300;
-/// Least number of heartbeats during a lease, if their interval is longer than [`HEARTBEAT_INTERVAL`].
+/// Minimum number of heartbeats during a lease, if their interval is longer than [`HEARTBEAT_INTERVAL`].
 const BEATS_PER_LEASE: u32 = 6;
 
-/// A port of a member that the leader calls.
+/// A TCP port of a member that the leader calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
     Cluster,
@@ -56,16 +58,17 @@ pub struct Heartbeats(Mutex<Observations>);
 
 #[derive(Debug, Default)]
 struct Observations {
+    /// Arrival time and reported load of each member's last heartbeat.
     beats: BTreeMap<NodeId, (Instant, Load)>,
     /// When the leader began to expect heartbeats of each member: at the start of its term, or when the member joined.
     expected_since: BTreeMap<NodeId, Instant>,
-    /// Since when calls to a port fail; `None` if the last one was answered.
+    /// When the calls to a port began to fail; `None` if the last call was answered.
     calls_failing_since: BTreeMap<(NodeId, Port), Option<Instant>>,
-    /// Members whose program is below the feature level of the cluster.
+    /// Members whose release is below the feature level of the cluster.
     outdated: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
-    /// By how much the [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age
-    /// of a load.
+    /// The amount by which [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. It is subtracted from the age of a
+    /// reported load.
     extra_interval: Duration,
 }
 
@@ -76,13 +79,13 @@ impl Heartbeats {
     }
 
     /// Stores whether a call to a member was answered.
-    pub fn record_call(&self, node: NodeId, port: Port, answered: bool) {
+    pub fn record_call(&self, node: NodeId, port: Port, is_answered: bool) {
         let mut observations = self.0.lock();
-        let failing = observations.calls_failing_since.entry((node, port)).or_default();
-        *failing = if answered { None } else { failing.or_else(|| Some(Instant::now())) };
+        let failing_since = observations.calls_failing_since.entry((node, port)).or_default();
+        *failing_since = if is_answered { None } else { failing_since.or_else(|| Some(Instant::now())) };
     }
 
-    /// Stores whether the program of a member is below the feature level of the cluster.
+    /// Stores whether the release of a member is below the feature level of the cluster.
     pub fn set_outdated(&self, node: NodeId, is_outdated: bool) {
         if is_outdated {
             self.0.lock().outdated.insert(node);
@@ -91,10 +94,10 @@ impl Heartbeats {
         }
     }
 
-    /// How long calls to a port have failed: zero if the last one was answered, `None` before the first one.
+    /// How long calls to a port have failed: zero if the last call was answered, `None` before the first call.
     pub fn call_failure_duration(&self, node: NodeId, port: Port) -> Option<Duration> {
-        let failing = *self.0.lock().calls_failing_since.get(&(node, port))?;
-        Some(failing.map_or(Duration::ZERO, |since| since.elapsed()))
+        let failing_since = *self.0.lock().calls_failing_since.get(&(node, port))?;
+        Some(failing_since.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
     /// Whether the member has sent a heartbeat since this leadership began.
@@ -104,10 +107,10 @@ impl Heartbeats {
 
     /// Whether a heartbeat of the member has arrived after `time`.
     pub fn has_heartbeat_since(&self, node: NodeId, time: Instant) -> bool {
-        self.0.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
+        self.0.lock().beats.get(&node).is_some_and(|(received_at, _)| *received_at > time)
     }
 
-    /// How long this member has led; `None` while it does not.
+    /// How long this member has been the leader; `None` if it is not the leader.
     pub fn leading_for(&self) -> Option<Duration> {
         self.0.lock().leading_since.map(|since| since.elapsed())
     }
@@ -122,11 +125,12 @@ impl Heartbeats {
         }
     }
 
-    /// Time since the last heartbeat; without one, time since the first call for this member.
+    /// Returns the time since the member's last heartbeat. Without a heartbeat, the time counts from the first call of
+    /// this method for the member.
     pub(super) fn silence(&self, node: NodeId) -> Duration {
         let mut observations = self.0.lock();
-        let since = *observations.expected_since.entry(node).or_insert_with(Instant::now);
-        observations.beats.get(&node).map_or(since, |(at, _)| *at).elapsed()
+        let expected_since = *observations.expected_since.entry(node).or_insert_with(Instant::now);
+        observations.beats.get(&node).map_or(expected_since, |(received_at, _)| *received_at).elapsed()
     }
 }
 
@@ -137,8 +141,8 @@ impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
         let observations = self.0.lock();
         match observations.beats.get(&node) {
-            Some((at, load)) => {
-                Some(Load { age: at.elapsed().saturating_sub(observations.extra_interval), ..load.clone() })
+            Some((received_at, load)) => {
+                Some(Load { age: received_at.elapsed().saturating_sub(observations.extra_interval), ..load.clone() })
             }
             None => {
                 let silence = observations.expected_since.get(&node)?.elapsed();
@@ -195,7 +199,7 @@ impl MemberHealth {
 
     /// Warns of members whose heartbeats arrive, but which cannot be called, and of those that run an outdated release.
     async fn update_warnings(&self, view: &StateView) {
-        let Some(me) = view.members.get(&self.cluster.raft_status().me) else {
+        let Some(local_member) = view.members.get(&self.cluster.raft_status().me) else {
             return;
         };
         let unreachable_warning = |member: &Member| {
@@ -206,12 +210,14 @@ impl MemberHealth {
                 );
                 return Some((member.unreachable_warning_cause(), message));
             }
-            let message = describe_one_way_failure(me, member, &self.contact(member.id), offline_threshold(view))?;
+            let message =
+                describe_one_way_failure(local_member, member, &self.contact(member.id), offline_threshold(view))?;
             Some((member.unreachable_warning_cause(), message))
         };
-        let found = view.members.values().filter_map(unreachable_warning).collect();
+        let warnings = view.members.values().filter_map(unreachable_warning).collect();
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
-        for command in warning::update_commands(view, &found, member::is_unreachable, self.clock.now(), new_warning_id)
+        for command in
+            warning::update_commands(view, &warnings, member::is_unreachable, self.clock.now(), new_warning_id)
         {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
@@ -220,19 +226,21 @@ impl MemberHealth {
     }
 
     async fn remove_expired_tokens(&self, view: &StateView) {
-        let at = self.clock.now();
+        let now = self.clock.now();
         if view.feature_level >= LEVEL_11 && view.tokens.values().any(|token| token.expires_at == Timestamp::NEVER) {
-            let expires_at = at.plus_secs(keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&view.config));
+            let expires_at = now.plus_secs(keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&view.config));
             if let Err(error) =
                 self.cluster.propose(Command::Identity(IdentityCommand::LimitTokens { expires_at })).await
             {
                 tracing::debug!(%error, "cannot give an expiry to the tokens that have none yet");
             }
         }
-        let tokens = view.tokens.values().any(|token| token.has_expired(at));
-        let tokens = tokens.then_some(Command::Identity(IdentityCommand::DropExpired { at }));
-        let logins = view.access.logins.has_expired_entries(at).then_some(LoginCommand::DropExpired { at });
-        for command in tokens.into_iter().chain(logins.map(|logins| Command::Access(AccessCommand::Login(logins)))) {
+        let has_expired_tokens = view.tokens.values().any(|token| token.has_expired(now));
+        let drop_tokens = has_expired_tokens.then_some(Command::Identity(IdentityCommand::DropExpired { at: now }));
+        let drop_logins = view.access.logins.has_expired_entries(now).then_some(LoginCommand::DropExpired { at: now });
+        for command in
+            drop_tokens.into_iter().chain(drop_logins.map(|command| Command::Access(AccessCommand::Login(command))))
+        {
             if let Err(error) = self.cluster.propose(command).await {
                 tracing::debug!(%error, "cannot remove expired tokens and logins yet");
             }
@@ -247,14 +255,15 @@ pub fn offline_threshold(view: &StateView) -> Duration {
 
 /// The interval between the heartbeats of a member that does not vote: a multiple of [`HEARTBEAT_INTERVAL`].
 pub fn heartbeat_interval(view: &StateView) -> Duration {
-    let longest = lease::rules::length(offline_threshold(view)) / BEATS_PER_LEASE;
-    Duration::from_secs(longest.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64)).max(HEARTBEAT_INTERVAL)
+    let max_interval = lease::rules::length(offline_threshold(view)) / BEATS_PER_LEASE;
+    Duration::from_secs(max_interval.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64))
+        .max(HEARTBEAT_INTERVAL)
 }
 
 /// Contact between the leader and a member.
 #[derive(Debug)]
 struct Contact {
-    /// Time since the last heartbeat, and whether there was any.
+    /// Time since the last heartbeat.
     silence: Duration,
     has_heartbeat: bool,
     /// See [`Heartbeats::call_failure_duration`], in the order of [`Port::ALL`].
@@ -264,10 +273,11 @@ struct Contact {
 /// Returns the health to record, if it changed. A member is online again only after a heartbeat within half the
 /// threshold, and an answer on its cluster port. Members do not use each other's API port.
 fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &Clock) -> Option<Health> {
-    let [unanswered, _] = contact.call_failure_durations;
-    let outage = if contact.silence > threshold { contact.silence } else { unanswered.unwrap_or_default() };
+    let [cluster_port_outage, _] = contact.call_failure_durations;
+    let outage = if contact.silence > threshold { contact.silence } else { cluster_port_outage.unwrap_or_default() };
     let is_lost = outage > threshold;
-    let is_back = contact.has_heartbeat && contact.silence < threshold / 2 && unanswered == Some(Duration::ZERO);
+    let is_back =
+        contact.has_heartbeat && contact.silence < threshold / 2 && cluster_port_outage == Some(Duration::ZERO);
     match member.health {
         Health::Online if is_lost => {
             let outage = u64::try_from(outage.as_micros()).unwrap_or(u64::MAX);
@@ -278,15 +288,20 @@ fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &C
     }
 }
 
-/// Describes the direction that fails, if only one does.
-fn describe_one_way_failure(me: &Member, member: &Member, contact: &Contact, threshold: Duration) -> Option<String> {
-    let blocked = Port::ALL
+/// Returns a warning message if the member's heartbeats arrive but the leader cannot reach one of its ports.
+fn describe_one_way_failure(
+    leader: &Member,
+    member: &Member,
+    contact: &Contact,
+    threshold: Duration,
+) -> Option<String> {
+    let blocked_ports = Port::ALL
         .into_iter()
         .zip(contact.call_failure_durations)
         .filter(|(_, time)| time.is_some_and(|t| t > threshold));
-    let blocked: Vec<&str> = blocked.map(|(port, _)| port.address(member)).collect();
-    let is_one_way = !blocked.is_empty() && contact.has_heartbeat && contact.silence <= threshold;
-    is_one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", me.name, blocked.join(" and ")))
+    let blocked_addresses: Vec<&str> = blocked_ports.map(|(port, _)| port.address(member)).collect();
+    let is_one_way = !blocked_addresses.is_empty() && contact.has_heartbeat && contact.silence <= threshold;
+    is_one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", leader.name, blocked_addresses.join(" and ")))
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use crate::{Controller, Wake};
 
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(60);
-/// How long a new leader waits before it queries image servers, in case leadership changes more often than the
-/// interval.
+/// How long a new leader waits before it first queries image servers. The full update interval would be too long if
+/// leadership changes more often than that.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
 /// Expires and updates images.
@@ -24,7 +24,7 @@ const INITIAL_DELAY: Duration = Duration::from_secs(300);
 pub struct ImageUpdates {
     tasks: Arc<TaskContext>,
     clock: Clock,
-    /// Start of the next update round.
+    /// When the next round begins. A round checks every image with `auto_update` once.
     next_round_at: Option<Instant>,
     /// Images still to check in this round. Each pass checks one: this is not urgent, and leadership may end in
     /// between.
@@ -90,18 +90,21 @@ async fn remove_expired_images(tasks: &TaskContext, view: &StateView, now: Times
 /// Returns the days for which a cached image may be unused.
 fn expiry_days(state: &basalt_model::ClusterState, image: &Image) -> u64 {
     let project = state.projects.get(&image.id().project);
-    let own = project.and_then(|project| keys::project::IMAGES_REMOTE_CACHE_EXPIRY.of(&project.config));
-    own.unwrap_or_else(|| keys::cluster::IMAGES_REMOTE_CACHE_EXPIRY.of(&state.config))
+    let project_days = project.and_then(|project| keys::project::IMAGES_REMOTE_CACHE_EXPIRY.of(&project.config));
+    project_days.unwrap_or_else(|| keys::cluster::IMAGES_REMOTE_CACHE_EXPIRY.of(&state.config))
 }
 
-/// Returns cached images unused for their `days`, each with the start of that time; none for which that is 0.
+/// Returns the cached images that have been unused for `max_unused_days`, each with the time of its last use. A limit
+/// of 0 disables the expiry.
 fn expired_images<'a>(
     images: impl Iterator<Item = &'a Image> + 'a,
-    days: impl Fn(&Image) -> u64 + 'a,
+    max_unused_days: impl Fn(&Image) -> u64 + 'a,
     now: Timestamp,
 ) -> impl Iterator<Item = (ImageKey, Timestamp)> + 'a {
-    let old = move |image: &&Image| days(image) > 0 && now >= image.last_use().plus_secs(days(image) * 86_400);
-    images.filter(|image| image.cached).filter(old).map(|image| (image.id(), image.last_use()))
+    let is_expired = move |image: &&Image| {
+        max_unused_days(image) > 0 && now >= image.last_use().plus_secs(max_unused_days(image) * 86_400)
+    };
+    images.filter(|image| image.cached).filter(is_expired).map(|image| (image.id(), image.last_use()))
 }
 
 #[cfg(test)]

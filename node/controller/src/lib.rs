@@ -53,12 +53,12 @@ pub trait Controller: Send + Sync {
         std::future::pending().await
     }
 
-    /// Called when this member starts to lead in `term`, after it has applied every decision of earlier leaders. One that
-    /// was cut off for a while may start again in the same term.
+    /// Called when this member starts to lead in `term`, after it has applied every decision of earlier leaders. A
+    /// leader that temporarily lost contact with the quorum may start again in the same term.
     fn on_leadership(&mut self, _term: u64) {}
 
-    /// Called when this member does not lead, leads in a new term, or is cut off: drops everything learned during one
-    /// leadership. Called repeatedly on followers.
+    /// Discards all state of a leadership. Called when this member does not lead, leads in a new term, or has lost
+    /// contact with the quorum; followers call it repeatedly.
     fn reset_as_follower(&mut self) {}
 }
 
@@ -67,16 +67,16 @@ pub trait Controller: Send + Sync {
 pub struct Wake {
     /// Minimum delay: nothing wakes the controller earlier.
     minimum_delay: Duration,
-    /// Maximum time to wait for a change or an event after the pause.
+    /// Maximum time to wait for a change or an event after the minimum delay.
     timeout: Duration,
     /// Last version whose changes the controller already knows; `None` for the version of the pass.
     seen_version: Option<Version>,
 }
 
 impl Wake {
-    /// Wakes at the next state change, or after `within`.
-    pub const fn on_change(within: Duration) -> Self {
-        Wake { minimum_delay: Duration::ZERO, timeout: within, seen_version: None }
+    /// Wakes at the next state change, or after `timeout`.
+    pub const fn on_change(timeout: Duration) -> Self {
+        Wake { minimum_delay: Duration::ZERO, timeout, seen_version: None }
     }
 
     /// Wakes after `pause`, whatever changes in the meantime.
@@ -137,19 +137,19 @@ async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term
             () = pass => {}
             // Cancel the pass: a pending proposal would otherwise be forwarded to the next leader, whose state is
             // newer.
-            () = until_deposed(cluster, term) => {}
+            () = wait_until_leadership_ends(cluster, term) => {}
         }
     }
 }
 
 /// Returns the term in which this member leads. `None` also for a leader that has lost contact with the quorum.
 fn leadership_term(cluster: &dyn Cluster) -> Option<u64> {
-    let standing = cluster.raft_status();
-    let is_confirmed = !standing.stale || standing.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
-    (is_confirmed && standing.leader == Some(standing.me)).then_some(standing.term)
+    let raft_status = cluster.raft_status();
+    let is_confirmed = !raft_status.stale || raft_status.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
+    (is_confirmed && raft_status.leader == Some(raft_status.me)).then_some(raft_status.term)
 }
 
-async fn until_deposed(cluster: &dyn Cluster, term: u64) {
+async fn wait_until_leadership_ends(cluster: &dyn Cluster, term: u64) {
     while leadership_term(cluster) == Some(term) {
         tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL).await;
     }

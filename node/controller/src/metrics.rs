@@ -8,8 +8,11 @@ use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
 pub struct SchedulerMetrics {
     pub passes: IntCounter,
     pub pass_seconds: Histogram,
+    /// Instances that were placed on a member.
     pub placed: IntCounter,
+    /// Instances for which no suitable member was found.
     pub refused: IntCounter,
+    /// Decisions that could not be committed.
     pub failures: IntCounter,
 }
 
@@ -17,7 +20,7 @@ impl SchedulerMetrics {
     /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// A name is already registered: two members share one registry.
+    /// Fails if a metric's name is already registered, as when two members share one registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let counter = |name, help| counter(registry, name, help);
         Ok(SchedulerMetrics {
@@ -40,6 +43,7 @@ pub struct NetworkMetrics {
     pub passes: IntCounter,
     pub pass_seconds: Histogram,
     pub transactions: IntCounter,
+    /// Transactions that OVN's northbound database refused.
     pub refusals: IntCounter,
     pub repairs: RepairMetrics,
 }
@@ -48,7 +52,7 @@ impl NetworkMetrics {
     /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// A name is already registered: two members share one registry.
+    /// Fails if a metric's name is already registered, as when two members share one registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let counter = |name, help| counter(registry, name, help);
         let repairs = IntCounterVec::new(
@@ -56,7 +60,7 @@ impl NetworkMetrics {
             &["fault"],
         )?;
         registry.register(Box::new(repairs.clone()))?;
-        let repairs = |fault: &str| repairs.get_metric_with_label_values(&[fault]);
+        let repair_counter = |fault: &str| repairs.get_metric_with_label_values(&[fault]);
         Ok(NetworkMetrics {
             passes: counter("basalt_network_passes_total", "Comparisons of logical networks with the database.")?,
             pass_seconds: seconds_histogram(
@@ -67,25 +71,27 @@ impl NetworkMetrics {
             transactions: counter("basalt_network_transactions_total", "Northbound transactions that were committed.")?,
             refusals: counter("basalt_network_refusals_total", "Northbound transactions that the database refused.")?,
             repairs: RepairMetrics {
-                missing: repairs("missing")?,
-                altered: repairs("altered")?,
-                reference: repairs("reference")?,
-                surplus: repairs("surplus")?,
+                missing: repair_counter("missing")?,
+                altered: repair_counter("altered")?,
+                reference: repair_counter("reference")?,
+                surplus: repair_counter("surplus")?,
             },
         })
     }
 }
 
-/// Rows of logical networks that were changed from outside and then repaired, by fault.
+/// Rows of OVN's northbound database that were repaired after an external change, by kind of fault.
 #[derive(Debug, Clone)]
 pub struct RepairMetrics {
     pub missing: IntCounter,
     pub altered: IntCounter,
+    /// Rows with a wrong reference to another row.
     pub reference: IntCounter,
+    /// Rows that should not exist.
     pub surplus: IntCounter,
 }
 
-/// Instances that were taken over while this member led.
+/// Metrics of the instances that failed over while this member was the leader.
 #[derive(Debug, Clone)]
 pub struct FailoverMetrics {
     pub takeovers: IntCounter,
@@ -96,7 +102,7 @@ impl FailoverMetrics {
     /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// A name is already registered: two members share one registry.
+    /// Fails if a metric's name is already registered, as when two members share one registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         Ok(FailoverMetrics {
             takeovers: counter(

@@ -17,7 +17,7 @@ use crate::{Controller, Wake};
 /// How long a move waits for a target that is unavailable for a temporary reason, such as a restart of its agent.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// When each move began to wait for its target.
+/// When each move began to wait for its target, by instance and the epoch that the instance gets on the target.
 type WaitStartTimes = BTreeMap<(InstanceId, Epoch), Instant>;
 
 /// Assigns and aborts moves.
@@ -51,14 +51,14 @@ impl Controller for InstanceMoves {
 fn move_commands(
     view: &StateView,
     liveness: &dyn Liveness,
-    waiting: &mut WaitStartTimes,
+    wait_start_times: &mut WaitStartTimes,
     now: Instant,
 ) -> Vec<InstanceCommand> {
-    let before = std::mem::take(waiting);
+    let previous_start_times = std::mem::take(wait_start_times);
     let mut may_wait = |id, epoch| {
-        let since = before.get(&(id, epoch)).copied().unwrap_or(now);
-        waiting.insert((id, epoch), since);
-        now.duration_since(since) < TARGET_TIMEOUT
+        let wait_started_at = previous_start_times.get(&(id, epoch)).copied().unwrap_or(now);
+        wait_start_times.insert((id, epoch), wait_started_at);
+        now.duration_since(wait_started_at) < TARGET_TIMEOUT
     };
     view.instances
         .unsettled()
@@ -73,33 +73,34 @@ fn next_move_command(
     instance: &Instance,
     may_wait: &mut dyn FnMut(InstanceId, Epoch) -> bool,
 ) -> Option<InstanceCommand> {
-    let moving = instance.placement.moving()?;
+    let current_move = instance.placement.moving()?;
     let id = instance.id;
-    let target_epoch = moving.target_epoch;
-    match moving.to {
+    let target_epoch = current_move.target_epoch;
+    match current_move.to {
         None => match explained_choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
-        // The target may have received everything already. Then its report comes too late, and it deletes its copy.
+        // The target may have received everything already. Its report then arrives after the abort, and it deletes its
+        // copy.
         Some(node) if !view.is_online(node) => {
             let name = view.members.get(&node).map(|m| m.name.to_string()).unwrap_or_default();
             let reason = format!("target member {name} is offline").into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         Some(_)
-            if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
-                && !view.is_online(moving.from) =>
+            if matches!(current_move.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
+                && !view.is_online(current_move.from) =>
         {
             let reason = "its member went offline before sending the final changes".into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
-        // Another member can take over: see `failover`.
+        // The source is lost. Abort the move so that another member can take over the instance: see `failover`.
         Some(_)
-            if (instance.is_guarded() || view.is_fenced(moving.from))
-                && !matches!(moving.stage(), Some(LiveStage::Sent | LiveStage::Lost))
-                && !view.is_online(moving.from) =>
+            if (instance.is_guarded() || view.is_fenced(current_move.from))
+                && !matches!(current_move.stage(), Some(LiveStage::Sent | LiveStage::Lost))
+                && !view.is_online(current_move.from) =>
         {
             Some(InstanceCommand::AbortMove { id, target_epoch, reason: "its member is lost".into() })
         }

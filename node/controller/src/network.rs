@@ -11,8 +11,8 @@
 //!  findings --> warnings                                 the database is unreachable, or refuses a network
 //!  version of the state that was written --> responses   of requests that changed a network: they wait for it
 //! ```
-//! **Failure.** Nothing is lost while the database is unreachable: the first pass after that writes all changes made
-//! since. Two leaders cannot both write at once: see `basalt_ovn::marker`.
+//! **Failure.** Nothing is lost while the database is unreachable: the first pass after the outage writes all changes
+//! made during it. Two leaders cannot write at once: see `basalt_ovn::marker`.
 
 mod connection;
 mod work;
@@ -38,7 +38,7 @@ use crate::{Controller, Wake};
 /// Time between two passes without any change.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Problems with logical networks, for the warnings.
+/// Warning messages about current problems, by cause.
 pub type Findings = BTreeMap<Cause, String>;
 
 /// Reconciles logical networks.
@@ -61,18 +61,18 @@ struct Dependencies {
 }
 
 impl LogicalNetworks {
-    /// Uses `connect` to reach the database while this member leads; `findings` receives the current problems, and
-    /// `written` the versions of the state that the database holds.
+    /// Creates the controller. `connector` opens the database while this member leads, `findings` receives the current
+    /// problems, and `written_version` records the version of the state that the database holds.
     pub fn new(
         cluster: Arc<dyn Cluster>,
-        connect: Connector,
+        connector: Connector,
         metrics: NetworkMetrics,
         findings: watch::Sender<Findings>,
-        written: Arc<WrittenVersion>,
+        written_version: Arc<WrittenVersion>,
     ) -> Self {
         LogicalNetworks {
             cluster,
-            dependencies: Dependencies { connect, metrics, findings, written_version: written },
+            dependencies: Dependencies { connect: connector, metrics, findings, written_version },
             synchronizer: None,
             term: 0,
         }
@@ -82,19 +82,19 @@ impl LogicalNetworks {
 #[async_trait]
 impl Controller for LogicalNetworks {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        let work = self.synchronizer.get_or_insert_with(|| NorthboundSynchronizer::new(view.cluster_id));
+        let synchronizer = self.synchronizer.get_or_insert_with(|| NorthboundSynchronizer::new(view.cluster_id));
         let mut view = view.clone();
         if allocate_addresses(&*self.cluster, &view).await {
             view = self.cluster.view();
         }
-        let pause = work.synchronize(&self.dependencies, &view, self.term).await;
+        let pause = synchronizer.synchronize(&self.dependencies, &view, self.term).await;
         // Changes made close together are written together: each transaction costs northd some time.
         Wake::on_change(PERIOD).with_minimum_delay(pause).ignoring_up_to(view.version)
     }
 
     async fn wait_for_event(&self) {
         match &self.synchronizer {
-            Some(work) => work.changed().await,
+            Some(synchronizer) => synchronizer.changed().await,
             None => std::future::pending().await,
         }
     }
@@ -106,14 +106,14 @@ impl Controller for LogicalNetworks {
     fn reset_as_follower(&mut self) {
         self.synchronizer = None;
         self.dependencies.written_version.reset();
-        self.dependencies.findings.send_if_modified(|found| !std::mem::take(found).is_empty());
+        self.dependencies.findings.send_if_modified(|findings| !std::mem::take(findings).is_empty());
     }
 }
 
 /// Proposes missing addresses; returns whether there were any.
 async fn allocate_addresses(cluster: &dyn Cluster, view: &StateView) -> bool {
     let commands = address::allocation_commands(view);
-    let any = !commands.is_empty();
+    let has_missing_addresses = !commands.is_empty();
     for command in commands {
         match cluster.propose(Command::Network(command)).await {
             Ok(_) => {}
@@ -125,5 +125,5 @@ async fn allocate_addresses(cluster: &dyn Cluster, view: &StateView) -> bool {
             }
         }
     }
-    any
+    has_missing_addresses
 }

@@ -19,8 +19,9 @@ use crate::{Controller, Wake};
 /// Maximum number of instances placed in one pass; their proposals share a few disk writes.
 const BATCH_SIZE: usize = 256;
 
-/// Seconds after its creation during which an instance is not refused for a temporary reason, such as a pool that is
-/// being created or a member that has just fallen silent. It waits as long for the free space of its pool to be known.
+/// Time after an instance's creation during which it is not refused for a temporary reason, such as a pool that is
+/// being created or a member that has just missed heartbeats. During this time, placement also waits for the free space
+/// of the instance's pool to be known.
 const GRACE_PERIOD_SECS: u64 = 8;
 /// How long a new leader waits for the first heartbeats before it places anything: it does not know yet who is offline.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(2500);
@@ -32,6 +33,7 @@ pub struct InstancePlacement {
     pub heartbeats: Arc<Heartbeats>,
     pub clock: Clock,
     pub metrics: SchedulerMetrics,
+    /// The resources allocated on each member, cached between passes.
     pub ledger: Ledger,
 }
 
@@ -60,8 +62,9 @@ fn has_unplaced(view: &StateView) -> bool {
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
 pub(super) fn knows_liveness(heartbeats: &Heartbeats, view: &StateView) -> bool {
-    let all_heard = || view.members.keys().all(|node| !view.is_online(*node) || heartbeats.has_heartbeat(*node));
-    heartbeats.leading_for().is_some_and(|time| time > HEARTBEAT_WAIT || all_heard())
+    let have_all_sent_heartbeats =
+        || view.members.keys().all(|node| !view.is_online(*node) || heartbeats.has_heartbeat(*node));
+    heartbeats.leading_for().is_some_and(|time| time > HEARTBEAT_WAIT || have_all_sent_heartbeats())
 }
 
 /// Returns at most one decision per waiting instance. While the instance is new, refusals for temporary reasons are held
@@ -72,13 +75,13 @@ fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now
         |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(GRACE_PERIOD_SECS));
     decisions.retain(|decision| match decision {
         Decision::Place { id, node, .. } => !(is_in_grace_period(id) && is_space_unknown(view, heartbeats, *id, *node)),
-        Decision::Refuse { id, passing, .. } => !(*passing && is_in_grace_period(id)),
+        Decision::Refuse { id, passing: is_temporary, .. } => !(*is_temporary && is_in_grace_period(id)),
     });
     decisions
 }
 
-/// Whether an instance needs space in a pool that the member has not measured yet. Heartbeats lack that figure for a
-/// moment after a join, a restart of the agent, or the creation of the pool.
+/// Whether an instance needs space in a pool that the member has not measured yet. Heartbeats briefly lack that figure
+/// after a join, a restart of the agent, or the creation of the pool.
 fn is_space_unknown(view: &StateView, heartbeats: &Heartbeats, id: InstanceId, node: NodeId) -> bool {
     let Some(instance) = view.instances.get(&id) else { return false };
     let Request { pool: Some(pool), disk: Some(_), .. } = Request::of(view, instance) else { return false };

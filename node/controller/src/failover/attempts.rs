@@ -1,4 +1,5 @@
-//! The leader's record of failover attempts: which members could not use their copies, and when to retry.
+//! The leader's record of failover attempts: which members could not start an instance from their standby copies, and
+//! when to retry. An evaluation is one search for members that can take over the instances of lost members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,72 +17,83 @@ const RETENTION: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub struct Attempts {
     by_instance: BTreeMap<InstanceId, InstanceAttempts>,
-    /// Instances that no member could take over, since when, and the time of the last evaluation.
-    stranded: Option<(BTreeSet<InstanceId>, Instant, Instant)>,
+    /// The instances for which the last evaluation decided no failover.
+    stranded: Option<StrandedInstances>,
     /// Members that were fenced at the last evaluation.
     fenced: BTreeSet<NodeId>,
 }
 
-/// The outcome for an instance that members were instructed to take over.
+/// Instances that no member could take over.
+#[derive(Debug)]
+struct StrandedInstances {
+    ids: BTreeSet<InstanceId>,
+    first_evaluated_at: Instant,
+    last_evaluated_at: Instant,
+}
+
+/// The failover attempts for one instance.
 #[derive(Debug)]
 pub(super) struct InstanceAttempts {
     last_attempt_at: Instant,
     /// Why the last attempt was refused.
     pub(super) refusal: Option<String>,
-    /// How often each member was instructed.
+    /// How often each member was instructed to take over the instance.
     count_by_member: BTreeMap<NodeId, u32>,
 }
 
 impl Attempts {
     /// Ends the backoff when a member is fenced: older copies may be used then, and an operator waits for the outcome.
-    pub(super) fn update_fenced_members(&mut self, fenced: BTreeSet<NodeId>) {
-        if fenced != self.fenced {
-            self.fenced = fenced;
+    pub(super) fn update_fenced_members(&mut self, fenced_members: BTreeSet<NodeId>) {
+        if fenced_members != self.fenced {
+            self.fenced = fenced_members;
             self.stranded = None;
         }
     }
 
-    /// Whether to skip the evaluation of these instances, because no member could take them over a moment ago. An
-    /// evaluation queries every member with copies, so the interval grows each time.
-    pub(super) fn is_backing_off(&self, lost: &BTreeSet<InstanceId>, now: Instant) -> bool {
-        let same = self.stranded.as_ref().filter(|(stranded, ..)| stranded == lost);
-        same.is_some_and(|(_, since, evaluated_at)| {
-            now.duration_since(*evaluated_at) < evaluated_at.duration_since(*since).min(RETRY_INTERVAL)
+    /// Whether to skip the evaluation of these instances, because a recent one found no member that could take them
+    /// over. An evaluation queries every member with standby copies, so the interval grows each time.
+    pub(super) fn is_backing_off(&self, lost_instances: &BTreeSet<InstanceId>, now: Instant) -> bool {
+        self.stranded.as_ref().filter(|stranded| stranded.ids == *lost_instances).is_some_and(|stranded| {
+            let backoff = stranded.last_evaluated_at.duration_since(stranded.first_evaluated_at).min(RETRY_INTERVAL);
+            now.duration_since(stranded.last_evaluated_at) < backoff
         })
     }
 
     /// Records an evaluation of these instances, and whether it decided any failover.
-    pub(super) fn record_evaluation(&mut self, lost: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
-        let before = self.stranded.take().filter(|(stranded, ..)| *stranded == lost);
-        let since = before.map_or(now, |(_, since, _)| since);
-        if !is_decided && !lost.is_empty() {
-            self.stranded = Some((lost, since, now));
+    pub(super) fn record_evaluation(&mut self, lost_instances: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
+        let previous_record = self.stranded.take().filter(|stranded| stranded.ids == lost_instances);
+        let first_evaluated_at = previous_record.map_or(now, |stranded| stranded.first_evaluated_at);
+        if !is_decided && !lost_instances.is_empty() {
+            self.stranded = Some(StrandedInstances { ids: lost_instances, first_evaluated_at, last_evaluated_at: now });
         }
     }
 
-    /// Leaves out copies that their members could not use, as long as there are others.
+    /// Keeps only the copies on the members with the fewest failed attempts, counted in units of `ATTEMPTS_PER_MEMBER`.
+    /// `copies` lists, for each instance, the members with a copy and its age in seconds.
     pub(super) fn drop_failing_copies(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
-        self.by_instance.retain(|_, tried| now.duration_since(tried.last_attempt_at) < RETENTION);
-        for (id, tried) in &self.by_instance {
+        self.by_instance.retain(|_, attempts| now.duration_since(attempts.last_attempt_at) < RETENTION);
+        for (id, attempts) in &self.by_instance {
             let Some(candidates) = copies.get_mut(id) else { continue };
-            let failed = |node: &NodeId| tried.count_by_member.get(node).copied().unwrap_or(0) / ATTEMPTS_PER_MEMBER;
-            let least = candidates.iter().map(|(node, _)| failed(node)).min();
-            candidates.retain(|(node, _)| Some(failed(node)) == least);
+            let failure_rank =
+                |node: &NodeId| attempts.count_by_member.get(node).copied().unwrap_or(0) / ATTEMPTS_PER_MEMBER;
+            let lowest_rank = candidates.iter().map(|(node, _)| failure_rank(node)).min();
+            candidates.retain(|(node, _)| Some(failure_rank(node)) == lowest_rank);
         }
     }
 
-    /// Records that a member was instructed to take over, and why that was refused.
-    pub(super) fn record_attempt(&mut self, id: InstanceId, to: NodeId, refused: Option<String>, now: Instant) {
-        let first = || InstanceAttempts { last_attempt_at: now, refusal: None, count_by_member: BTreeMap::new() };
-        let tried = self.by_instance.entry(id).or_insert_with(first);
-        tried.last_attempt_at = now;
-        tried.refusal = refused;
-        *tried.count_by_member.entry(to).or_default() += 1;
+    /// Records that `target` was instructed to take over an instance, with the reason if the command was refused.
+    pub(super) fn record_attempt(&mut self, id: InstanceId, target: NodeId, refusal: Option<String>, now: Instant) {
+        let new_attempts =
+            || InstanceAttempts { last_attempt_at: now, refusal: None, count_by_member: BTreeMap::new() };
+        let attempts = self.by_instance.entry(id).or_insert_with(new_attempts);
+        attempts.last_attempt_at = now;
+        attempts.refusal = refusal;
+        *attempts.count_by_member.entry(target).or_default() += 1;
     }
 
     /// Returns the last attempt, if it is too recent for a retry.
     pub(super) fn recent_attempt(&self, id: InstanceId, now: Instant) -> Option<&InstanceAttempts> {
-        self.by_instance.get(&id).filter(|tried| now.duration_since(tried.last_attempt_at) < RETRY_INTERVAL)
+        self.by_instance.get(&id).filter(|attempts| now.duration_since(attempts.last_attempt_at) < RETRY_INTERVAL)
     }
 }
 

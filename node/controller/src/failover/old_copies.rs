@@ -1,4 +1,5 @@
-//! Copies that are too old to be started without an operator: the owner may come back with everything that they lack.
+//! Excludes standby copies that are too old for a failover without an operator's consent: the owner may come back with
+//! all the writes that they lack.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,8 +7,9 @@ use std::time::Duration;
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-/// Removes the copies of a lost instance that were already too old when its owner fell silent, `silence` ago. Returns the
-/// reason if no copy is left because of that.
+/// Removes the copies of a lost instance that were already too old at its owner's last heartbeat, `silence` ago.
+/// `copies` lists, for each instance, the members with a copy and its age in seconds. Returns a warning message if this
+/// removed the last copy.
 pub(super) fn remove(
     view: &ClusterState,
     instance: &Instance,
@@ -17,17 +19,17 @@ pub(super) fn remove(
     if view.is_owner_fenced(instance) {
         return None;
     }
-    let limit = view.max_copy_age(instance);
+    let max_age = view.max_copy_age(instance);
     let candidates = copies.get_mut(&instance.id)?;
     let had_copy = !candidates.is_empty();
-    candidates.retain(|(_, age)| Duration::from_secs(*age).saturating_sub(silence) <= limit);
+    candidates.retain(|(_, age_secs)| Duration::from_secs(*age_secs).saturating_sub(silence) <= max_age);
     let (owner, _) = instance.placement.owner()?;
-    let member = &view.members.get(&owner)?.name;
+    let owner_name = &view.members.get(&owner)?.name;
     (had_copy && candidates.is_empty()).then(|| {
         format!(
-            "Its member is lost, and its newest standby copy lacks more than {} s of writes. Bring {member} back online, \
-             or accept the loss with `basalt cluster fence {member}`",
-            limit.as_secs()
+            "Its member is lost, and its newest standby copy lacks more than {} s of writes. Bring {owner_name} back online, \
+             or accept the loss with `basalt cluster fence {owner_name}`",
+            max_age.as_secs()
         )
     })
 }

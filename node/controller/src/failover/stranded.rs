@@ -1,4 +1,5 @@
-//! Warnings about instances that are down with their members, although others should take over.
+//! Warnings about stranded instances: instances with failover whose member is offline, and that no other member takes
+//! over.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use basalt_model::{ClusterState, Timestamp};
 
 use crate::standby::without_numbers;
 
-/// Seconds that a member may be offline before a warning about instances that may still be running there. Most hosts
-/// boot faster.
+/// How long a member must be offline before there is a warning about instances that may still be running there. Most
+/// hosts boot faster.
 const WARNING_DELAY_SECS: u64 = 600;
 
 /// Warning messages about instances, by cause.
@@ -22,21 +23,22 @@ pub(super) fn failover_cause(instance: &Instance) -> Cause {
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
-/// Finds the instances that are not taken over from offline members because those do not guard them: there was no usable
-/// copy, or the agent was stopped cleanly.
+/// Returns warnings about the unguarded instances of offline members. An unguarded instance is not killed when its
+/// owner's lease ends, so it cannot be taken over. The cause is that it had no usable standby copy, or that the agent
+/// was stopped cleanly.
 pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Stranded {
-    let reported =
+    let warning_for =
         |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));
-    let offline = view.members.values().filter(|member| member.health != Health::Online);
-    offline.flat_map(|member| view.assigned_to(member.id)).filter_map(reported).collect()
+    let offline_members = view.members.values().filter(|member| member.health != Health::Online);
+    offline_members.flat_map(|member| view.assigned_to(member.id)).filter_map(warning_for).collect()
 }
 
 fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
     let Placement::On { node, .. } = instance.placement else { return None };
     let member = view.members.get(&node)?;
     let Health::Offline { since } = member.health else { return None };
-    let is_to_run = instance.should_run() && instance.has_root_volume();
-    if !is_to_run || instance.is_guarded() || !view.wants_failover(instance) {
+    let should_run = instance.should_run() && instance.has_root_volume();
+    if !should_run || instance.is_guarded() || !view.wants_failover(instance) {
         return None;
     }
     let name = &member.name;
@@ -57,10 +59,8 @@ fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -
 /// Keeps the message of the existing warning if only numbers differ, such as free memory, to avoid needless updates.
 pub(super) fn keep_existing_message(view: &ClusterState, cause: &Cause, message: &mut String) {
     let existing_message =
-        view.warnings.values().find(|reported| reported.cause == *cause).map(|reported| &reported.message);
-    if let Some(existing_message) =
-        existing_message.filter(|existing_message| without_numbers(existing_message).eq(without_numbers(message)))
-    {
+        view.warnings.values().find(|warning| warning.cause == *cause).map(|warning| &warning.message);
+    if let Some(existing_message) = existing_message.filter(|text| without_numbers(text).eq(without_numbers(message))) {
         message.clone_from(existing_message);
     }
 }

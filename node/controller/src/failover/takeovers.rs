@@ -1,8 +1,7 @@
-//! Instances failing over from lost members to others. Clients get an event when a failover completes, and metrics
-//! report the downtime.
+//! Tracks failovers in progress, to publish an event when one completes and to report its downtime as a metric.
 //!
-//! **Failure.** The next leader continues with the failovers that are still in progress. One that completes while there
-//! is no leader is not reported.
+//! **Failure.** The next leader continues with the failovers that are still in progress. A failover that completes
+//! while there is no leader is not reported.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,12 +23,15 @@ pub struct Takeovers {
 
 #[derive(Debug)]
 struct Takeover {
-    /// The lost owner, and its epoch.
+    /// The lost owner.
     from: NodeId,
+    /// The instance's epoch on the lost owner.
     epoch: Epoch,
-    /// When another member was instructed to take over, and how long the lost one had been silent by then.
+    /// When another member was instructed to take over.
     started_at: Instant,
+    /// Time between the lost owner's last heartbeat and `started_at`.
     silence: Duration,
+    /// Whether the instance has its new owner, and the event has been published.
     has_arrived: bool,
 }
 
@@ -41,10 +43,10 @@ impl Takeovers {
     /// Starts to track the failover of an instance.
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
         let Some((from, epoch)) = instance.placement.owner() else { return };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let has_arrived = false;
-        let new = || Takeover { from, epoch, started_at: begun, silence: heartbeats.silence(from), has_arrived };
-        self.in_progress.entry(instance.id).or_insert_with(new);
+        let new_takeover = || Takeover { from, epoch, started_at, silence: heartbeats.silence(from), has_arrived };
+        self.in_progress.entry(instance.id).or_insert_with(new_takeover);
     }
 
     /// Updates the tracked failovers from the state, and publishes their events and metrics.
@@ -70,7 +72,7 @@ impl Takeovers {
         });
     }
 
-    /// Stops tracking all failovers, because this member is no longer the leader.
+    /// Stops tracking all failovers when this member's leadership ends.
     pub(super) fn clear(&mut self) {
         self.in_progress.clear();
     }
@@ -82,9 +84,9 @@ fn is_failing_over(instance: &Instance) -> bool {
 
 /// Builds the lifecycle event of a move, with failover as its reason.
 fn failover_event(view: &ClusterState, instance: &Instance, source_and_target: [NodeId; 2]) -> LifecycleEvent {
-    let [from, to] =
+    let [source_name, target_name] =
         source_and_target.map(|node| view.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default());
-    let context = [("reason", "failover".to_owned()), ("from", from), ("to", to)];
+    let context = [("reason", "failover".to_owned()), ("from", source_name), ("to", target_name)];
     LifecycleEvent {
         action: "instance-migrated".into(),
         source: format!("/1.0/instances/{}", instance.name),

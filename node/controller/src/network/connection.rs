@@ -1,4 +1,4 @@
-//! Connection to the northbound database, as set in the cluster's configuration.
+//! Connection to OVN's northbound database, as set in the cluster's configuration.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl ConnectionSettings {
         })
     }
 
-    /// Returns the TLS credentials for both databases; `None` when none are configured.
+    /// Returns the TLS credentials for the northbound and southbound databases; `None` when none are configured.
     pub fn tls(&self) -> Result<Option<Tls>, Error> {
         match (&self.ca, &self.certificate, &self.key) {
             (Some(ca), Some(certificate), Some(key)) => Tls::new(ca, certificate, key).map(Some),
@@ -45,7 +45,7 @@ impl ConnectionSettings {
         }
     }
 
-    /// Starts to connect.
+    /// Returns a client of the northbound database, which connects in the background.
     ///
     /// # Errors
     /// The remotes or the certificates are not usable.
@@ -56,23 +56,23 @@ impl ConnectionSettings {
 
 type Opener = dyn Fn(&ConnectionSettings) -> Result<Arc<dyn Northbound>, Error> + Send + Sync;
 
-/// Opens the database for a connection.
+/// Opens the northbound database from connection settings. Tests can substitute a database of their own.
 #[derive(Clone)]
 pub struct Connector(Arc<Opener>);
 
 impl Connector {
-    /// Opens the configured database.
+    /// Returns a connector that opens the configured database.
     pub fn live() -> Self {
         Connector(Arc::new(ConnectionSettings::open))
     }
 
-    /// Always returns `northbound`, whatever is configured.
+    /// Returns a connector that always yields `northbound`, whatever is configured.
     pub fn with_database(northbound: Arc<dyn Northbound>) -> Self {
         Connector(Arc::new(move |_| Ok(northbound.clone())))
     }
 
-    pub(super) fn open(&self, connection: &ConnectionSettings) -> Result<Arc<dyn Northbound>, Error> {
-        (self.0)(connection)
+    pub(super) fn open(&self, settings: &ConnectionSettings) -> Result<Arc<dyn Northbound>, Error> {
+        (self.0)(settings)
     }
 }
 

@@ -1,4 +1,5 @@
-//! State of the northbound database during one leadership: the connection, the rows last written, the problems found.
+//! Synchronizes OVN's northbound database with the replicated state during one leadership, and reports the problems
+//! that it finds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,20 +19,22 @@ use super::{ConnectionSettings, Dependencies, Findings, Refusals};
 
 /// Minimum time between two transactions: changes in the meantime go into the next one.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// Passes may use at most a tenth of one processor, but the pause between two of them never exceeds `MAX_PAUSE`.
+/// The pause after a pass is this multiple of its duration, up to `MAX_PAUSE`. Passes thus use at most a tenth of one
+/// processor.
 const PAUSE_FACTOR: u32 = 10;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Pause after a conflict with another writer.
 const CONFLICT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Shorter outages of the database are not worth a warning, and responses wait for their end.
+/// A shorter outage of the database raises no warning, and responses to clients wait for it to end.
 const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct NorthboundSynchronizer {
     cluster_id: Uuid,
+    /// The rows that the replicated state requires.
     desired: DesiredRowsCache,
     reconciler: Reconciler,
-    link: Option<DatabaseLink>,
+    link: Option<OpenDatabase>,
     /// Start of the current outage.
     outage_since: Option<Instant>,
     /// Whether to repeat the last pass at once.
@@ -39,25 +42,18 @@ pub(super) struct NorthboundSynchronizer {
 }
 
 #[derive(Debug)]
-struct DatabaseLink {
+struct OpenDatabase {
     connection: ConnectionSettings,
     northbound: Arc<dyn Northbound>,
-    /// Version of the snapshot that the last pass started with.
+    /// Version of the database's contents at the start of the last pass.
     snapshot_version: Option<u64>,
 }
 
 impl NorthboundSynchronizer {
-    pub(super) fn new(owner: Uuid) -> Self {
-        let desired = DesiredRowsCache::new(owner);
-        let reconciler = Reconciler::new(owner);
-        NorthboundSynchronizer {
-            cluster_id: owner,
-            desired,
-            reconciler,
-            link: None,
-            outage_since: None,
-            retry_now: false,
-        }
+    pub(super) fn new(cluster_id: Uuid) -> Self {
+        let desired = DesiredRowsCache::new(cluster_id);
+        let reconciler = Reconciler::new(cluster_id);
+        NorthboundSynchronizer { cluster_id, desired, reconciler, link: None, outage_since: None, retry_now: false }
     }
 
     /// Waits for a change of the database.
@@ -71,33 +67,36 @@ impl NorthboundSynchronizer {
 
     /// Runs one pass. Returns the minimum delay before the next one.
     pub(super) async fn synchronize(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut problems = Findings::new();
         self.retry_now = false;
-        let wrote = match self.reconcile(dependencies, view, term, &mut problems).await {
-            Ok(pass) => {
+        let has_written = match self.reconcile(dependencies, view, term, &mut problems).await {
+            Ok(report) => {
                 self.outage_since = None;
-                update_metrics(dependencies, &pass);
-                let refusals =
-                    pass.refused.iter().flat_map(|refused| record_refusals(view, refused, &mut problems)).collect();
+                update_metrics(dependencies, &report);
+                let refusals = report
+                    .refused
+                    .iter()
+                    .flat_map(|refused_transaction| record_refusals(view, refused_transaction, &mut problems))
+                    .collect();
                 dependencies.written_version.record_complete_pass(view.version, refusals);
-                pass.transactions > 0
+                report.transactions > 0
             }
-            Err(stopped) => {
-                self.record_pass_error(&stopped, &mut problems);
+            Err(error) => {
+                self.record_pass_error(&error, &mut problems);
                 dependencies
                     .written_version
                     .record_interrupted_pass(self.outage_since.map(|since| (since + OUTAGE_GRACE_PERIOD).into()));
                 false
             }
         };
-        dependencies.findings.send_if_modified(|now| {
-            let has_changed = *now != problems;
-            *now = problems;
+        dependencies.findings.send_if_modified(|published_problems| {
+            let has_changed = *published_problems != problems;
+            *published_problems = problems;
             has_changed
         });
-        let cpu_pause = (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
-        match (self.retry_now, wrote) {
+        let cpu_pause = (started_at.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        match (self.retry_now, has_written) {
             (true, _) => CONFLICT_RETRY_DELAY,
             (false, true) => BATCH_INTERVAL.max(cpu_pause),
             (false, false) => cpu_pause,
@@ -127,26 +126,26 @@ impl NorthboundSynchronizer {
         if let Ok(snapshot) = northbound.snapshot() {
             self.desired.set_northd_release(snapshot.northd_release);
         }
-        let desired = self.desired_rows(view).await?;
-        self.reconciler.run_pass(&*northbound, desired, term).await
+        let desired_rows = self.desired_rows(view).await?;
+        self.reconciler.run_pass(&*northbound, desired_rows, term).await
     }
 
     async fn desired_rows(&mut self, view: &StateView) -> Result<Arc<Rows>, PassError> {
         if let Some(rows) = self.desired.cached_rows(view.version) {
             return Ok(rows);
         }
-        let mut desired = std::mem::replace(&mut self.desired, DesiredRowsCache::new(self.cluster_id));
+        let mut cache = std::mem::replace(&mut self.desired, DesiredRowsCache::new(self.cluster_id));
         let view = view.clone();
-        let look = basalt_runtime::spawn_blocking("topology", move || {
-            let rows = desired.compute_rows(&view);
-            (desired, rows)
+        let computation = basalt_runtime::spawn_blocking("topology", move || {
+            let rows = cache.compute_rows(&view);
+            (cache, rows)
         });
-        let (desired, rows) = look.await.map_err(|panicked| PassError::Plan(panicked.to_string()))?;
-        self.desired = desired;
+        let (cache, rows) = computation.await.map_err(|panic| PassError::Plan(panic.to_string()))?;
+        self.desired = cache;
         Ok(rows)
     }
 
-    /// Returns the database that is configured now.
+    /// Returns the database for these settings, and reconnects if they have changed.
     fn northbound(
         &mut self,
         dependencies: &Dependencies,
@@ -158,30 +157,30 @@ impl NorthboundSynchronizer {
                 // Rows written to another database say nothing about this one.
                 self.reconciler = Reconciler::new(self.cluster_id);
                 let northbound = dependencies.connect.open(&connection)?;
-                DatabaseLink { connection, northbound, snapshot_version: None }
+                OpenDatabase { connection, northbound, snapshot_version: None }
             }
         };
-        let seen = link.northbound.snapshot().ok().map(|snapshot| snapshot.version);
-        let link = self.link.insert(DatabaseLink { snapshot_version: seen, ..link });
+        let snapshot_version = link.northbound.snapshot().ok().map(|snapshot| snapshot.version);
+        let link = self.link.insert(OpenDatabase { snapshot_version, ..link });
         Ok(link.northbound.clone())
     }
 
-    fn record_pass_error(&mut self, stopped: &PassError, problems: &mut Findings) {
-        match stopped {
+    fn record_pass_error(&mut self, error: &PassError, problems: &mut Findings) {
+        match error {
             PassError::Conflict => {
                 tracing::debug!("the northbound database changed concurrently; trying again");
                 self.retry_now = true;
                 self.outage_since = None;
             }
-            // Either the state is behind, which resolves itself, or another writer used this cluster's name in the
-            // database, which an administrator has to know.
+            // For `Superseded`, either this member's state is behind, which resolves itself, or another writer has used
+            // this cluster's identity in the database, which an administrator must be told.
             PassError::Superseded { .. } | PassError::Plan(_) | PassError::Northbound(_) => {
-                let since = *self.outage_since.get_or_insert_with(|| {
-                    tracing::warn!(error = basalt_runtime::chain(stopped), "cannot reconcile OVN networks");
+                let outage_since = *self.outage_since.get_or_insert_with(|| {
+                    tracing::warn!(error = basalt_runtime::chain(error), "cannot reconcile OVN networks");
                     Instant::now()
                 });
-                if since.elapsed() >= OUTAGE_GRACE_PERIOD {
-                    problems.insert(unreachable_cause(), basalt_runtime::chain(stopped));
+                if outage_since.elapsed() >= OUTAGE_GRACE_PERIOD {
+                    problems.insert(unreachable_cause(), basalt_runtime::chain(error));
                 }
             }
         }
@@ -192,34 +191,40 @@ fn unreachable_cause() -> Cause {
     Cause { kind: Kind::NorthboundUnreachable, project: None, entity: "/1.0".into(), node: None }
 }
 
-fn update_metrics(dependencies: &Dependencies, pass: &PassReport) {
-    dependencies.metrics.transactions.inc_by(pass.transactions);
-    dependencies.metrics.refusals.inc_by(pass.refused.len() as u64);
-    for (fault, rows) in &pass.repairs {
-        tracing::info!(?fault, rows, "repaired logical network rows");
+fn update_metrics(dependencies: &Dependencies, report: &PassReport) {
+    dependencies.metrics.transactions.inc_by(report.transactions);
+    dependencies.metrics.refusals.inc_by(report.refused.len() as u64);
+    for (fault, row_count) in &report.repairs {
+        tracing::info!(?fault, rows = row_count, "repaired logical network rows");
         let counter = match fault {
             Fault::Missing => &dependencies.metrics.repairs.missing,
             Fault::Altered => &dependencies.metrics.repairs.altered,
             Fault::Reference => &dependencies.metrics.repairs.reference,
             Fault::Surplus => &dependencies.metrics.repairs.surplus,
         };
-        counter.inc_by(*rows);
+        counter.inc_by(*row_count);
     }
 }
 
 /// Adds a finding for each network that the database refused. Returns these networks.
-fn record_refusals(state: &ClusterState, refused: &RefusedTransaction, problems: &mut Findings) -> Refusals {
+fn record_refusals(
+    state: &ClusterState,
+    refused_transaction: &RefusedTransaction,
+    problems: &mut Findings,
+) -> Refusals {
     let mut refusals = Refusals::new();
-    for unit in &refused.units {
+    for unit in &refused_transaction.units {
+        // A unit is a group of rows that are written together. The unit of a network is named `net` plus the network's
+        // number.
         let number: Option<u32> = unit.strip_prefix("net").and_then(|text| text.parse().ok());
         let network = state.networks.values().find(|network| Some(network.number) == number);
         let entity = network.map_or_else(|| "/1.0".to_owned(), |network| format!("/1.0/networks/{}", network.name));
         let project = network.map(|network| network.project.clone()).filter(|project| !project.is_default());
         let cause = Cause { kind: Kind::NetworkFailure, project, entity, node: None };
-        if problems.insert(cause, refused.error.to_string()).is_none() {
-            tracing::warn!(unit, error = %refused.error, "the northbound database refused a network");
+        if problems.insert(cause, refused_transaction.error.to_string()).is_none() {
+            tracing::warn!(unit, error = %refused_transaction.error, "the northbound database refused a network");
         }
-        refusals.extend(network.map(|network| (network.id(), refused.error.to_string())));
+        refusals.extend(network.map(|network| (network.id(), refused_transaction.error.to_string())));
     }
     refusals
 }

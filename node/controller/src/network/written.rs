@@ -1,4 +1,5 @@
-//! Tracks which version of the replicated state the northbound database holds. Responses to clients wait for it.
+//! Tracks which version of the replicated state OVN's northbound database holds. The response to a change of a network
+//! waits until the database holds that change.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ struct Outcome {
     /// Last version that was written.
     version: Version,
     refusals: Refusals,
-    /// During an outage of the database: until when it is worth waiting for its end.
+    /// During an outage of the database, the time at which callers stop waiting.
     time_limit: Option<Instant>,
 }
 
 impl WrittenVersion {
-    /// Waits until the database holds `version`, except for the networks that it refused. `None` if it has been out of
-    /// reach for too long.
+    /// Waits until the database holds `version`, and returns the networks that it refused. Returns `None` if the
+    /// database has been unreachable for too long.
     pub async fn wait_for_version(&self, version: Version) -> Option<Refusals> {
         let mut outcomes = self.0.subscribe();
         loop {
@@ -36,7 +37,7 @@ impl WrittenVersion {
                 outcome.time_limit
             };
             match time_limit {
-                Some(end) => drop(timeout_at(end, outcomes.changed()).await.ok()?),
+                Some(deadline) => drop(timeout_at(deadline, outcomes.changed()).await.ok()?),
                 // The sender lives as long as this value, so this cannot fail.
                 None => drop(outcomes.changed().await),
             }
@@ -48,12 +49,13 @@ impl WrittenVersion {
         self.0.send_replace(Outcome { version, refusals, time_limit: None });
     }
 
-    /// Records a pass that did not complete; `time_limit` if the database is out of reach.
+    /// Records a pass that did not complete. If the database is unreachable, `time_limit` is the time at which callers
+    /// stop waiting.
     pub(super) fn record_interrupted_pass(&self, time_limit: Option<Instant>) {
         self.0.send_modify(|outcome| outcome.time_limit = time_limit);
     }
 
-    /// Forgets everything: another member writes from now on.
+    /// Discards the outcome when this member's leadership ends.
     pub(super) fn reset(&self) {
         self.0.send_replace(Outcome::default());
     }
