@@ -5,8 +5,9 @@
 //!                '--> groups at its provider --^
 //! ```
 //!
-//! **Invariants.** Pure, like the rest of the state. Identities name only groups that exist, and groups only projects
-//! that exist. There is no deny rule: rights are the union of what is granted.
+//! **Invariants.** Pure, like the rest of the state. Identities refer only to existing groups, and groups only to
+//! existing projects. There is no deny rule: rights are the union of what is granted.
+//! \n A need is a right that an API route requires. The provider is the OpenID Connect identity provider.
 //!
 //! **Failure.** A refused command changes nothing.
 
@@ -51,15 +52,18 @@ impl Access {
 
     /// Describes every invariant that is violated.
     pub fn violations(&self, facts: &dyn ClusterFacts) -> Vec<String> {
-        let of_identities = self.identities.values().flat_map(|identity| &identity.groups);
-        let referenced_groups = of_identities.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
-        let groups =
+        let identity_groups = self.identities.values().flat_map(|identity| &identity.groups);
+        let referenced_groups =
+            identity_groups.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
+        let missing_groups =
             referenced_groups.filter(|name| !self.groups.contains_key(*name)).map(|name| format!("no group {name}"));
-        let granted = self.groups.values().flat_map(|group| &group.permissions).filter_map(|p| p.project.as_ref());
-        let projects = granted.filter(|name| !facts.has_project(name)).map(|name| format!("no project {name}"));
+        let referenced_projects =
+            self.groups.values().flat_map(|group| &group.permissions).filter_map(|p| p.project.as_ref());
+        let missing_projects =
+            referenced_projects.filter(|name| !facts.has_project(name)).map(|name| format!("no project {name}"));
         let missing_creators =
             self.identities.values().filter_map(Identity::creator).filter(|id| !self.has_identity(id, facts));
-        groups.chain(projects).chain(missing_creators.map(|id| format!("no identity {id}"))).collect()
+        missing_groups.chain(missing_projects).chain(missing_creators.map(|id| format!("no identity {id}"))).collect()
     }
 }
 
@@ -76,7 +80,7 @@ pub trait ClusterFacts {
     /// Whether a token for adding a certificate has this id.
     fn has_trust_token(&self, id: &str) -> bool;
 
-    /// Whether this is the issuer of the identity provider that is configured.
+    /// Whether `issuer` is the issuer of the configured identity provider.
     fn is_issuer(&self, issuer: &str) -> bool;
 }
 

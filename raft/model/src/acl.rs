@@ -44,7 +44,8 @@ pub struct Acl {
     /// Project that owns the list.
     #[serde(default = "ProjectName::default_project", skip_serializing_if = "ProjectName::is_default")]
     pub project: ProjectName,
-    /// Number that names the list in northbound rows (`basalt_acl{number}`). Assigned by apply and never reused.
+    /// Number that names the list in the OVN northbound database (`basalt_acl{number}`). Assigned by apply and never
+    /// reused.
     pub number: u32,
     pub description: String,
     /// `user.*` only.
@@ -81,20 +82,20 @@ impl Acl {
     pub fn ovn_only_field(&self) -> Option<String> {
         let is_ovn_only = |s: &Subject| !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_));
         let lists = [("ingress", Direction::Ingress, &self.ingress), ("egress", Direction::Egress, &self.egress)];
-        lists.into_iter().find_map(|(list, direction, rules)| {
-            rules.iter().enumerate().find_map(|(at, rule)| {
-                let terms = parse_rule(rule, direction).ok()?;
-                let sides = [("source", terms.sources), ("destination", terms.destinations)];
+        lists.into_iter().find_map(|(list_name, direction, rules)| {
+            rules.iter().enumerate().find_map(|(index, rule)| {
+                let parsed_rule = parse_rule(rule, direction).ok()?;
+                let sides = [("source", parsed_rule.sources), ("destination", parsed_rule.destinations)];
                 let (side, _) = sides.into_iter().find(|(_, subjects)| subjects.iter().any(is_ovn_only))?;
-                Some(format!("{list}[{at}].{side}"))
+                Some(format!("{list_name}[{index}].{side}"))
             })
         })
     }
 
     /// Returns the sources and destinations of all rules.
     pub fn subjects(&self) -> Vec<Subject> {
-        let terms = self.rules().filter_map(|(direction, rule)| parse_rule(rule, direction).ok());
-        terms.flat_map(|terms| terms.sources.into_iter().chain(terms.destinations)).collect()
+        let parsed_rules = self.rules().filter_map(|(direction, rule)| parse_rule(rule, direction).ok());
+        parsed_rules.flat_map(|rule| rule.sources.into_iter().chain(rule.destinations)).collect()
     }
 }
 
@@ -140,33 +141,40 @@ pub struct ParsedRule {
 impl ParsedRule {
     /// Replaces address sets of the project with their addresses. An empty set stays in the list and matches nothing.
     pub fn expand_address_sets(self, state: &ClusterState, project: &ProjectName) -> Self {
-        let one = |subject: Subject| {
+        let expand_subject = |subject: Subject| {
             let Subject::Set(name) = &subject else { return vec![subject] };
             let id = InProject { project: project.clone(), name: name.clone() };
             let nets = state.address_sets.get(&id).map(AddressSet::nets).unwrap_or_default();
             if nets.is_empty() { vec![subject] } else { nets.into_iter().map(Subject::Net).collect() }
         };
-        let all = |subjects: Vec<Subject>| subjects.into_iter().flat_map(one).collect();
-        ParsedRule { sources: all(self.sources), destinations: all(self.destinations), protocol: self.protocol }
+        let expand_all = |subjects: Vec<Subject>| subjects.into_iter().flat_map(expand_subject).collect();
+        ParsedRule {
+            sources: expand_all(self.sources),
+            destinations: expand_all(self.destinations),
+            protocol: self.protocol,
+        }
     }
 }
 
 /// Parses a rule. An error names the field that is invalid, or that contradicts another.
 pub fn parse_rule(rule: &Rule, direction: Direction) -> Result<ParsedRule, InvalidKey> {
     let protocol = parse_protocol(rule)?;
-    let near_side_error = "only addresses and address sets: lists and @ subjects are for the other end";
-    let side = |field: &str, text: &str, far: bool| -> Result<Vec<Subject>, InvalidKey> {
-        let all = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let all = all.map(|part| parse_subject(part).map_err(|why| field_error(field, why)));
-        let all: Vec<Subject> = all.collect::<Result<_, _>>()?;
-        if all.iter().any(|s| !far && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_))) {
-            Err(field_error(field, near_side_error))
+    let local_side_error = "only addresses and address sets: lists and @ subjects are for the other end";
+    let parse_side = |field: &str, text: &str, is_remote_side: bool| -> Result<Vec<Subject>, InvalidKey> {
+        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        let results = parts.map(|part| parse_subject(part).map_err(|why| field_error(field, why)));
+        let subjects: Vec<Subject> = results.collect::<Result<_, _>>()?;
+        if subjects
+            .iter()
+            .any(|s| !is_remote_side && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_)))
+        {
+            Err(field_error(field, local_side_error))
         } else {
-            Ok(all)
+            Ok(subjects)
         }
     };
-    let sources = side("source", &rule.source, direction == Direction::Ingress)?;
-    let destinations = side("destination", &rule.destination, direction == Direction::Egress)?;
+    let sources = parse_side("source", &rule.source, direction == Direction::Ingress)?;
+    let destinations = parse_side("destination", &rule.destination, direction == Direction::Egress)?;
     check_common_family(&sources, &destinations, &protocol)?;
     Ok(ParsedRule { sources, destinations, protocol })
 }
@@ -222,17 +230,18 @@ fn is_ipv4_subject(subject: &Subject) -> Option<bool> {
 /// Checks that source, destination and protocol share an address family. A packet has only one, so the rule could not
 /// match anything otherwise.
 fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: &Protocol) -> Result<(), InvalidKey> {
-    let has_family = |subjects: &[Subject], v4: bool| {
-        subjects.is_empty() || subjects.iter().any(|s| is_ipv4_subject(s).is_none_or(|of| of == v4))
+    let has_family = |subjects: &[Subject], is_ipv4: bool| {
+        subjects.is_empty()
+            || subjects.iter().any(|s| is_ipv4_subject(s).is_none_or(|is_subject_ipv4| is_subject_ipv4 == is_ipv4))
     };
-    let protocol_allows = |v4: bool| match protocol {
-        Protocol::Icmp4(..) => v4,
-        Protocol::Icmp6(..) => !v4,
+    let protocol_allows = |is_ipv4: bool| match protocol {
+        Protocol::Icmp4(..) => is_ipv4,
+        Protocol::Icmp6(..) => !is_ipv4,
         Protocol::Any | Protocol::Tcp(..) | Protocol::Udp(..) => true,
     };
     match [true, false]
         .into_iter()
-        .any(|v4| protocol_allows(v4) && has_family(sources, v4) && has_family(destinations, v4))
+        .any(|is_ipv4| protocol_allows(is_ipv4) && has_family(sources, is_ipv4) && has_family(destinations, is_ipv4))
     {
         true => Ok(()),
         false if sources.is_empty() || destinations.is_empty() => {
@@ -244,44 +253,52 @@ fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: 
 }
 
 fn parse_protocol(rule: &Rule) -> Result<Protocol, InvalidKey> {
-    let ports = |field: &str, text: &str| match text {
+    let parse_port_field = |field: &str, text: &str| match text {
         "" => Ok(Vec::new()),
         text => parse_ports(text).map_err(|why| field_error(field, why)),
     };
-    let number = |field: &str, text: &str| match text {
+    let parse_number_field = |field: &str, text: &str| match text {
         "" => Ok(None),
         text => {
             text.parse::<u8>().map(Some).map_err(|_| field_error(field, format!("{text:?} is not a number up to 255")))
         }
     };
-    let from = &rule.source_port;
-    let to = &rule.destination_port;
-    let kind = &rule.icmp_type;
-    let code = &rule.icmp_code;
-    let check_unset = |fields: [(&str, &String); 2], of: &str| match fields.iter().find(|(_, text)| !text.is_empty()) {
-        Some((field, _)) => Err(field_error(field, format!("is only for {of}"))),
-        None => Ok(()),
-    };
-    let no_ports = || check_unset([("source_port", from), ("destination_port", to)], "tcp and udp");
-    let no_icmp = || check_unset([("icmp_type", kind), ("icmp_code", code)], "icmp4 and icmp6");
-    let icmp = || {
-        no_ports()?;
-        match (number("icmp_type", kind)?, number("icmp_code", code)?) {
+    let source_ports = &rule.source_port;
+    let destination_ports = &rule.destination_port;
+    let icmp_type = &rule.icmp_type;
+    let icmp_code = &rule.icmp_code;
+    let check_unset =
+        |fields: [(&str, &String); 2], protocols: &str| match fields.iter().find(|(_, text)| !text.is_empty()) {
+            Some((field, _)) => Err(field_error(field, format!("is only for {protocols}"))),
+            None => Ok(()),
+        };
+    let check_no_ports =
+        || check_unset([("source_port", source_ports), ("destination_port", destination_ports)], "tcp and udp");
+    let check_no_icmp = || check_unset([("icmp_type", icmp_type), ("icmp_code", icmp_code)], "icmp4 and icmp6");
+    let parse_icmp = || {
+        check_no_ports()?;
+        match (parse_number_field("icmp_type", icmp_type)?, parse_number_field("icmp_code", icmp_code)?) {
             (None, Some(_)) => Err(field_error("icmp_code", "needs icmp_type")),
-            both => Ok(both),
+            type_and_code => Ok(type_and_code),
         }
     };
     match rule.protocol.as_str() {
-        "" => no_ports().and_then(|()| no_icmp()).map(|()| Protocol::Any),
-        "icmp4" => icmp().map(|(kind, code)| Protocol::Icmp4(kind, code)),
-        "icmp6" => icmp().map(|(kind, code)| Protocol::Icmp6(kind, code)),
+        "" => check_no_ports().and_then(|()| check_no_icmp()).map(|()| Protocol::Any),
+        "icmp4" => parse_icmp().map(|(icmp_type, icmp_code)| Protocol::Icmp4(icmp_type, icmp_code)),
+        "icmp6" => parse_icmp().map(|(icmp_type, icmp_code)| Protocol::Icmp6(icmp_type, icmp_code)),
         "tcp" => {
-            no_icmp()?;
-            Ok(Protocol::Tcp(ports("source_port", from)?, ports("destination_port", to)?))
+            check_no_icmp()?;
+            Ok(Protocol::Tcp(
+                parse_port_field("source_port", source_ports)?,
+                parse_port_field("destination_port", destination_ports)?,
+            ))
         }
         "udp" => {
-            no_icmp()?;
-            Ok(Protocol::Udp(ports("source_port", from)?, ports("destination_port", to)?))
+            check_no_icmp()?;
+            Ok(Protocol::Udp(
+                parse_port_field("source_port", source_ports)?,
+                parse_port_field("destination_port", destination_ports)?,
+            ))
         }
         other => Err(field_error("protocol", format!("{other:?} is not one of icmp4, icmp6, tcp, udp"))),
     }

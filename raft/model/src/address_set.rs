@@ -24,7 +24,8 @@ pub struct AddressSet {
     /// Project that owns the set.
     #[serde(default = "ProjectName::default_project", skip_serializing_if = "ProjectName::is_default")]
     pub project: ProjectName,
-    /// Number that names the set in northbound rows (`basalt_set{number}_...`). Assigned by apply and never reused.
+    /// Number that names the set in the OVN northbound database (`basalt_set{number}_...`). Assigned by apply and never
+    /// reused.
     pub number: u32,
     pub description: String,
     /// `user.*` only.
@@ -61,17 +62,17 @@ fn parse_net(text: &str) -> Option<IpNet> {
 
 /// Checks the configuration and the addresses of a set. An error names the invalid key or field.
 pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
-    if let Err(wrong) = keys::validate(keys::address_set::TABLE, &set.config, level)
-        && let Some(first) = wrong.into_iter().next()
+    if let Err(errors) = keys::validate(keys::address_set::TABLE, &set.config, level)
+        && let Some(first_error) = errors.into_iter().next()
     {
-        return Err(InvalidKey { key: format!("config.{}", first.key), why: first.why });
+        return Err(InvalidKey { key: format!("config.{}", first_error.key), why: first_error.why });
     }
-    let mut seen = BTreeSet::new();
-    for (at, text) in set.addresses.iter().enumerate() {
-        let bad = |why: String| InvalidKey { key: format!("addresses[{at}]"), why };
-        let net = parse_net(text).ok_or_else(|| bad(format!("{text:?} is not an address or a network")))?;
-        if !seen.insert(net) {
-            return Err(bad(format!("{text} is there twice")));
+    let mut unique_nets = BTreeSet::new();
+    for (index, text) in set.addresses.iter().enumerate() {
+        let invalid_address = |why: String| InvalidKey { key: format!("addresses[{index}]"), why };
+        let net = parse_net(text).ok_or_else(|| invalid_address(format!("{text:?} is not an address or a network")))?;
+        if !unique_nets.insert(net) {
+            return Err(invalid_address(format!("{text} is there twice")));
         }
     }
     Ok(())
@@ -143,9 +144,9 @@ impl Change for AddressSetCommand {
 fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
     let id = set.id();
     state.check_has_own_networks(&set.project, "network address sets")?;
-    let found = state.address_sets.get(&id);
-    let generation = next_generation(OBJECT_TYPE, &set.name, found.map(|s| s.generation), expect)?;
-    let number = found.map_or(state.address_sets_numbered + 1, |found| found.number);
+    let existing_set = state.address_sets.get(&id);
+    let generation = next_generation(OBJECT_TYPE, &set.name, existing_set.map(|s| s.generation), expect)?;
+    let number = existing_set.map_or(state.address_sets_numbered + 1, |existing_set| existing_set.number);
     check(set, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
     state.address_sets_numbered = state.address_sets_numbered.max(number);
     state.address_sets.insert(id, AddressSet { number, generation, ..set.clone() });

@@ -1,4 +1,4 @@
-//! Applies commands to the state. Apply only validates the choices in a command; it never makes any.
+//! Applies commands to the state. The proposer makes all decisions, such as placement; apply only validates them.
 //!
 //! Each kind of object has one file with its implementation of `Change`; for small kinds, that is next to the record
 //! type. Each handler checks everything before it changes anything, so a refused command leaves the state unchanged.
@@ -54,17 +54,18 @@ use crate::{ClusterState, Command, Rejected, Version};
 /// Result of an applied command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// Position in the log; filled in by the code that runs the log.
+    /// Index of the command in the Raft log, filled in by the caller.
     pub version: Version,
 }
 
 impl ClusterState {
     /// Applies one command. The result depends only on the state and the command. A refused command changes nothing.
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
-        let before = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
+        let old_state = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
-        if let Some(before) = before {
-            volume::shared::assign_to_instance_members(self, &before).inspect_err(|_| self.clone_from(&before))?;
+        if let Some(old_state) = old_state {
+            volume::shared::assign_to_instance_members(self, &old_state)
+                .inspect_err(|_| self.clone_from(&old_state))?;
         }
         snapshot_group::propagate_stages(self);
         Ok(())
@@ -80,13 +81,13 @@ impl ClusterState {
             Scope::Nothing => change.apply(self),
             scope => {
                 // Limits apply to the state after the change; a refused change must be undone completely.
-                let before = self.clone();
+                let old_state = self.clone();
                 let outcome = change.apply(self).and_then(|()| {
-                    limits::record_retained(&before, self, &scope);
-                    limits::check(&before, self, &scope)
+                    limits::record_retained(&old_state, self, &scope);
+                    limits::check(&old_state, self, &scope)
                 });
                 if outcome.is_err() {
-                    *self = before;
+                    *self = old_state;
                 }
                 outcome
             }

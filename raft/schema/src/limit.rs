@@ -5,8 +5,8 @@
 
 /// Parses a size in bytes.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, suffix) = text.split_at(digits);
+    let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (number, suffix) = text.split_at(digit_count);
     let number: u64 = number.parse().map_err(|_| format!("{text:?} is not a size: it needs a whole number"))?;
     let factor: u64 = match suffix {
         "" | "B" => 1,
@@ -32,8 +32,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 
 /// Parses a rate in bits per second, from 1 kbit to 100 Gbit: the range supported for an interface.
 pub fn parse_rate(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, suffix) = text.split_at(digits);
+    let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (number, suffix) = text.split_at(digit_count);
     let number: u64 = number.parse().map_err(|_| format!("{text:?} is not a rate such as 100Mbit"))?;
     let factor: u64 = match suffix {
         "" | "bit" => 1,
@@ -86,7 +86,7 @@ pub enum Cpu {
 
 /// Parses `limits.cpu`: `2`, `0-3`, `0,2,4-5`. A single number is a count; pin one CPU with `3-3`.
 pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
-    let bad = || format!("{text:?} is neither a count nor a set of CPUs such as 0-3 or 0,2");
+    let invalid = || format!("{text:?} is neither a count nor a set of CPUs such as 0-3 or 0,2");
     if let Ok(count) = text.parse::<u32>() {
         return match count {
             0 => Err("must be at least 1".into()),
@@ -96,10 +96,10 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     let mut set = std::collections::BTreeSet::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let first: u32 = first.parse().map_err(|_| bad())?;
-        let last: u32 = last.parse().map_err(|_| bad())?;
+        let first: u32 = first.parse().map_err(|_| invalid())?;
+        let last: u32 = last.parse().map_err(|_| invalid())?;
         if first > last || last > 4095 {
-            return Err(bad());
+            return Err(invalid());
         }
         set.extend(first..=last);
     }
@@ -110,9 +110,9 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
 /// guest OS does not finish booting.
 const PROCESSORS_PER_CPU: u32 = 4;
 
-/// Returns the most CPUs with which a virtual machine can start on a member that has `cpus`.
-pub fn max_processors(cpus: u32) -> u32 {
-    cpus.saturating_mul(PROCESSORS_PER_CPU)
+/// Returns the maximum number of vCPUs with which a VM can start on a member that has `host_cpus` CPUs.
+pub fn max_processors(host_cpus: u32) -> u32 {
+    host_cpus.saturating_mul(PROCESSORS_PER_CPU)
 }
 
 /// `limits.cpu.allowance`.
@@ -126,22 +126,22 @@ pub enum Allowance {
 
 /// Parses `limits.cpu.allowance`: `50%` or `25ms/100ms`.
 pub fn parse_allowance(text: &str) -> Result<Allowance, String> {
-    let bad = || format!("{text:?} is neither a share such as 50% nor a quota such as 25ms/100ms");
+    let invalid = || format!("{text:?} is neither a share such as 50% nor a quota such as 25ms/100ms");
     if let Some(percent) = text.strip_suffix('%') {
         return match percent.parse() {
             Ok(percent @ 1..=100) => Ok(Allowance::Percent(percent)),
-            Ok(_) | Err(_) => Err(bad()),
+            Ok(_) | Err(_) => Err(invalid()),
         };
     }
-    let (run, each) = text.split_once('/').ok_or_else(bad)?;
-    let ms = |t: &str| t.strip_suffix("ms").and_then(|n| n.parse::<u64>().ok()).ok_or_else(bad);
-    let run = ms(run)?;
-    let each = ms(each)?;
+    let (quota_ms, period_ms) = text.split_once('/').ok_or_else(invalid)?;
+    let parse_ms = |t: &str| t.strip_suffix("ms").and_then(|n| n.parse::<u64>().ok()).ok_or_else(invalid);
+    let quota_ms = parse_ms(quota_ms)?;
+    let period_ms = parse_ms(period_ms)?;
     // The kernel accepts periods from 1 ms to 1 s, and quotas of at least 1 ms.
-    if run >= 1 && (1..=1000).contains(&each) && run <= each * 4096 {
-        Ok(Allowance::Quota(run * 1000, each * 1000))
+    if quota_ms >= 1 && (1..=1000).contains(&period_ms) && quota_ms <= period_ms * 4096 {
+        Ok(Allowance::Quota(quota_ms * 1000, period_ms * 1000))
     } else {
-        Err(bad())
+        Err(invalid())
     }
 }
 
@@ -154,11 +154,11 @@ pub enum Memory {
 }
 
 impl Memory {
-    /// Returns the size in bytes on a host with `host` bytes of memory.
-    pub fn on_host(self, host: u64) -> u64 {
+    /// Returns the size in bytes on a host with `host_bytes` of memory.
+    pub fn on_host(self, host_bytes: u64) -> u64 {
         match self {
             Memory::Bytes(bytes) => bytes,
-            Memory::Percent(percent) => host / 100 * u64::from(percent),
+            Memory::Percent(percent) => host_bytes / 100 * u64::from(percent),
         }
     }
 }

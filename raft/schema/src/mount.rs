@@ -1,6 +1,6 @@
 //! Per-mount options of mount(8), which do not affect other mounts of the same file system.
 
-/// One option. Options that would lift a restriction of the host are left out.
+/// A mount option. Options that would lift a restriction of the host are not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MountFlag {
     NoAtime,
@@ -48,11 +48,11 @@ impl MountFlag {
 
 /// Parses a list such as `noexec,nosuid`. Returns each option once, sorted.
 pub fn parse_flags(text: &str) -> Result<Vec<MountFlag>, String> {
-    let flag = |word: &str| {
-        let known = MountFlag::ALL.into_iter().find(|flag| flag.as_str() == word);
-        known.ok_or_else(|| format!("{word:?} is not one of {}", MountFlag::ALL.map(MountFlag::as_str).join(", ")))
+    let parse_flag = |word: &str| {
+        let flag = MountFlag::ALL.into_iter().find(|flag| flag.as_str() == word);
+        flag.ok_or_else(|| format!("{word:?} is not one of {}", MountFlag::ALL.map(MountFlag::as_str).join(", ")))
     };
-    let mut flags = text.split(',').map(|word| flag(word.trim())).collect::<Result<Vec<_>, _>>()?;
+    let mut flags = text.split(',').map(|word| parse_flag(word.trim())).collect::<Result<Vec<_>, _>>()?;
     flags.sort_unstable();
     flags.dedup();
     Ok(flags)

@@ -45,6 +45,7 @@ pub struct Schedule {
     pub at_start: bool,
 }
 
+/// The values that each of the five fields of a cron expression matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Fields {
     minutes: BTreeSet<u8>,
@@ -61,11 +62,11 @@ impl Schedule {
     /// of a field, except between aliases.
     pub fn parse(text: &str) -> Result<Schedule, String> {
         let mut schedule = Schedule { parts: Vec::new(), at_start: false };
-        for one in text.split(", ").map(str::trim) {
-            if one.starts_with('@') {
-                one.split(',').try_for_each(|alias| schedule.add_alias(alias.trim()))?
+        for expression in text.split(", ").map(str::trim) {
+            if expression.starts_with('@') {
+                expression.split(',').try_for_each(|alias| schedule.add_alias(alias.trim()))?
             } else {
-                schedule.parts.push(parse_fields(one)?)
+                schedule.parts.push(parse_fields(expression)?)
             }
         }
         Ok(schedule)
@@ -75,13 +76,13 @@ impl Schedule {
         match alias.to_ascii_lowercase().as_str() {
             STARTUP => self.at_start = true,
             NEVER => {}
-            word => match ALIASES.iter().find(|(known, _)| *known == word) {
+            word => match ALIASES.iter().find(|(name, _)| *name == word) {
                 Some((_, cron)) => self.parts.push(parse_fields(cron)?),
                 None => {
-                    let known: Vec<&str> = ALIASES.iter().map(|(known, _)| *known).collect();
+                    let names: Vec<&str> = ALIASES.iter().map(|(name, _)| *name).collect();
                     return Err(format!(
                         "{alias:?} is not one of {}; snapshots of instances also have {STARTUP} and {NEVER}",
-                        known.join(", ")
+                        names.join(", ")
                     ));
                 }
             },
@@ -92,11 +93,11 @@ impl Schedule {
     /// Returns the feature level from which all members can read a valid schedule.
     pub fn since(text: &str) -> u32 {
         let aliases = || text.split(',').map(str::trim);
-        let is_old = |word: &str| ALIASES.iter().any(|(alias, _)| *alias == word);
-        let is_new = |char: char| char.is_ascii_alphabetic() || char == '?';
+        let is_basic_alias = |word: &str| ALIASES.iter().any(|(alias, _)| *alias == word);
+        let is_extended_syntax = |char: char| char.is_ascii_alphabetic() || char == '?';
         match text.contains('@') {
-            true if aliases().all(is_old) => 0,
-            false if !text.contains(", ") && !text.contains(is_new) => 0,
+            true if aliases().all(is_basic_alias) => 0,
+            false if !text.contains(", ") && !text.contains(is_extended_syntax) => 0,
             true | false => LEVEL_9,
         }
     }
@@ -107,17 +108,21 @@ impl Schedule {
     }
 
     /// Whether the schedule matches this minute.
-    pub fn matches(&self, at: Minute) -> bool {
-        self.parts.iter().any(|fields| fields.matches(at))
+    pub fn matches(&self, time: Minute) -> bool {
+        self.parts.iter().any(|fields| fields.matches(time))
     }
 }
 
 impl Fields {
-    fn matches(&self, at: Minute) -> bool {
-        let day = self.days.contains(&at.day);
-        let weekday = self.weekdays.contains(&at.weekday);
-        let date = if self.matches_day_or_weekday { day || weekday } else { day && weekday };
-        date && self.minutes.contains(&at.minute) && self.hours.contains(&at.hour) && self.months.contains(&at.month)
+    fn matches(&self, time: Minute) -> bool {
+        let matches_day = self.days.contains(&time.day);
+        let matches_weekday = self.weekdays.contains(&time.weekday);
+        let matches_date =
+            if self.matches_day_or_weekday { matches_day || matches_weekday } else { matches_day && matches_weekday };
+        matches_date
+            && self.minutes.contains(&time.minute)
+            && self.hours.contains(&time.hour)
+            && self.months.contains(&time.month)
     }
 }
 
@@ -144,30 +149,30 @@ fn parse_fields(text: &str) -> Result<Fields, String> {
 /// Parses one cron field: a list of `*`, `?` (the same), `7` or `1-5`, each with an optional step such as `/2`. `names`
 /// are the names of the numbers from `first` on.
 fn parse_field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
-    let bad = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
-    let mut all = BTreeSet::new();
+    let invalid = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
+    let mut values = BTreeSet::new();
     for part in text.split(',') {
         let (range, step) = match part.split_once('/') {
-            Some((range, step)) => (range, step.parse::<u8>().ok().filter(|step| *step > 0).ok_or_else(bad)?),
+            Some((range, step)) => (range, step.parse::<u8>().ok().filter(|step| *step > 0).ok_or_else(invalid)?),
             None => (part, 1),
         };
-        let number = |text: &str| {
-            let named = names.iter().zip(first..).find(|(name, _)| name.eq_ignore_ascii_case(text));
-            let found = named.map(|(_, number)| number).or_else(|| text.parse().ok());
-            found.filter(|number| (first..=last).contains(number)).ok_or_else(bad)
+        let parse_value = |text: &str| {
+            let name_match = names.iter().zip(first..).find(|(name, _)| name.eq_ignore_ascii_case(text));
+            let value = name_match.map(|(_, number)| number).or_else(|| text.parse().ok());
+            value.filter(|number| (first..=last).contains(number)).ok_or_else(invalid)
         };
-        let (from, to) = match (range, range.split_once('-')) {
+        let (start, end) = match (range, range.split_once('-')) {
             ("*" | "?", _) => (first, last),
-            (_, Some((from, to))) => (number(from)?, number(to)?),
-            (one, None) if part.contains('/') => (number(one)?, last),
-            (one, None) => (number(one)?, number(one)?),
+            (_, Some((start, end))) => (parse_value(start)?, parse_value(end)?),
+            (value, None) if part.contains('/') => (parse_value(value)?, last),
+            (value, None) => (parse_value(value)?, parse_value(value)?),
         };
-        if from > to {
+        if start > end {
             return Err(format!("{range:?} ends before it begins"));
         }
-        all.extend((from..=to).step_by(usize::from(step)));
+        values.extend((start..=end).step_by(usize::from(step)));
     }
-    Ok(all)
+    Ok(values)
 }
 
 #[cfg(test)]

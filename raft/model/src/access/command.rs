@@ -43,7 +43,8 @@ pub enum AccessCommand {
     },
     /// Removes an identity with its logins and tokens. A certificate is removed from the trust store instead.
     RemoveIdentity(IdentityId),
-    /// Adds a provider's user without any group, or updates its name and its groups at the provider.
+    /// Records that a user of the identity provider was authenticated: adds the user without any group, or updates the
+    /// user's name and provider groups.
     SeenAtProvider {
         id: String,
         name: String,

@@ -23,7 +23,7 @@ pub struct Group {
     pub generation: Generation,
 }
 
-/// Groups that the members of a group at the identity provider belong to.
+/// Mapping of a group at the identity provider to the local groups that its users belong to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderGroup {
     pub groups: BTreeSet<AuthGroupName>,
@@ -36,12 +36,12 @@ fn rename<K: Ord + Clone + std::fmt::Display, V: Clone>(
     name: &K,
     to: &K,
 ) -> Outcome {
-    let found = table.get(name).cloned().ok_or_else(|| not_found(object_type, name))?;
+    let record = table.get(name).cloned().ok_or_else(|| not_found(object_type, name))?;
     if table.contains_key(to) {
         return Err(already_exists(object_type, to));
     }
     table.remove(name);
-    table.insert(to.clone(), found);
+    table.insert(to.clone(), record);
     Ok(())
 }
 
@@ -82,7 +82,7 @@ impl Access {
             None if self.groups.remove(name) => {}
             None => return Err(not_found("group", name)),
         }
-        let replace = |groups: &mut BTreeSet<AuthGroupName>, generation: &mut Generation| {
+        let replace_group = |groups: &mut BTreeSet<AuthGroupName>, generation: &mut Generation| {
             groups.remove(name);
             groups.extend(to.cloned());
             *generation = generation.next();
@@ -90,12 +90,12 @@ impl Access {
         update_matching(
             &mut self.identities,
             |i| i.groups.contains(name),
-            |i| replace(&mut i.groups, &mut i.generation),
+            |i| replace_group(&mut i.groups, &mut i.generation),
         );
         update_matching(
             &mut self.provider_groups,
             |m| m.groups.contains(name),
-            |m| replace(&mut m.groups, &mut m.generation),
+            |m| replace_group(&mut m.groups, &mut m.generation),
         );
         Ok(())
     }
@@ -103,15 +103,15 @@ impl Access {
     /// Moves the permissions on a project to its new name, or removes them.
     pub fn replace_project(&mut self, name: &ProjectName, to: Option<&ProjectName>) {
         let is_on_project = |permission: &Permission| permission.project.as_ref() == Some(name);
-        let moved = |permission: &Permission| match is_on_project(permission) {
+        let rename_or_drop = |permission: &Permission| match is_on_project(permission) {
             true => to.map(|to| Permission { project: Some(to.clone()), role: permission.role }),
             false => Some(permission.clone()),
         };
-        let replace = |group: &mut Group| {
-            group.permissions = group.permissions.iter().filter_map(moved).collect();
+        let update_group = |group: &mut Group| {
+            group.permissions = group.permissions.iter().filter_map(rename_or_drop).collect();
             group.generation = group.generation.next();
         };
-        update_matching(&mut self.groups, |group| group.permissions.iter().any(is_on_project), replace);
+        update_matching(&mut self.groups, |group| group.permissions.iter().any(is_on_project), update_group);
     }
 
     pub(crate) fn put_provider_group(

@@ -63,7 +63,7 @@ impl fmt::Display for IdentityId {
     }
 }
 
-/// Record of an identity. A certificate has one only after it was given groups or was disabled.
+/// Record of an identity. A certificate has a record only after it was assigned groups or was disabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub id: IdentityId,
@@ -119,7 +119,7 @@ pub struct Local {
     /// `None` until the user has chosen a password.
     pub password_hash: Option<Secret>,
     pub totp_secret: Option<Secret>,
-    /// Time step of the last code that was accepted.
+    /// TOTP time step of the last accepted code.
     pub last_step: u64,
     /// SHA-256 of the recovery codes that are unused.
     pub recovery_codes: BTreeSet<Fingerprint>,
@@ -156,7 +156,7 @@ pub(crate) fn check_text(field: &str, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Applies `change` to each record that `matches`.
+/// Applies `change` to each record for which `matches` returns true.
 pub(crate) fn update_matching<K: Ord + Clone, V: Clone>(
     table: &mut Table<K, V>,
     matches: impl Fn(&V) -> bool,
@@ -190,16 +190,16 @@ impl Access {
             return Err(not_found("certificate", &id.id));
         }
         let needs_unique_name = matches!(id.method, Method::Local | Method::Bearer);
-        let same_name = |other: &Identity| other.id.method == id.method && other.name == identity.name;
-        if self.identities.contains_key(id) || needs_unique_name && self.identities.values().any(same_name) {
+        let has_same_name = |other: &Identity| other.id.method == id.method && other.name == identity.name;
+        if self.identities.contains_key(id) || needs_unique_name && self.identities.values().any(has_same_name) {
             return Err(already_exists("identity", format!("{}/{}", id.method.as_str(), identity.name)));
         }
         self.check_groups(&identity.groups)?;
-        if let Some(maker) = identity.creator().filter(|maker| !self.has_identity(maker, facts)) {
-            return Err(not_found("identity", maker));
+        if let Some(creator) = identity.creator().filter(|creator| !self.has_identity(creator, facts)) {
+            return Err(not_found("identity", creator));
         }
-        let makers = std::iter::successors(identity.creator(), |maker| self.identities.get(*maker)?.creator());
-        if makers.count() > MAX_TOKEN_CHAIN {
+        let creators = std::iter::successors(identity.creator(), |creator| self.identities.get(*creator)?.creator());
+        if creators.count() > MAX_TOKEN_CHAIN {
             return Err(invalid("token", format!("at most {MAX_TOKEN_CHAIN} tokens can descend from each other")));
         }
         self.identities.insert(id.clone(), Identity { generation: Generation(1), ..identity.clone() });
@@ -239,44 +239,45 @@ impl Access {
     }
 
     /// Passes the groups and tokens of a certificate, or of a pending one, to the certificate that replaces it.
-    pub fn replace_certificate(&mut self, old: impl ToString, new: &Fingerprint) {
-        let old = IdentityId::new(Method::Tls, old);
-        let new = IdentityId::new(Method::Tls, new);
-        if let Some(identity) = self.identities.get(&old).cloned() {
-            self.identities.insert(new.clone(), Identity { id: new.clone(), ..identity });
+    pub fn replace_certificate(&mut self, old_id: impl ToString, new_id: &Fingerprint) {
+        let old_id = IdentityId::new(Method::Tls, old_id);
+        let new_id = IdentityId::new(Method::Tls, new_id);
+        if let Some(identity) = self.identities.get(&old_id).cloned() {
+            self.identities.insert(new_id.clone(), Identity { id: new_id.clone(), ..identity });
         }
-        let adopt = |identity: &mut Identity| {
+        let set_new_creator = |identity: &mut Identity| {
             if let Credential::Bearer(token) = &mut identity.credential {
-                token.maker = Some(new.clone());
+                token.maker = Some(new_id.clone());
             }
         };
-        update_matching(&mut self.identities, |token| token.creator() == Some(&old), adopt);
-        self.remove_identity(&old);
+        update_matching(&mut self.identities, |token| token.creator() == Some(&old_id), set_new_creator);
+        self.remove_identity(&old_id);
     }
 
-    pub(crate) fn record_oidc_user(&mut self, id: &str, name: &str, oidc: &Oidc, at: Timestamp) -> Outcome {
+    pub(crate) fn record_oidc_user(&mut self, id: &str, name: &str, oidc: &Oidc, seen_at: Timestamp) -> Outcome {
         check_text("id", id)?;
         check_text("name", name)?;
         let id = IdentityId::new(Method::Oidc, id);
         let credential = Credential::Oidc(oidc.clone());
-        if let Some(known) = self.identities.get_mut(&id) {
-            known.name = name.into();
-            known.credential = credential;
+        if let Some(existing_identity) = self.identities.get_mut(&id) {
+            existing_identity.name = name.into();
+            existing_identity.credential = credential;
             return Ok(());
         }
         // A disabled identity is never evicted, because its next login would create it again as enabled.
-        let unused = |i: &&Identity| i.id.method == Method::Oidc && !i.disabled && self.groups_of(&i.id).is_empty();
-        let mut unused: Vec<_> =
-            self.identities.values().filter(unused).map(|i| (i.created_at, i.id.clone())).collect();
-        unused.sort();
-        for (_, oldest) in unused.iter().rev().skip(MAX_OIDC_USERS_WITHOUT_GROUPS - 1) {
+        let is_evictable =
+            |i: &&Identity| i.id.method == Method::Oidc && !i.disabled && self.groups_of(&i.id).is_empty();
+        let mut evictable_users: Vec<_> =
+            self.identities.values().filter(is_evictable).map(|i| (i.created_at, i.id.clone())).collect();
+        evictable_users.sort();
+        for (_, oldest) in evictable_users.iter().rev().skip(MAX_OIDC_USERS_WITHOUT_GROUPS - 1) {
             self.remove_identity(oldest);
         }
         let name = name.into();
         let groups = BTreeSet::new();
         let generation = Generation(1);
         let identity =
-            Identity { id: id.clone(), name, groups, disabled: false, created_at: at, generation, credential };
+            Identity { id: id.clone(), name, groups, disabled: false, created_at: seen_at, generation, credential };
         self.identities.insert(id, identity);
         Ok(())
     }

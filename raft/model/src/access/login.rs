@@ -23,6 +23,7 @@ pub struct LoginId(pub Uuid);
 pub struct Login {
     pub identity: IdentityId,
     pub cookie_hash: Fingerprint,
+    /// Hash of the login's second secret, which a request must present in addition to the cookie.
     pub proof_hash: Fingerprint,
     pub source: Source,
     /// IP address at which the login started.
@@ -35,9 +36,9 @@ pub struct Login {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
-    /// A link that the identity asked for.
+    /// A one-time link that the identity requested.
     Link,
-    /// A password. A link with this source lets its user choose one.
+    /// A password. A link with this source lets its user choose a password.
     Password,
     Oidc,
 }
@@ -52,13 +53,13 @@ impl Source {
     }
 }
 
-/// Permission to start one login.
+/// A one-time link, which allows its holder to start one login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     pub identity: IdentityId,
     pub source: Source,
     pub expires_at: Timestamp,
-    /// Expiry of the login that asked for the link, so that no login can extend itself.
+    /// Expiry of the login that requested the link. It caps the new login, so that no login can extend itself.
     pub login_until: Option<Timestamp>,
 }
 
@@ -85,8 +86,9 @@ impl Logins {
     }
 
     /// Whether [`LoginCommand::DropExpired`] would remove anything.
-    pub fn has_expired_entries(&self, at: Timestamp) -> bool {
-        self.open.values().any(|login| login.expires_at <= at) || self.links.values().any(|link| link.expires_at <= at)
+    pub fn has_expired_entries(&self, now: Timestamp) -> bool {
+        self.open.values().any(|login| login.expires_at <= now)
+            || self.links.values().any(|link| link.expires_at <= now)
     }
 
     /// Ends the logins and links of an identity.
@@ -94,8 +96,8 @@ impl Logins {
         self.end_all_except(identity, None);
     }
 
-    fn end_all_except(&mut self, identity: &IdentityId, keep: Option<LoginId>) {
-        self.open.retain(|id, login| login.identity != *identity || Some(*id) == keep);
+    fn end_all_except(&mut self, identity: &IdentityId, kept_login: Option<LoginId>) {
+        self.open.retain(|id, login| login.identity != *identity || Some(*id) == kept_login);
         self.links.retain(|_, link| link.identity != *identity);
     }
 }
@@ -114,21 +116,21 @@ pub enum LoginCommand {
         hash: Fingerprint,
         link: Link,
     },
-    /// Removes the password of a local user, and with `totp` the second factor. Ends the user's logins and links, and adds
-    /// this link.
+    /// Removes the password of a local user, and also the second factor if `totp` is set. Ends the user's logins and
+    /// links, and adds this link.
     Reset {
         hash: Fingerprint,
         link: Link,
         totp: bool,
     },
-    /// Starts a login, and spends the link and the code that allowed it.
+    /// Starts a login, and consumes the link and the one-time code that authorized it.
     Start {
         id: LoginId,
         login: Box<Login>,
         link: Option<Fingerprint>,
         credentials: Option<Box<CredentialsSwap>>,
     },
-    /// A new password ends all logins of the user except `keep`.
+    /// Changes the credentials of a local user. A new password ends all logins of the user except `keep`.
     SetCredentials {
         user: IdentityId,
         credentials: Box<CredentialsSwap>,
@@ -200,14 +202,14 @@ impl Access {
         }
     }
 
-    fn swap_credentials(&mut self, user: &IdentityId, exchange: &CredentialsSwap, keep: Option<LoginId>) -> Outcome {
+    fn swap_credentials(&mut self, user: &IdentityId, swap: &CredentialsSwap, kept_login: Option<LoginId>) -> Outcome {
         let local = self.local_credentials_mut(user)?;
-        if *local != exchange.before {
+        if *local != swap.before {
             return Err(Rejected::Taken("another request has used the code or changed the account: try again".into()));
         }
-        local.clone_from(&exchange.after);
-        if exchange.after.password_hash != exchange.before.password_hash {
-            self.logins.end_all_except(user, keep);
+        local.clone_from(&swap.after);
+        if swap.after.password_hash != swap.before.password_hash {
+            self.logins.end_all_except(user, kept_login);
         }
         Ok(())
     }
@@ -222,12 +224,12 @@ impl Access {
         if self.logins.open.contains_key(&id) {
             return Err(already_exists("login", id.0));
         }
-        let allows = |link: &Link| link.identity == login.identity && login.created_at < link.expires_at;
-        if link.is_some_and(|hash| !self.logins.links.get(hash).is_some_and(allows)) {
+        let allows_login = |link: &Link| link.identity == login.identity && login.created_at < link.expires_at;
+        if link.is_some_and(|hash| !self.logins.links.get(hash).is_some_and(allows_login)) {
             return Err(Rejected::Token("the link has expired or was used already".into()));
         }
-        if let Some(exchange) = credentials {
-            self.swap_credentials(&login.identity, exchange, None)?;
+        if let Some(swap) = credentials {
+            self.swap_credentials(&login.identity, swap, None)?;
         }
         if let Some(hash) = link {
             self.logins.links.remove(hash);
@@ -238,12 +240,13 @@ impl Access {
     }
 }
 
-/// Removes the oldest records of an identity until one more fits. `time` returns `None` for records of other
-/// identities.
-fn evict_oldest<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time: impl Fn(&V) -> Option<Timestamp>) {
-    let mut own: Vec<_> = table.iter().filter_map(|(key, value)| Some((time(value)?, key.clone()))).collect();
-    own.sort();
-    for (_, key) in own.iter().rev().skip(MAX_PER_IDENTITY - 1) {
+/// Removes the oldest records of an identity until there is room for another. `time_of` returns the time by which a
+/// record is sorted, or `None` for a record of another identity.
+fn evict_oldest<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time_of: impl Fn(&V) -> Option<Timestamp>) {
+    let mut identity_records: Vec<_> =
+        table.iter().filter_map(|(key, value)| Some((time_of(value)?, key.clone()))).collect();
+    identity_records.sort();
+    for (_, key) in identity_records.iter().rev().skip(MAX_PER_IDENTITY - 1) {
         table.remove(key);
     }
 }

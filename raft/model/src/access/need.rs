@@ -5,14 +5,14 @@
 pub enum Need {
     /// Public routes, and those that any authenticated identity may use.
     Nothing,
-    /// Lists, objects, state and events, without secrets.
+    /// Reading lists, objects, state and events, without secrets.
     View,
     /// Starting and stopping instances.
     Power,
     Console,
-    /// The data of guests: programs, files, logs and exports.
+    /// Access to the data of guests: running programs, files, logs and exports.
     Guest,
-    /// Snapshots and backups, and restoring them.
+    /// Creating and restoring snapshots and backups.
     Protect,
     /// Rebuilding instances.
     Recover,

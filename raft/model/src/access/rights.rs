@@ -1,4 +1,5 @@
-//! The rights of an identity at one moment.
+//! The effective rights of an identity at a given time, computed from its groups and credentials. A need is a right
+//! that an API route requires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub struct Rights {
     /// Further needs in single projects.
     pub projects: BTreeMap<ProjectName, Needs>,
     /// Union of the needs of all roles, including roles that do not apply to any project yet.
-    of_any_role: Needs,
+    needs_of_all_roles: Needs,
     /// Whether the metrics of all projects may be read.
     pub metrics: bool,
     /// Time at which a token or a login expires.
@@ -26,15 +27,15 @@ pub struct Rights {
 
 impl Rights {
     pub fn admin() -> Self {
-        let all = Role::Admin.needs();
-        Rights { server: all, of_any_role: all, metrics: true, ..Rights::default() }
+        let admin_needs = Role::Admin.needs();
+        Rights { server: admin_needs, needs_of_all_roles: admin_needs, metrics: true, ..Rights::default() }
     }
 
     /// Returns the rights of a restricted certificate.
     pub fn operator(projects: &BTreeSet<ProjectName>) -> Self {
         let needs = Role::Operator.needs();
         let projects = projects.iter().map(|project| (project.clone(), needs)).collect();
-        Rights { projects, of_any_role: needs, ..Rights::default() }
+        Rights { projects, needs_of_all_roles: needs, ..Rights::default() }
     }
 
     /// Returns the union of the rights that the permissions grant.
@@ -53,14 +54,14 @@ impl Rights {
                     rights.metrics = true;
                 }
             }
-            rights.of_any_role = rights.of_any_role | needs;
+            rights.needs_of_all_roles = rights.needs_of_all_roles | needs;
         }
         rights
     }
 
     fn add(&mut self, project: ProjectName, needs: Needs) {
-        let held = self.projects.entry(project).or_default();
-        *held = *held | needs;
+        let project_needs = self.projects.entry(project).or_default();
+        *project_needs = *project_needs | needs;
     }
 
     pub fn in_project(&self, project: &ProjectName) -> Needs {
@@ -77,7 +78,7 @@ impl Rights {
 
     /// Whether one of the identity's roles grants the need.
     pub fn has_anywhere(&self, need: Need) -> bool {
-        self.of_any_role.has(need)
+        self.needs_of_all_roles.has(need)
     }
 
     /// Returns these rights, ending at `expiry` at the latest; `None` if that has passed.
@@ -90,13 +91,14 @@ impl Rights {
 
     /// Returns the intersection of these rights with `limit`.
     fn intersect(&self, limit: &Rights) -> Self {
-        let common = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
-        let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common).collect();
+        let common_needs = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
+        let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common_needs).collect();
         let server = self.server & limit.server;
-        let manages = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
-        let of_any_role = if manages { server | Role::ProjectManager.needs() } else { server };
-        let of_any_role = projects.values().fold(of_any_role, |of_any_role, needs| of_any_role | *needs);
-        Rights { server, projects, of_any_role, metrics: self.metrics && limit.metrics, until: limit.until }
+        let both_manage_projects = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
+        let needs_of_all_roles = if both_manage_projects { server | Role::ProjectManager.needs() } else { server };
+        let needs_of_all_roles =
+            projects.values().fold(needs_of_all_roles, |needs_of_all_roles, needs| needs_of_all_roles | *needs);
+        Rights { server, projects, needs_of_all_roles, metrics: self.metrics && limit.metrics, until: limit.until }
     }
 }
 
@@ -106,22 +108,23 @@ impl Access {
         let Some(identity) = self.identities.get(id) else { return BTreeSet::new() };
         let mut groups = identity.groups.clone();
         if let Credential::Oidc(oidc) = &identity.credential {
-            let mapped = oidc.provider_groups.iter().filter_map(|name| self.provider_groups.get(name));
-            groups.extend(mapped.flat_map(|mapping| mapping.groups.iter().cloned()));
+            let mappings = oidc.provider_groups.iter().filter_map(|name| self.provider_groups.get(name));
+            groups.extend(mappings.flat_map(|mapping| mapping.groups.iter().cloned()));
         }
         groups
     }
 
     /// Returns the permissions of an identity, even if it is disabled or has expired.
     pub fn permissions(&self, id: &IdentityId, facts: &dyn ClusterFacts) -> BTreeSet<Permission> {
-        let own = match id.method {
+        let direct_permissions = match id.method {
             Method::Unix => vec![Permission::ADMIN],
             Method::Tls => facts.certificate_permissions(&id.id).unwrap_or_default(),
             Method::Oidc | Method::Local | Method::Bearer => Vec::new(),
         };
         let groups = self.groups_of(id);
-        let granted = groups.iter().filter_map(|name| self.groups.get(name)).flat_map(|group| &group.permissions);
-        granted.cloned().chain(own).collect()
+        let group_permissions =
+            groups.iter().filter_map(|name| self.groups.get(name)).flat_map(|group| &group.permissions);
+        group_permissions.cloned().chain(direct_permissions).collect()
     }
 
     /// Returns the rights of an identity. Returns `None` if the identity is unknown, is disabled, has expired or
@@ -139,11 +142,12 @@ impl Access {
             Some(Credential::Tls | Credential::Local(_)) | None => return Some(rights),
         };
         match &token.maker {
-            // The provider does not report that it has removed a user or changed its groups. Only a login shows that.
-            Some(maker) if maker.method == Method::Oidc => {
-                rights.intersect(&self.rights(maker, facts, now)?).with_expiry(self.logins.last_expiry(maker)?, now)?
-            }
-            Some(maker) => rights.intersect(&self.rights(maker, facts, now)?),
+            // The identity provider does not report removed users or changed groups. Only a new login reveals them, so
+            // the token is valid only while its creator is logged in.
+            Some(creator) if creator.method == Method::Oidc => rights
+                .intersect(&self.rights(creator, facts, now)?)
+                .with_expiry(self.logins.last_expiry(creator)?, now)?,
+            Some(creator) => rights.intersect(&self.rights(creator, facts, now)?),
             None => rights,
         }
         .with_expiry(token.expires_at, now)
@@ -153,14 +157,15 @@ impl Access {
     pub fn awaits_login(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> bool {
         let Some(identity) = self.identities.get(id) else { return false };
         let Credential::Bearer(token) = &identity.credential else { return false };
-        let Some(maker) = &token.maker else { return false };
+        let Some(creator) = &token.maker else { return false };
         let has_expired = token.expires_at != Timestamp::NEVER && token.expires_at <= now;
         if identity.disabled || has_expired {
             return false;
         }
-        if maker.method != Method::Oidc {
-            return self.awaits_login(maker, facts, now);
+        if creator.method != Method::Oidc {
+            return self.awaits_login(creator, facts, now);
         }
-        self.rights(maker, facts, now).is_some() && self.logins.last_expiry(maker).is_none_or(|expiry| expiry <= now)
+        self.rights(creator, facts, now).is_some()
+            && self.logins.last_expiry(creator).is_none_or(|expiry| expiry <= now)
     }
 }

@@ -1,4 +1,4 @@
-//! Groups, identities and logins, which `crate::access` defines.
+//! Applies the commands for groups, identities and logins, whose records `crate::access` defines.
 
 use crate::access::{AccessCommand, ClusterFacts, Permission, Role};
 
@@ -36,17 +36,20 @@ impl ClusterFacts for ClusterState {
     }
 
     fn tenant_projects(&self) -> Vec<ProjectName> {
-        // Other projects use the objects of the default one, even if that is restricted.
+        // The default project is excluded even if it is restricted, because other projects use its objects.
         let tenants = self.projects.values().filter(|p| restriction::is_restricted(p) && !p.name.is_default());
         tenants.map(|project| project.name.clone()).collect()
     }
 
     fn certificate_permissions(&self, fingerprint: &str) -> Option<Vec<Permission>> {
-        let known = self.certificates.get(&Fingerprint::new(fingerprint).ok()?)?;
-        let operator = |project: &ProjectName| Permission { project: Some(project.clone()), role: Role::Operator };
-        Some(match known.kind {
+        let certificate = self.certificates.get(&Fingerprint::new(fingerprint).ok()?)?;
+        let operator_permission =
+            |project: &ProjectName| Permission { project: Some(project.clone()), role: Role::Operator };
+        Some(match certificate.kind {
             CertificateKind::Metrics => vec![Permission { project: None, role: Role::CanViewMetrics }],
-            CertificateKind::Client if known.restricted => known.projects.iter().map(operator).collect(),
+            CertificateKind::Client if certificate.restricted => {
+                certificate.projects.iter().map(operator_permission).collect()
+            }
             CertificateKind::Client => vec![Permission::ADMIN],
         })
     }
