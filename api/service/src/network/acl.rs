@@ -16,9 +16,10 @@ use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
 fn to_wire(call: &Call, acl: &Acl) -> wire::Acl {
-    // A tenant may put a shared list on its interfaces, but the rules name the addresses of others.
-    let name_only = Acl { project: acl.project.clone(), ..Acl::new(acl.name.clone()) };
-    let acl = if super::shared::lacks_role_in(call, &acl.project) { &name_only } else { acl };
+    // A tenant may attach a shared ACL to its interfaces, but must not see the rules, which contain other tenants'
+    // addresses.
+    let acl_without_rules = Acl { project: acl.project.clone(), ..Acl::new(acl.name.clone()) };
+    let acl = if super::shared::lacks_role_in(call, &acl.project) { &acl_without_rules } else { acl };
     wire::Acl {
         name: acl.name.to_string(),
         description: acl.description.clone(),
@@ -45,14 +46,15 @@ fn rule_to_wire(rule: &Rule) -> wire::Rule {
     }
 }
 
-/// Parses rules. Only the syntax is checked here; whether a rule makes sense is checked where it is applied.
-fn parse_rules(list: &str, given: Vec<wire::Rule>) -> Result<Vec<Rule>, Error> {
-    let rule = |(at, rule): (usize, wire::Rule)| {
-        let field = |name: &str| format!("{list}[{at}].{name}");
-        let action = rule.action.parse().map_err(|why| Error::invalid(field("action"), why))?;
+/// Parses the rules for one `direction`, `ingress` or `egress`. Only the syntax is checked here; the meaning of a rule
+/// is checked where it is applied.
+fn parse_rules(direction: &str, wire_rules: Vec<wire::Rule>) -> Result<Vec<Rule>, Error> {
+    let parse_rule = |(index, rule): (usize, wire::Rule)| {
+        let field_path = |name: &str| format!("{direction}[{index}].{name}");
+        let action = rule.action.parse().map_err(|why| Error::invalid(field_path("action"), why))?;
         let state = match rule.state.as_str() {
             "" => RuleState::Enabled,
-            word => word.parse().map_err(|why| Error::invalid(field("state"), why))?,
+            text => text.parse().map_err(|why| Error::invalid(field_path("state"), why))?,
         };
         // Lists are shown without spaces, and clients compare them with what they sent.
         let without_spaces = |text: String| text.split(',').map(str::trim).collect::<Vec<_>>().join(",");
@@ -69,14 +71,14 @@ fn parse_rules(list: &str, given: Vec<wire::Rule>) -> Result<Vec<Rule>, Error> {
             icmp_code: rule.icmp_code,
         })
     };
-    given.into_iter().enumerate().map(rule).collect()
+    wire_rules.into_iter().enumerate().map(parse_rule).collect()
 }
 
 pub fn find(call: &Call, name: &str) -> Result<Acl, Error> {
-    let missing = || Error::NotFound("Network ACL".into());
-    let name = AclName::new(name).map_err(|_| missing())?;
+    let not_found_error = || Error::NotFound("Network ACL".into());
+    let name = AclName::new(name).map_err(|_| not_found_error())?;
     let id = AclKey { project: call.network_project()?, name };
-    call.view.acls.get(&id).cloned().ok_or_else(missing)
+    call.view.acls.get(&id).cloned().ok_or_else(not_found_error)
 }
 
 pub fn path(id: &AclKey) -> String {
@@ -88,8 +90,8 @@ fn url(id: &AclKey) -> String {
 }
 
 fn compute_etag(acl: &Acl) -> String {
-    let lists = [&acl.ingress, &acl.egress].map(|rules| rules.iter().map(rule_to_wire).collect::<Vec<_>>());
-    etag::of(&(&acl.description, &acl.config, lists))
+    let rule_lists = [&acl.ingress, &acl.egress].map(|rules| rules.iter().map(rule_to_wire).collect::<Vec<_>>());
+    etag::of(&(&acl.description, &acl.config, rule_lists))
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Acl> {
@@ -121,41 +123,41 @@ pub async fn create(call: Call, body: wire::Acl) -> Outcome {
 }
 
 pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
-    let current = find(&call, &name)?;
+    let current_acl = find(&call, &name)?;
     let acl = Acl {
         description: body.description.unwrap_or_default(),
         config: body.config.unwrap_or_default(),
         ingress: parse_rules("ingress", body.ingress.unwrap_or_default())?,
         egress: parse_rules("egress", body.egress.unwrap_or_default())?,
-        ..current.clone()
+        ..current_acl.clone()
     };
-    update(&call, &current, acl).await
+    update(&call, &current_acl, acl).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
-    let current = find(&call, &name)?;
-    let mut acl = current.clone();
+    let current_acl = find(&call, &name)?;
+    let mut acl = current_acl.clone();
     acl.description = body.description.unwrap_or(acl.description);
-    acl.config = spec::config_after_patch(&current.config, body.config.unwrap_or_default());
-    if let Some(given) = body.ingress {
-        acl.ingress = parse_rules("ingress", given)?;
+    acl.config = spec::config_after_patch(&current_acl.config, body.config.unwrap_or_default());
+    if let Some(rules) = body.ingress {
+        acl.ingress = parse_rules("ingress", rules)?;
     }
-    if let Some(given) = body.egress {
-        acl.egress = parse_rules("egress", given)?;
+    if let Some(rules) = body.egress {
+        acl.egress = parse_rules("egress", rules)?;
     }
-    update(&call, &current, acl).await
+    update(&call, &current_acl, acl).await
 }
 
-async fn update(call: &Call, current: &Acl, acl: Acl) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    spec::check_plain_text("config", &acl.config)?;
-    // Only the default project has bridges. Guests that the cluster does not know may use any of its lists.
-    call.check_members_can_apply(|_| current.project.is_default()).await?;
-    let expect = Expect::Present(call.expected_generation(current.generation));
-    let updated = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect })).await?;
-    call.publish_project_event("network-acl-updated", path(&current.id()), &current.project);
-    let networks = networks_using_acls(&call.view, &BTreeSet::from([current.id()]));
-    call.await_network_changes(networks, updated.version).await?.add_warning(outcome::done())
+async fn update(call: &Call, current_acl: &Acl, new_acl: Acl) -> Outcome {
+    call.check_etag(|| compute_etag(current_acl))?;
+    spec::check_plain_text("config", &new_acl.config)?;
+    // Only the default project has bridges. Guests unknown to the cluster may use any ACL of that project.
+    call.check_members_can_apply(|_| current_acl.project.is_default()).await?;
+    let expect = Expect::Present(call.expected_generation(current_acl.generation));
+    let commit = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(new_acl), expect })).await?;
+    call.publish_project_event("network-acl-updated", path(&current_acl.id()), &current_acl.project);
+    let networks = networks_using_acls(&call.view, &BTreeSet::from([current_acl.id()]));
+    call.await_network_changes(networks, commit.version).await?.add_warning(outcome::done())
 }
 
 /// Returns the networks that use one of the ACLs, directly or on an instance's interface.
@@ -163,25 +165,25 @@ pub(crate) fn networks_using_acls(state: &ClusterState, acls: &BTreeSet<AclKey>)
     if acls.is_empty() {
         return BTreeSet::new();
     }
-    let has_one = |network: &&Network| network.acls().0.iter().any(|acl| acls.contains(acl));
-    let own = state.networks.values().filter(has_one).map(Network::id);
-    let of_interfaces = state.instances.values().flat_map(|instance| {
+    let uses_any_acl = |network: &&Network| network.acls().0.iter().any(|acl| acls.contains(acl));
+    let direct_users = state.networks.values().filter(uses_any_acl).map(Network::id);
+    let interface_networks = state.instances.values().flat_map(|instance| {
         let devices = state.parsed_devices(&instance.project, &instance.spec).into_iter();
         devices.filter_map(|(_, device)| {
             let nic = device.nic().filter(|nic| !nic.managed.acls.is_empty())?;
             let network = state.resolve_network_name(&instance.project, nic.network()?);
-            let named = nic.managed.acls.iter().any(|name| acls.contains(&network.in_same_project(name.clone())));
-            named.then_some(network)
+            let uses_acl = nic.managed.acls.iter().any(|name| acls.contains(&network.in_same_project(name.clone())));
+            uses_acl.then_some(network)
         })
     });
-    own.chain(of_interfaces).collect()
+    direct_users.chain(interface_networks).collect()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let acl = find(&call, &name)?;
-    let to = AclName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let new_key = acl.id().in_same_project(to.clone());
-    call.propose(Command::Acl(AclCommand::Rename { name: acl.id(), to })).await?;
+    let new_name = AclName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let new_key = acl.id().in_same_project(new_name.clone());
+    call.propose(Command::Acl(AclCommand::Rename { name: acl.id(), to: new_name })).await?;
     call.publish_project_event("network-acl-renamed", path(&new_key), &new_key.project);
     outcome::created(&url(&new_key))
 }

@@ -29,10 +29,10 @@ fn to_wire(call: &Call, set: &AddressSet) -> wire::AddressSet {
 }
 
 fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
-    let missing = || Error::NotFound("Network address set".into());
-    let name = SetName::new(name).map_err(|_| missing())?;
+    let not_found_error = || Error::NotFound("Network address set".into());
+    let name = SetName::new(name).map_err(|_| not_found_error())?;
     let id = SetKey { project: call.network_project()?, name };
-    call.view.address_sets.get(&id).filter(|set| is_visible(call, set)).cloned().ok_or_else(missing)
+    call.view.address_sets.get(&id).filter(|set| is_visible(call, set)).cloned().ok_or_else(not_found_error)
 }
 
 /// Whether the caller may see a set. Tenants do not see shared sets, which only the rules of the owning project can
@@ -82,45 +82,45 @@ pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
 }
 
 pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
-    let current = find(&call, &name)?;
+    let current_set = find(&call, &name)?;
     let set = AddressSet {
         description: body.description.unwrap_or_default(),
         config: clean_config(body.config.unwrap_or_default())?,
         addresses: trim_addresses(body.addresses.unwrap_or_default()),
-        ..current.clone()
+        ..current_set.clone()
     };
-    update(&call, &current, set).await
+    update(&call, &current_set, set).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
-    let current = find(&call, &name)?;
-    let mut set = current.clone();
+    let current_set = find(&call, &name)?;
+    let mut set = current_set.clone();
     set.description = body.description.unwrap_or(set.description);
-    set.config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
+    set.config = clean_config(spec::config_after_patch(&current_set.config, body.config.unwrap_or_default()))?;
     set.addresses = body.addresses.map_or(set.addresses, trim_addresses);
-    update(&call, &current, set).await
+    update(&call, &current_set, set).await
 }
 
-async fn update(call: &Call, current: &AddressSet, set: AddressSet) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    call.check_members_can_apply(|_| current.project.is_default()).await?;
-    let expect = Expect::Present(call.expected_generation(current.generation));
-    let updated = propose_put(call, set, expect).await?;
-    call.publish_project_event("network-address-set-updated", path(&current.id()), &current.project);
-    let acls: BTreeSet<AclKey> = call.view.acls_using_set(&current.id()).map(Acl::id).collect();
-    call.await_network_changes(networks_using_acls(&call.view, &acls), updated).await?.add_warning(outcome::done())
+async fn update(call: &Call, current_set: &AddressSet, set: AddressSet) -> Outcome {
+    call.check_etag(|| compute_etag(current_set))?;
+    call.check_members_can_apply(|_| current_set.project.is_default()).await?;
+    let expect = Expect::Present(call.expected_generation(current_set.generation));
+    let version = propose_put(call, set, expect).await?;
+    call.publish_project_event("network-address-set-updated", path(&current_set.id()), &current_set.project);
+    let acls: BTreeSet<AclKey> = call.view.acls_using_set(&current_set.id()).map(Acl::id).collect();
+    call.await_network_changes(networks_using_acls(&call.view, &acls), version).await?.add_warning(outcome::done())
 }
 
 async fn propose_put(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {
-    let put = AddressSetCommand::Put { set: Box::new(set), expect };
-    call.propose(Command::AddressSet(put)).await.map(|applied| applied.version)
+    let command = AddressSetCommand::Put { set: Box::new(set), expect };
+    call.propose(Command::AddressSet(command)).await.map(|applied| applied.version)
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let set = find(&call, &name)?;
-    let to = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let new_key = set.id().in_same_project(to.clone());
-    call.propose(Command::AddressSet(AddressSetCommand::Rename { name: set.id(), to })).await?;
+    let new_name = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let new_key = set.id().in_same_project(new_name.clone());
+    call.propose(Command::AddressSet(AddressSetCommand::Rename { name: set.id(), to: new_name })).await?;
     call.publish_project_event("network-address-set-renamed", path(&new_key), &new_key.project);
     outcome::created(&url(&new_key))
 }

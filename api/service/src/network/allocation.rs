@@ -15,44 +15,47 @@ use crate::render;
 
 pub async fn list(call: Call) -> ObjectResult<Vec<Allocation>> {
     let projects = call.projects()?;
-    let owners = instance_urls_by_mac(&call, &projects);
-    let mut all = Vec::new();
+    let instance_urls = instance_urls_by_mac(&call, &projects);
+    let mut allocations = Vec::new();
     for network in call.view.networks.values() {
         if !projects.iter().any(|p| call.view.may_use_network(p, network)) {
             continue;
         }
-        all.extend(network_allocations(network));
+        allocations.extend(network_allocations(network));
         let leases = lease::visible_leases(&call, network).await;
-        all.extend(leases.iter().filter_map(|lease| lease_allocation(network, lease, owners.get(&lease.hwaddr)?).ok()));
+        allocations.extend(
+            leases.iter().filter_map(|lease| lease_allocation(network, lease, instance_urls.get(&lease.hwaddr)?).ok()),
+        );
     }
-    outcome::without_etag(all)
+    outcome::without_etag(allocations)
 }
 
 /// Returns the URLs of instances by the MAC addresses of their interfaces.
 fn instance_urls_by_mac(call: &Call, projects: &[basalt_model::ProjectName]) -> BTreeMap<String, String> {
-    let mut owners = BTreeMap::new();
+    let mut instance_urls = BTreeMap::new();
     for instance in call.view.instances.values().filter(|i| projects.contains(&i.project)) {
-        let generated =
+        let generated_macs =
             instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr")).map(|(_, mac)| mac.clone());
         let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
-        let fixed = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
-        owners.extend(generated.chain(fixed).map(|mac| (mac, render::instance_url(instance))));
+        let fixed_macs = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
+        instance_urls.extend(generated_macs.chain(fixed_macs).map(|mac| (mac, render::instance_url(instance))));
     }
-    owners
+    instance_urls
 }
 
 /// Returns the network's own addresses.
 fn network_allocations(network: &Network) -> Vec<Allocation> {
-    let own = if network.kind == NetworkKind::Physical {
+    let subnets = if network.kind == NetworkKind::Physical {
         [None, None]
     } else {
         [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)]
     };
-    let own = own.into_iter().flatten().map(|net| (net, None));
+    let subnets = subnets.into_iter().flatten().map(|net| (net, None));
     // The router's address on the uplink belongs to the logical network, but is in the uplink's subnet.
-    let router = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
-    let router = router.into_iter().flatten().map(|ip| (IpNet::from(ip), network.uplink()));
-    own.chain(router)
+    let router_addresses = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
+    let router_addresses = router_addresses.into_iter().flatten().map(|ip| (IpNet::from(ip), network.uplink()));
+    subnets
+        .chain(router_addresses)
         .map(|(net, uplink)| Allocation {
             addresses: net.to_string(),
             used_by: format!("/1.0/networks/{}{}", network.name, network.project.query_suffix()),

@@ -16,7 +16,7 @@ pub(super) async fn check(call: &Call, network: &Network) -> Result<(), Error> {
     if network.config_value(RAW_DNSMASQ.name()).is_none() {
         return Ok(());
     }
-    // Even the check runs the programs that such lines name.
+    // Lines in `raw.dnsmasq` can name programs, and dnsmasq runs those even when it only checks the configuration.
     if !call.caller.rights.has_on_server(Need::Cluster) {
         return Err(Error::Forbidden(format!(
             "{RAW_DNSMASQ} gives access to the host: ask an administrator to set it"

@@ -16,7 +16,7 @@ use crate::spec::taken_port::forward_ranges;
 use crate::{etag, spec};
 
 fn to_wire(forward: &Forward) -> wire::Forward {
-    let port = |port: &ForwardPort| wire::ForwardPort {
+    let port_to_wire = |port: &ForwardPort| wire::ForwardPort {
         description: port.description.clone(),
         protocol: port.protocol.as_str().into(),
         listen_port: port.listen_port.clone(),
@@ -28,37 +28,37 @@ fn to_wire(forward: &Forward) -> wire::Forward {
         location: String::new(),
         description: forward.description.clone(),
         config: forward.config.clone(),
-        ports: forward.ports.iter().map(port).collect(),
+        ports: forward.ports.iter().map(port_to_wire).collect(),
     }
 }
 
-fn parse_ports(given: Vec<wire::ForwardPort>) -> Result<Vec<ForwardPort>, Error> {
-    let port = |(at, port): (usize, wire::ForwardPort)| {
-        let field = |name: &str| format!("ports[{at}].{name}");
+fn parse_ports(wire_ports: Vec<wire::ForwardPort>) -> Result<Vec<ForwardPort>, Error> {
+    let parse_port = |(index, port): (usize, wire::ForwardPort)| {
+        let field_path = |name: &str| format!("ports[{index}].{name}");
         Ok(ForwardPort {
             description: port.description,
-            protocol: port.protocol.parse().map_err(|why| Error::invalid(field("protocol"), why))?,
+            protocol: port.protocol.parse().map_err(|why| Error::invalid(field_path("protocol"), why))?,
             listen_port: port.listen_port,
             target_port: port.target_port,
-            target_address: listen::parse_address(&field("target_address"), &port.target_address)?,
+            target_address: listen::parse_address(&field_path("target_address"), &port.target_address)?,
         })
     };
-    given.into_iter().enumerate().map(port).collect()
+    wire_ports.into_iter().enumerate().map(parse_port).collect()
 }
 
-fn find(call: &Call, name: &str, listen: &str) -> Result<(NetworkKey, Forward), Error> {
-    let network = call.find_network(name)?;
-    let missing = || Error::NotFound("Network forward".into());
-    let listen: IpAddr = listen.parse().map_err(|_| missing())?;
-    network.forwards.get(&listen).cloned().map(|forward| (network.id(), forward)).ok_or_else(missing)
+fn find(call: &Call, network_name: &str, listen_address: &str) -> Result<(NetworkKey, Forward), Error> {
+    let network = call.find_network(network_name)?;
+    let not_found_error = || Error::NotFound("Network forward".into());
+    let listen_address: IpAddr = listen_address.parse().map_err(|_| not_found_error())?;
+    network.forwards.get(&listen_address).cloned().map(|forward| (network.id(), forward)).ok_or_else(not_found_error)
 }
 
-fn path(network: &NetworkKey, listen: IpAddr) -> String {
-    format!("/1.0/networks/{}/forwards/{listen}", network.name)
+fn path(network: &NetworkKey, listen_address: IpAddr) -> String {
+    format!("/1.0/networks/{}/forwards/{listen_address}", network.name)
 }
 
-fn url(network: &NetworkKey, listen: IpAddr) -> String {
-    path(network, listen) + &network.project.query_suffix()
+fn url(network: &NetworkKey, listen_address: IpAddr) -> String {
+    path(network, listen_address) + &network.project.query_suffix()
 }
 
 fn compute_etag(forward: &Forward) -> String {
@@ -71,16 +71,16 @@ pub async fn list(call: Call, name: String) -> ListResult<wire::Forward> {
     Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen), to_wire(forward))).collect())
 }
 
-pub async fn get(call: Call, name: String, listen: String) -> ObjectResult<wire::Forward> {
-    let (_, stored) = find(&call, &name, &listen)?;
-    let visible = super::shared::visible_forwards(&call, &call.find_network(&name)?).await;
-    let found = visible.into_iter().find(|forward| forward.listen == stored.listen);
-    let forward = found.ok_or_else(|| Error::NotFound("Network forward".into()))?;
+pub async fn get(call: Call, network_name: String, listen_address: String) -> ObjectResult<wire::Forward> {
+    let (_, stored_forward) = find(&call, &network_name, &listen_address)?;
+    let visible_forwards = super::shared::visible_forwards(&call, &call.find_network(&network_name)?).await;
+    let visible_forward = visible_forwards.into_iter().find(|forward| forward.listen == stored_forward.listen);
+    let forward = visible_forward.ok_or_else(|| Error::NotFound("Network forward".into()))?;
     outcome::with_etag(to_wire(&forward), &compute_etag(&forward))
 }
 
-pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
-    let network = call.find_network(&name)?.id();
+pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Outcome {
+    let network = call.find_network(&network_name)?.id();
     let forward = Forward {
         listen: listen::parse_address("listen_address", &body.listen_address)?,
         description: body.description,
@@ -92,64 +92,65 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     listen::check_proxies(&call, &network, &forward_ranges(&forward), &BTreeSet::new())?;
     call.check_network_can_apply(&network).await?;
     let location = url(&network, forward.listen);
-    let source = path(&network, forward.listen);
+    let event_source = path(&network, forward.listen);
     let project = network.project.clone();
     let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
-    let boxed = Box::new(forward.clone());
+    let boxed_forward = Box::new(forward.clone());
     let expect = Expect::Absent;
-    let put = NetworkCommand::PutForward { network: network.clone(), forward: boxed, expect };
-    let added = call.propose(Command::Network(put)).await?;
-    let pending_members = call.await_network_or_undo(network.clone(), added.version, removal).await?;
-    call.publish_project_event("network-forward-created", source, &project);
+    let command = NetworkCommand::PutForward { network: network.clone(), forward: boxed_forward, expect };
+    let commit = call.propose(Command::Network(command)).await?;
+    let pending_members = call.await_network_or_undo(network.clone(), commit.version, removal).await?;
+    call.publish_project_event("network-forward-created", event_source, &project);
     let warnings = reach::unreachable_target_warnings(&call, &network, &forward, None).await;
     outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), warnings)
 }
 
-pub async fn put(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
-    let (network, current) = find(&call, &name, &listen)?;
+pub async fn put(call: Call, network_name: String, listen_address: String, body: wire::ForwardPut) -> Outcome {
+    let (network, current_forward) = find(&call, &network_name, &listen_address)?;
     let forward = Forward {
         description: body.description.unwrap_or_default(),
         config: listen::clean_config(body.config.unwrap_or_default())?,
         ports: parse_ports(body.ports.unwrap_or_default())?,
-        ..current.clone()
+        ..current_forward.clone()
     };
-    update(&call, network, &current, forward).await
+    update(&call, network, &current_forward, forward).await
 }
 
-pub async fn patch(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
-    let (network, current) = find(&call, &name, &listen)?;
-    let mut forward = current.clone();
+pub async fn patch(call: Call, network_name: String, listen_address: String, body: wire::ForwardPut) -> Outcome {
+    let (network, current_forward) = find(&call, &network_name, &listen_address)?;
+    let mut forward = current_forward.clone();
     forward.description = body.description.unwrap_or(forward.description);
-    forward.config = listen::clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
-    if let Some(given) = body.ports {
-        forward.ports = parse_ports(given)?;
+    forward.config =
+        listen::clean_config(spec::config_after_patch(&current_forward.config, body.config.unwrap_or_default()))?;
+    if let Some(ports) = body.ports {
+        forward.ports = parse_ports(ports)?;
     }
-    update(&call, network, &current, forward).await
+    update(&call, network, &current_forward, forward).await
 }
 
-async fn update(call: &Call, network: NetworkKey, current: &Forward, forward: Forward) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
+async fn update(call: &Call, network: NetworkKey, current_forward: &Forward, forward: Forward) -> Outcome {
+    call.check_etag(|| compute_etag(current_forward))?;
     listen::check_cluster_ports(call, &network, forward.listen, &forward_ranges(&forward)).await?;
-    listen::check_proxies(call, &network, &forward_ranges(&forward), &forward_ranges(current))?;
+    listen::check_proxies(call, &network, &forward_ranges(&forward), &forward_ranges(current_forward))?;
     call.check_network_can_apply(&network).await?;
-    let source = path(&network, current.listen);
+    let event_source = path(&network, current_forward.listen);
     let project = network.project.clone();
-    let expect = Expect::Present(call.expected_generation(current.generation));
-    let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
-    let updated = call.propose(Command::Network(put)).await?;
-    call.publish_project_event("network-forward-updated", source, &project);
-    let pending_members = call.await_network_changes([network.clone()], updated.version).await?;
-    let warnings = reach::unreachable_target_warnings(call, &network, &forward, Some(current)).await;
+    let expect = Expect::Present(call.expected_generation(current_forward.generation));
+    let command = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
+    let commit = call.propose(Command::Network(command)).await?;
+    call.publish_project_event("network-forward-updated", event_source, &project);
+    let pending_members = call.await_network_changes([network.clone()], commit.version).await?;
+    let warnings = reach::unreachable_target_warnings(call, &network, &forward, Some(current_forward)).await;
     outcome::with_warnings(pending_members.add_warning(outcome::done()), warnings)
 }
 
-pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
-    let (network, Forward { listen, .. }) = find(&call, &name, &listen)?;
+pub async fn delete(call: Call, network_name: String, listen_address: String) -> Outcome {
+    let (network, Forward { listen: listen_address, .. }) = find(&call, &network_name, &listen_address)?;
     call.check_network_can_apply(&network).await?;
-    let source = path(&network, listen);
+    let event_source = path(&network, listen_address);
     let project = network.project.clone();
-    let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
-    let deleted = call.propose(Command::Network(removal)).await?;
-    call.publish_project_event("network-forward-deleted", source, &project);
-    call.await_network_changes([network], deleted.version).await?.add_warning(outcome::done())
+    let removal = NetworkCommand::RemoveForward { network: network.clone(), listen: listen_address };
+    let commit = call.propose(Command::Network(removal)).await?;
+    call.publish_project_event("network-forward-deleted", event_source, &project);
+    call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())
 }

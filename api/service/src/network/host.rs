@@ -31,16 +31,18 @@ pub(super) fn parent_bridge(name: &str) -> Option<String> {
     Some(link.file_name()?.to_str()?.to_owned())
 }
 
-/// Returns the addresses of the interfaces whose names `select` accepts.
-pub fn interface_addresses(select: impl Fn(&str) -> bool) -> Vec<IpNet> {
+/// Returns the addresses of the interfaces whose names `is_selected` accepts.
+pub fn interface_addresses(is_selected: impl Fn(&str) -> bool) -> Vec<IpNet> {
     let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
-    let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
+    let to_ip_address = |storage: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
         let storage = storage?;
         let v4 = storage.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
         v4.or_else(|| storage.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
     };
-    let selected = interfaces.filter(|i| select(&i.interface_name));
-    selected.filter_map(|i| IpNet::with_netmask(ip(i.address)?, ip(i.netmask)?).ok()).collect()
+    let selected_interfaces = interfaces.filter(|i| is_selected(&i.interface_name));
+    selected_interfaces
+        .filter_map(|i| IpNet::with_netmask(to_ip_address(i.address)?, to_ip_address(i.netmask)?).ok())
+        .collect()
 }
 
 /// Returns the MTU of the interface that has this address.

@@ -32,9 +32,9 @@ pub(crate) async fn visible_leases(call: &Call, network: &Network) -> Vec<Lease>
     }
     let mut leases = cluster_dhcp_leases(call, network).await;
     if !call.caller.is_from_member {
-        let fixed = leases_from_state(call, network);
-        leases.retain(|l| !fixed.iter().any(|f| f.address == l.address));
-        leases.extend(fixed);
+        let known_leases = leases_from_state(call, network);
+        leases.retain(|l| !known_leases.iter().any(|f| f.address == l.address));
+        leases.extend(known_leases);
         leases.extend(gateway_leases(call, network));
         leases.extend(logical::router_leases(call, network));
     }
@@ -47,59 +47,62 @@ pub(super) async fn cluster_dhcp_leases(call: &Call, network: &Network) -> Vec<L
     let mut leases = local_dhcp_leases(call, &network.name).await;
     if !call.caller.has_full_access() {
         // A lease reveals that a guest exists, so the caller does not see those of other projects.
-        let own = visible_guest_macs(call);
-        leases.retain(|lease| own.contains(&lease.hwaddr));
+        let visible_macs = visible_guest_macs(call);
+        leases.retain(|lease| visible_macs.contains(&lease.hwaddr));
     }
     if let Ok(project) = call.project() {
         let path = format!("/1.0/networks/{}/leases?project={project}", network.name);
-        let answers = call.query_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
-        leases.extend(answers.into_iter().flatten());
+        let member_leases = call.query_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
+        leases.extend(member_leases.into_iter().flatten());
     }
     leases
 }
 
 async fn local_dhcp_leases(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
-    let given = call.ports.telemetry.leases(network).await;
+    let dhcp_leases = call.ports.telemetry.leases(network).await;
     let location = call.tasks.events.location();
-    let lease = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
+    let to_wire = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
         hostname,
         hwaddr: mac.to_string(),
         address: address.to_string(),
         kind: "dynamic".into(),
         location: location.clone(),
     };
-    given.into_iter().map(lease).collect()
+    dhcp_leases.into_iter().map(to_wire).collect()
 }
 
 /// Returns the MAC addresses of the guests that the caller may see.
 fn visible_guest_macs(call: &Call) -> BTreeSet<String> {
-    let visible = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
+    let visible_instances = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
     let macs_of = |instance: &Instance| {
         let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
-        let fixed = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
-        let generated = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
-        fixed.chain(generated.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
+        let fixed_macs = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
+        let generated_macs = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
+        fixed_macs.chain(generated_macs.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
     };
-    visible.flat_map(macs_of).collect()
+    visible_instances.flat_map(macs_of).collect()
 }
 
 /// Returns the addresses that are known from the replicated state: fixed addresses of interfaces, and those that
 /// running guests derive from their MAC addresses.
 fn leases_from_state(call: &Call, network: &Network) -> Vec<Lease> {
     let config = &network.config;
-    let is_derived = keys::bridge::IPV6_DHCP.of(config) && !keys::bridge::IPV6_DHCP_STATEFUL.of(config);
+    let uses_slaac = keys::bridge::IPV6_DHCP.of(config) && !keys::bridge::IPV6_DHCP_STATEFUL.of(config);
     let mut leases = Vec::new();
     for instance in call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project)) {
         for (name, device) in call.view.parsed_devices(&instance.project, &instance.spec) {
             let is_on_network = |nic: &&Nic| {
-                call.view.network_of_nic(&instance.project, nic).is_some_and(|on| on.is_same_network(network))
+                call.view
+                    .network_of_nic(&instance.project, nic)
+                    .is_some_and(|nic_network| nic_network.is_same_network(network))
             };
             let Some(nic) = device.nic().filter(is_on_network) else { continue };
             let mac = instance.spec.mac(&name, nic.mac);
-            let prefix = if is_derived && instance.runs() && !nic.filter.no_ipv6 { network.subnet6() } else { None };
-            let derived = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
-            let all = nic.addresses().map(|ip| (ip, "static")).chain(derived.map(|ip| (IpAddr::V6(ip), "dynamic")));
-            leases.extend(all.map(|(address, kind)| Lease {
+            let prefix = if uses_slaac && instance.runs() && !nic.filter.no_ipv6 { network.subnet6() } else { None };
+            let slaac_address = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
+            let addresses =
+                nic.addresses().map(|ip| (ip, "static")).chain(slaac_address.map(|ip| (IpAddr::V6(ip), "dynamic")));
+            leases.extend(addresses.map(|(address, kind)| Lease {
                 hostname: instance.name.to_string(),
                 hwaddr: mac.map(|mac| mac.to_string()).unwrap_or_default(),
                 address: address.to_string(),
@@ -112,13 +115,13 @@ fn leases_from_state(call: &Call, network: &Network) -> Vec<Lease> {
 }
 
 fn gateway_leases(call: &Call, network: &Network) -> Vec<Lease> {
-    let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let lease = |net: IpNet| Lease {
+    let subnets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
+    let gateway_lease_for = |net: IpNet| Lease {
         hostname: format!("{}.gw", call.local_member_name()),
         hwaddr: String::new(),
         address: net.addr().to_string(),
         kind: "gateway".into(),
         location: String::new(),
     };
-    nets.into_iter().flatten().map(lease).collect()
+    subnets.into_iter().flatten().map(gateway_lease_for).collect()
 }

@@ -1,4 +1,4 @@
-//! What forwards and load balancers share.
+//! Checks shared by network forwards and load balancers: their listen addresses, ports and configuration.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,32 +24,35 @@ pub(crate) fn parse_address(field: &str, text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::invalid(field, format!("{text:?} is not an IP address")))
 }
 
-/// Checks that listening on `ports` of the address `listen` would not take a port that the cluster uses.
+/// Checks that listening on `ports` of the address `listen_address` would not take a port that the cluster uses.
 pub(crate) async fn check_cluster_ports(
     call: &Call,
     network: &NetworkKey,
-    listen: IpAddr,
+    listen_address: IpAddr,
     ports: &BTreeSet<ListenRange>,
 ) -> Result<(), Error> {
     // The router of a logical network takes the whole address.
     let takes_all_ports = call.view.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Ovn);
-    let mut used = cluster_ports::all(&call.view);
-    used.retain(|used| {
-        takes_all_ports || ports.iter().any(|&(transport, _, first, last)| used.is_within(transport, first, last))
+    let mut used_ports = cluster_ports::all(&call.view);
+    used_ports.retain(|used_port| {
+        takes_all_ports
+            || ports
+                .iter()
+                .any(|&(transport, _, first_port, last_port)| used_port.is_within(transport, first_port, last_port))
     });
-    let hosts: BTreeSet<String> = used.iter().map(|used| used.host.clone()).collect();
-    let found = join_all(hosts.clone().into_iter().map(|host| has_address(host, listen))).await;
-    let Some((host, _)) = hosts.iter().zip(found).find(|(_, has_address)| *has_address) else { return Ok(()) };
-    let conflicts: Vec<String> = used.iter().filter(|used| used.host == *host).map(ToString::to_string).collect();
+    let hosts: BTreeSet<String> = used_ports.iter().map(|port| port.host.clone()).collect();
+    let lookup_results = join_all(hosts.clone().into_iter().map(|host| has_address(host, listen_address))).await;
+    let Some((host, _)) = hosts.iter().zip(lookup_results).find(|(_, has_address)| *has_address) else { return Ok(()) };
+    let conflicts: Vec<String> = used_ports.iter().filter(|port| port.host == *host).map(ToString::to_string).collect();
     let remedy =
         if takes_all_ports { "choose another address" } else { "list only other ports, or choose another address" };
     Err(Error::Conflict(format!("listen_address: {}: {remedy}", conflicts.join("; "))))
 }
 
-/// Whether `host`, which is a name or an address, stands for this address.
+/// Whether `host`, which is a name or an address, resolves to `address`.
 async fn has_address(host: String, address: IpAddr) -> bool {
     match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
-        Ok(Ok(mut found)) => found.any(|found| found.ip() == address),
+        Ok(Ok(mut socket_addresses)) => socket_addresses.any(|socket_address| socket_address.ip() == address),
         Ok(Err(_)) | Err(_) => false,
     }
 }
@@ -61,8 +64,8 @@ pub(crate) fn check_proxies(
     new_ports: &BTreeSet<ListenRange>,
     old_ports: &BTreeSet<ListenRange>,
 ) -> Result<(), Error> {
-    let taken = new_ports.difference(old_ports).copied().collect();
-    match taken_port::describe_displaced_proxy(&call.view, network, &taken, |project| {
+    let added_ports = new_ports.difference(old_ports).copied().collect();
+    match taken_port::describe_displaced_proxy(&call.view, network, &added_ports, |project| {
         call.caller.is_allowed_in(project)
     }) {
         Some(proxy) => Err(Error::Conflict(format!("{proxy}: choose another port or address for one of them"))),
@@ -74,8 +77,8 @@ pub(crate) fn check_proxies(
 ///
 /// # Errors
 /// A key or value contains characters that are not allowed.
-pub(crate) fn clean_config(mut given: Map) -> Result<Map, Error> {
-    spec::check_plain_text("config", &given)?;
-    given.retain(|_, value| !value.is_empty());
-    Ok(given)
+pub(crate) fn clean_config(mut config: Map) -> Result<Map, Error> {
+    spec::check_plain_text("config", &config)?;
+    config.retain(|_, value| !value.is_empty());
+    Ok(config)
 }

@@ -1,4 +1,5 @@
-//! State of logical networks that is known without asking other members: it is the same on all of them.
+//! The state and leases of logical (OVN) networks. They follow from the replicated state, so no other member is
+//! queried.
 
 use std::net::IpAddr;
 
@@ -10,13 +11,14 @@ use ipnet::IpNet;
 use crate::call::Call;
 use crate::render;
 
-/// Returns the router and the switch by their northbound names, and the router's addresses on its uplink.
+/// Returns the state of a logical network, including the names of its router and switch in OVN's northbound database,
+/// and the router's addresses on its uplink.
 pub fn state(call: &Call, network: &Network) -> State {
     let prefix = network::northbound_prefix(network.number);
-    let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let address_text = |ip: Option<IpAddr>| ip.map(|ip| ip.to_string()).unwrap_or_default();
+    let subnets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
+    let format_address = |ip: Option<IpAddr>| ip.map(|ip| ip.to_string()).unwrap_or_default();
     State {
-        addresses: nets.into_iter().flatten().map(|net| render::address(net.addr(), net.prefix_len())).collect(),
+        addresses: subnets.into_iter().flatten().map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         hwaddr: network::router_mac(call.view.cluster_id, network.number).to_string(),
         mtu: i64::try_from(logical::BRIDGE_MTU.of(&network.config)).unwrap_or(i64::MAX),
         state: "up".into(),
@@ -25,8 +27,8 @@ pub fn state(call: &Call, network: &Network) -> State {
             chassis: String::new(),
             logical_router: format!("{prefix}-lr"),
             logical_switch: format!("{prefix}-ls-int"),
-            uplink_ipv4: address_text(network.router.ipv4.map(IpAddr::V4)),
-            uplink_ipv6: address_text(network.router.ipv6.map(IpAddr::V6)),
+            uplink_ipv4: format_address(network.router.ipv4.map(IpAddr::V4)),
+            uplink_ipv6: format_address(network.router.ipv6.map(IpAddr::V6)),
         }),
         ..State::default()
     }
@@ -35,9 +37,9 @@ pub fn state(call: &Call, network: &Network) -> State {
 /// Returns the addresses on a logical network or a bridge that spans the cluster: the gateway's, and those of the
 /// instances that the caller may see.
 pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
-    let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
+    let subnets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
     let mac = (!network.spans_cluster()).then(|| network::router_mac(call.view.cluster_id, network.number));
-    let mut leases: Vec<Lease> = nets
+    let mut leases: Vec<Lease> = subnets
         .into_iter()
         .flatten()
         .map(|net| Lease {
@@ -48,18 +50,18 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
             location: String::new(),
         })
         .collect();
-    let visible = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
-    for instance in visible {
+    let visible_instances = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
+    for instance in visible_instances {
         for port in
             port::addressed_ports_of(&call.view, instance).into_iter().filter(|p| p.network.is_same_network(network))
         {
             let (ipv4, ipv6) = port.addresses();
-            let fixed = [port.fixed.0.map(IpAddr::V4), port.fixed.1.map(IpAddr::V6)];
+            let fixed_addresses = [port.fixed.0.map(IpAddr::V4), port.fixed.1.map(IpAddr::V6)];
             leases.extend(ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).map(|ip| Lease {
                 hostname: instance.name.to_string(),
                 hwaddr: port.mac.map(|mac| mac.to_string()).unwrap_or_default(),
                 address: ip.to_string(),
-                kind: if fixed.contains(&Some(ip)) { "static" } else { "dynamic" }.into(),
+                kind: if fixed_addresses.contains(&Some(ip)) { "static" } else { "dynamic" }.into(),
                 location: render::location(&call.view, instance),
             }));
         }
@@ -70,15 +72,23 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
 
 /// Returns the routers of logical networks on this uplink that the caller may see.
 pub(crate) fn router_leases(call: &Call, uplink: &Network) -> Vec<Lease> {
-    let downstream = call.view.networks.values();
-    let downstream = downstream.filter(|n| n.kind == NetworkKind::Ovn && n.uplink() == Some(uplink.id()));
-    let downstream = downstream.filter(|n| call.caller.is_allowed_in(&n.project));
-    downstream
-        .flat_map(|n| {
-            let addresses = n.router.ipv4.map(IpAddr::V4).into_iter().chain(n.router.ipv6.map(IpAddr::V6));
+    let logical_networks = call.view.networks.values();
+    let logical_networks = logical_networks.filter(|logical_network| {
+        logical_network.kind == NetworkKind::Ovn && logical_network.uplink() == Some(uplink.id())
+    });
+    let logical_networks =
+        logical_networks.filter(|logical_network| call.caller.is_allowed_in(&logical_network.project));
+    logical_networks
+        .flat_map(|logical_network| {
+            let addresses = logical_network
+                .router
+                .ipv4
+                .map(IpAddr::V4)
+                .into_iter()
+                .chain(logical_network.router.ipv6.map(IpAddr::V6));
             addresses.map(|ip| Lease {
-                hostname: format!("{}.uplink", n.name),
-                hwaddr: network::router_mac(call.view.cluster_id, n.number).to_string(),
+                hostname: format!("{}.uplink", logical_network.name),
+                hwaddr: network::router_mac(call.view.cluster_id, logical_network.number).to_string(),
                 address: ip.to_string(),
                 kind: "uplink".into(),
                 location: String::new(),

@@ -14,14 +14,14 @@ use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
 fn to_wire(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
-    let is_joined = peer::established_target(&call.view, network, peer).is_some();
+    let is_established = peer::established_target(&call.view, network, peer).is_some();
     wire::Peer {
         name: peer.name.to_string(),
         description: peer.description.clone(),
         config: peer.config.clone(),
         target_project: peer.target.project.to_string(),
         target_network: peer.target.name.to_string(),
-        status: if is_joined { "Created" } else { "Pending" }.into(),
+        status: if is_established { "Created" } else { "Pending" }.into(),
         used_by: call.visible_urls(call.view.acls_naming_peer(&network.id(), Some(&peer.name))),
         kind: "local".into(),
     }
@@ -29,19 +29,19 @@ fn to_wire(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
 
 /// Returns a network with only the peerings that the caller may see. Peerings of a shared network may name the networks
 /// of other tenants.
-fn with_visible_peers(call: &Call, name: &str) -> Result<Network, Error> {
-    let mut network = call.find_network(name)?;
+fn with_visible_peers(call: &Call, network_name: &str) -> Result<Network, Error> {
+    let mut network = call.find_network(network_name)?;
     if super::shared::lacks_role_in(call, &network.project) {
         network.peers.retain(|_, peer| !super::shared::lacks_role_in(call, &peer.target.project));
     }
     Ok(network)
 }
 
-fn find(call: &Call, name: &str, peer: &str) -> Result<(Network, Peer), Error> {
-    let network = with_visible_peers(call, name)?;
-    let missing = || Error::NotFound("Network peer".into());
-    let peer = PeerName::new(peer).map_err(|_| missing())?;
-    let peer = network.peers.get(&peer).cloned().ok_or_else(missing)?;
+fn find(call: &Call, network_name: &str, peer: &str) -> Result<(Network, Peer), Error> {
+    let network = with_visible_peers(call, network_name)?;
+    let not_found_error = || Error::NotFound("Network peer".into());
+    let peer = PeerName::new(peer).map_err(|_| not_found_error())?;
+    let peer = network.peers.get(&peer).cloned().ok_or_else(not_found_error)?;
     Ok((network, peer))
 }
 
@@ -59,8 +59,10 @@ fn resolve_target(call: &Call, network: &NetworkKey, body: &wire::Peer) -> Resul
     if body.target_project.is_empty() {
         return Ok(network.in_same_project(name));
     }
-    let found = ProjectName::new(body.target_project.as_str()).ok();
-    match found.filter(|project| call.view.projects.contains_key(project) && call.caller.is_allowed_in(project)) {
+    let target_project = ProjectName::new(body.target_project.as_str()).ok();
+    match target_project
+        .filter(|project| call.view.projects.contains_key(project) && call.caller.is_allowed_in(project))
+    {
         Some(project) => Ok(call.view.resolve_network_name(&project, &name)),
         None => Err(Error::invalid("target_project", format!("there is no project {:?}", body.target_project))),
     }
@@ -94,47 +96,47 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
         generation: Generation(1),
     };
     let location = url(&network, &peer.name);
-    let source = path(&network, &peer.name);
+    let event_source = path(&network, &peer.name);
     let project = network.project.clone();
     let removal = Command::Network(NetworkCommand::RemovePeer { network: network.clone(), name: peer.name.clone() });
-    let put = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
-    let added = call.propose(Command::Network(put)).await?;
-    let pending_members = call.await_network_or_undo(network, added.version, removal).await?;
-    call.publish_project_event("network-peer-created", source, &project);
+    let command = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
+    let commit = call.propose(Command::Network(command)).await?;
+    let pending_members = call.await_network_or_undo(network, commit.version, removal).await?;
+    call.publish_project_event("network-peer-created", event_source, &project);
     pending_members.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, peer: String, body: Put) -> Outcome {
-    let (network, current) = find(&call, &name, &peer)?;
+    let (network, current_peer) = find(&call, &name, &peer)?;
     let config = listen::clean_config(body.config.unwrap_or_default())?;
-    let peer = Peer { description: body.description.unwrap_or_default(), config, ..current.clone() };
-    update(&call, network.id(), &current, peer).await
+    let peer = Peer { description: body.description.unwrap_or_default(), config, ..current_peer.clone() };
+    update(&call, network.id(), &current_peer, peer).await
 }
 
 pub async fn patch(call: Call, name: String, peer: String, body: Put) -> Outcome {
-    let (network, current) = find(&call, &name, &peer)?;
-    let config = listen::clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
-    let description = body.description.unwrap_or_else(|| current.description.clone());
-    update(&call, network.id(), &current, Peer { description, config, ..current.clone() }).await
+    let (network, current_peer) = find(&call, &name, &peer)?;
+    let config = listen::clean_config(spec::config_after_patch(&current_peer.config, body.config.unwrap_or_default()))?;
+    let description = body.description.unwrap_or_else(|| current_peer.description.clone());
+    update(&call, network.id(), &current_peer, Peer { description, config, ..current_peer.clone() }).await
 }
 
-async fn update(call: &Call, network: NetworkKey, current: &Peer, peer: Peer) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    let source = path(&network, &current.name);
+async fn update(call: &Call, network: NetworkKey, current_peer: &Peer, peer: Peer) -> Outcome {
+    call.check_etag(|| compute_etag(current_peer))?;
+    let event_source = path(&network, &current_peer.name);
     let project = network.project.clone();
-    let expect = Expect::Present(call.expected_generation(current.generation));
+    let expect = Expect::Present(call.expected_generation(current_peer.generation));
     call.propose(Command::Network(NetworkCommand::PutPeer { network, peer: Box::new(peer), expect })).await?;
-    call.publish_project_event("network-peer-updated", source, &project);
+    call.publish_project_event("network-peer-updated", event_source, &project);
     outcome::done()
 }
 
 pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let (network, Peer { name, .. }) = find(&call, &name, &peer)?;
-    let source = path(&network.id(), &name);
+    let event_source = path(&network.id(), &name);
     let network = network.id();
     let project = network.project.clone();
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
-    let deleted = call.propose(Command::Network(removal)).await?;
-    call.publish_project_event("network-peer-deleted", source, &project);
-    call.await_network_changes([network], deleted.version).await?.add_warning(outcome::done())
+    let commit = call.propose(Command::Network(removal)).await?;
+    call.publish_project_event("network-peer-deleted", event_source, &project);
+    call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())
 }

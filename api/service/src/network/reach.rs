@@ -13,7 +13,7 @@ use super::lease;
 use crate::call::Call;
 
 /// Returns a warning for each target of `forward` on a member that is not known to have the listen address, except for
-/// targets that the `old_forward` forward already has.
+/// targets that `old_forward` already has.
 pub(crate) async fn unreachable_target_warnings(
     call: &Call,
     network: &NetworkKey,
@@ -29,16 +29,19 @@ pub(crate) async fn unreachable_target_warnings(
         return Vec::new();
     }
     let leases = lease::visible_leases(call, network).await;
-    let listen = forward.listen;
-    let warning = |target: IpAddr| {
-        let of_target = leases.iter().filter(|lease| lease.address.parse::<IpAddr>() == Ok(target));
-        let owners = of_target.map(|lease| lease.location.as_str()).filter(|member| !member.is_empty());
-        let owners: BTreeSet<&str> = owners.collect();
-        let is_reached = owners.is_empty() || owners.iter().any(|member| has_address(&view, member, listen));
-        let owners = owners.into_iter().collect::<Vec<_>>().join(" or ");
-        (!is_reached).then(|| format!("traffic to {listen} reaches {target} only if member {owners} has {listen}"))
+    let listen_address = forward.listen;
+    let warning_for = |target: IpAddr| {
+        let target_leases = leases.iter().filter(|lease| lease.address.parse::<IpAddr>() == Ok(target));
+        let target_members = target_leases.map(|lease| lease.location.as_str()).filter(|member| !member.is_empty());
+        let target_members: BTreeSet<&str> = target_members.collect();
+        let is_reachable =
+            target_members.is_empty() || target_members.iter().any(|member| has_address(&view, member, listen_address));
+        let target_members = target_members.into_iter().collect::<Vec<_>>().join(" or ");
+        (!is_reachable).then(|| {
+            format!("traffic to {listen_address} reaches {target} only if member {target_members} has {listen_address}")
+        })
     };
-    new_targets.into_iter().filter_map(warning).collect()
+    new_targets.into_iter().filter_map(warning_for).collect()
 }
 
 fn target_addresses(forward: &Forward) -> BTreeSet<IpAddr> {
@@ -46,7 +49,7 @@ fn target_addresses(forward: &Forward) -> BTreeSet<IpAddr> {
 }
 
 /// Whether a member is reached at this address.
-fn has_address(view: &StateView, name: &str, ip: IpAddr) -> bool {
-    let mut named = view.members.values().filter(|member| member.name.as_str() == name);
-    named.any(|member| member.addresses().any(|own| own.ip() == ip))
+fn has_address(view: &StateView, member_name: &str, ip: IpAddr) -> bool {
+    let mut matching_members = view.members.values().filter(|member| member.name.as_str() == member_name);
+    matching_members.any(|member| member.addresses().any(|address| address.ip() == ip))
 }

@@ -1,4 +1,5 @@
-//! What a tenant sees of the networks that it shares with the default project, and of their parts.
+//! Limits what a tenant sees of the networks that it shares with the default project, and of their forwards and load
+//! balancers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,7 +31,8 @@ const PUBLIC_KEYS: [&str; 13] = [
     bridge::IPV6_NAT.name(),
 ];
 
-/// Whether the caller only shares the objects of `project`, without any role there.
+/// Whether the caller has no role in `project`, and can therefore use that project's objects only because they are
+/// shared.
 pub(super) fn lacks_role_in(call: &Call, project: &ProjectName) -> bool {
     !call.caller.has_right(Need::View, project)
 }
@@ -44,42 +46,43 @@ pub(super) fn visible_config(call: &Call, network: &Network, mut config: Map) ->
 }
 
 /// Returns the addresses of the caller's instances on a network.
-async fn own_addresses(call: &Call, network: &Network) -> BTreeSet<IpAddr> {
+async fn caller_instance_addresses(call: &Call, network: &Network) -> BTreeSet<IpAddr> {
     let leases = lease::visible_leases(call, network).await;
-    let of_instances = leases.iter().filter(|lease| ["static", "dynamic"].contains(&lease.kind.as_str()));
-    of_instances.filter_map(|lease| lease.address.parse().ok()).collect()
+    let instance_leases = leases.iter().filter(|lease| ["static", "dynamic"].contains(&lease.kind.as_str()));
+    instance_leases.filter_map(|lease| lease.address.parse().ok()).collect()
 }
 
-/// Returns the forwards of a network that the caller may see. Of a shared network, these are the parts that lead to its
-/// own instances.
+/// Returns the forwards of a network that the caller may see. On a shared network, each forward is reduced to the ports
+/// that lead to the caller's instances.
 pub(super) async fn visible_forwards(call: &Call, network: &Network) -> Vec<Forward> {
-    let all = network.forwards.values().cloned();
+    let forwards = network.forwards.values().cloned();
     if !lacks_role_in(call, &network.project) {
-        return all.collect();
+        return forwards.collect();
     }
-    let own = own_addresses(call, network).await;
-    let own_part = |mut forward: Forward| {
-        forward.ports.retain(|port| own.contains(&port.target_address));
-        if forward.default_target().is_some_and(|target| own.contains(&target)) {
+    let caller_addresses = caller_instance_addresses(call, network).await;
+    let restrict_to_caller = |mut forward: Forward| {
+        forward.ports.retain(|port| caller_addresses.contains(&port.target_address));
+        if forward.default_target().is_some_and(|target| caller_addresses.contains(&target)) {
             return Some(forward);
         }
         forward.description.clear();
         forward.config.clear();
         (!forward.ports.is_empty()).then_some(forward)
     };
-    all.filter_map(own_part).collect()
+    forwards.filter_map(restrict_to_caller).collect()
 }
 
 /// Returns the load balancers of a network that the caller may see. On a shared network, these are the ones whose
 /// backends are all the caller's own instances.
 pub(super) async fn visible_balancers(call: &Call, network: &Network) -> Vec<Balancer> {
-    let all = network.balancers.values().cloned();
+    let balancers = network.balancers.values().cloned();
     if !lacks_role_in(call, &network.project) {
-        return all.collect();
+        return balancers.collect();
     }
-    let own = own_addresses(call, network).await;
-    let is_own = |balancer: &Balancer| {
-        !balancer.backends.is_empty() && balancer.backends.iter().all(|backend| own.contains(&backend.target_address))
+    let caller_addresses = caller_instance_addresses(call, network).await;
+    let serves_only_caller = |balancer: &Balancer| {
+        !balancer.backends.is_empty()
+            && balancer.backends.iter().all(|backend| caller_addresses.contains(&backend.target_address))
     };
-    all.filter(is_own).collect()
+    balancers.filter(serves_only_caller).collect()
 }

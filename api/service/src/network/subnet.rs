@@ -23,8 +23,9 @@ const UPLINK_KEY: &str = logical::NETWORK.name();
 /// Number of random subnets to try.
 const MAX_SUBNET_ATTEMPTS: usize = 1000;
 
-/// Where subnets of bridges that span the cluster come from, in this order, with the prefix lengths of the block and of a
-/// subnet. Container platforms and clouds do not use the first block by default.
+/// Address blocks from which bridges that span the cluster get their subnets, in order of preference, as (address of
+/// the block, prefix length of the block, prefix length of a subnet). Container platforms and clouds do not use the
+/// first block by default.
 const CLUSTER_SUBNET_BLOCKS: [(Ipv4Addr, u8, u8); 4] = [
     (Ipv4Addr::new(10, 208, 0, 0), 12, 18),
     (Ipv4Addr::new(10, 0, 0, 0), 8, 18),
@@ -38,42 +39,52 @@ const ETHERNET_MTU: u32 = 1500;
 /// The lowest MTU with which IPv6 works.
 const MIN_IPV6_MTU: u32 = 1280;
 
-/// Returns a warning if the subnet has changed from `before`, and no longer contains some fixed addresses.
-pub(crate) fn stranded_addresses_warning(call: &Call, before: &Network) -> Option<String> {
+/// Returns a warning if the subnet differs from that of `old_network`, and some fixed addresses are outside the new
+/// subnet.
+pub(crate) fn stranded_addresses_warning(call: &Call, old_network: &Network) -> Option<String> {
     let view = call.latest_view();
-    let id = before.id();
-    view.networks.get(&id).filter(|now| !now.subnets().eq(before.subnets()))?;
+    let id = old_network.id();
+    view.networks.get(&id).filter(|new_network| !new_network.subnets().eq(old_network.subnets()))?;
     let users = call.visible_urls(view.users_with_unusable_address(&id));
-    let (first, more) = users.split_first()?;
-    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-    Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP assigns them different ones"))
+    let (first_user, other_users) = users.split_first()?;
+    let suffix = if other_users.is_empty() { String::new() } else { format!(" and {} more", other_users.len()) };
+    Some(format!(
+        "the subnet does not contain fixed addresses of {first_user}{suffix}: DHCP assigns them different ones"
+    ))
 }
 
 /// Returns a warning if a change of a bridge takes effect in running instances only after a restart.
-pub(crate) fn restart_warning(call: &Call, before: &Network) -> Option<String> {
-    const NAMED: usize = 10;
+pub(crate) fn restart_warning(call: &Call, old_network: &Network) -> Option<String> {
+    const MAX_NAMED_INSTANCES: usize = 10;
     let view = call.latest_view();
-    let current = view.networks.get(&before.id()).filter(|current| current.kind == NetworkKind::Bridge)?;
-    let mtu = bridge::BRIDGE_MTU.name();
-    let what = match () {
-        () if before.subnet4().is_some() && current.subnet4() != before.subnet4() => "addresses",
-        () if current.config_value(mtu) != before.config_value(mtu) => "MTU",
+    let new_network =
+        view.networks.get(&old_network.id()).filter(|new_network| new_network.kind == NetworkKind::Bridge)?;
+    let mtu_key = bridge::BRIDGE_MTU.name();
+    let changed_setting = match () {
+        () if old_network.subnet4().is_some() && new_network.subnet4() != old_network.subnet4() => "addresses",
+        () if new_network.config_value(mtu_key) != old_network.config_value(mtu_key) => "MTU",
         () => return None,
     };
-    let running = view.instances.values().filter(|one| one.runs() && call.caller.is_allowed_in(&one.project));
-    let users = running.filter(|one| {
-        let devices = view.parsed_devices(&one.project, &one.spec);
+    let running_instances =
+        view.instances.values().filter(|guest| guest.runs() && call.caller.is_allowed_in(&guest.project));
+    let users = running_instances.filter(|guest| {
+        let devices = view.parsed_devices(&guest.project, &guest.spec);
         devices
             .iter()
-            .filter_map(|(_, device)| view.network_of_nic(&one.project, device.nic()?))
-            .any(|on| on.is_same_network(current))
+            .filter_map(|(_, device)| view.network_of_nic(&guest.project, device.nic()?))
+            .any(|nic_network| nic_network.is_same_network(new_network))
     });
-    let mut names: Vec<String> = users.map(|one| one.name.to_string()).collect();
+    let mut names: Vec<String> = users.map(|guest| guest.name.to_string()).collect();
     names.sort();
-    let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
-    names.truncate(NAMED);
-    (!names.is_empty())
-        .then(|| format!("running instances keep their {what} until they restart: {}{more}", names.join(", ")))
+    let suffix = if names.len() > MAX_NAMED_INSTANCES {
+        format!(" and {} more", names.len() - MAX_NAMED_INSTANCES)
+    } else {
+        String::new()
+    };
+    names.truncate(MAX_NAMED_INSTANCES);
+    (!names.is_empty()).then(|| {
+        format!("running instances keep their {changed_setting} until they restart: {}{suffix}", names.join(", "))
+    })
 }
 
 /// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
@@ -84,7 +95,7 @@ pub(crate) fn resolve_auto(
     project: &ProjectName,
     kind: NetworkKind,
     mut config: Map,
-    existing: Option<&Network>,
+    existing_network: Option<&Network>,
 ) -> Result<Map, Error> {
     config.retain(|key, value| !value.is_empty() && instance::VOLATILE.wildcard_part(key).is_none());
     if kind == NetworkKind::Physical {
@@ -93,19 +104,19 @@ pub(crate) fn resolve_auto(
     if kind == NetworkKind::Ovn && !config.contains_key(UPLINK_KEY) {
         config.insert(UPLINK_KEY.into(), only_uplink(view, project)?);
     }
-    let spans = kind == NetworkKind::Bridge && span::has_cluster_scope(&config);
-    if spans {
+    let spans_cluster = kind == NetworkKind::Bridge && span::has_cluster_scope(&config);
+    if spans_cluster {
         config.entry(bridge::BRIDGE_MTU.name().into()).or_insert_with(|| tunnel_mtu(view).to_string());
     }
     let uses_nat = config.get(UPLINK_KEY).is_none_or(|uplink| uplink != "none");
     let is_auto = |config: &Map, key: &str, default: &str| config.get(key).map_or(default, String::as_str) == "auto";
     let existing_address =
-        |key: &str| existing.and_then(|n| n.config.get(key)).filter(|v| v.parse::<IpNet>().is_ok()).cloned();
-    let default4 = if existing.is_some() { "none" } else { "auto" };
-    if is_auto(&config, IPV4_ADDRESS_KEY, default4) {
+        |key: &str| existing_network.and_then(|n| n.config.get(key)).filter(|v| v.parse::<IpNet>().is_ok()).cloned();
+    let ipv4_default = if existing_network.is_some() { "none" } else { "auto" };
+    if is_auto(&config, IPV4_ADDRESS_KEY, ipv4_default) {
         let address = match existing_address(IPV4_ADDRESS_KEY) {
             Some(address) => address,
-            None if spans => free_cluster_subnet(&used_subnets(view))
+            None if spans_cluster => free_cluster_subnet(&used_subnets(view))
                 .ok_or_else(|| no_free_subnet_error(IPV4_ADDRESS_KEY))?
                 .to_string(),
             None => {
@@ -118,12 +129,12 @@ pub(crate) fn resolve_auto(
         }
     }
     let has_ipv4 = config.get(IPV4_ADDRESS_KEY).is_some_and(|address| address != "none");
-    let default6 = match kind {
-        NetworkKind::Ovn if existing.is_none() => "auto",
-        NetworkKind::Bridge if existing.is_none() && has_ipv4 && has_ipv6() => "auto",
+    let ipv6_default = match kind {
+        NetworkKind::Ovn if existing_network.is_none() => "auto",
+        NetworkKind::Bridge if existing_network.is_none() && has_ipv4 && has_ipv6() => "auto",
         NetworkKind::Ovn | NetworkKind::Bridge | NetworkKind::Physical => "none",
     };
-    if is_auto(&config, IPV6_ADDRESS_KEY, default6) {
+    if is_auto(&config, IPV6_ADDRESS_KEY, ipv6_default) {
         let address = match existing_address(IPV6_ADDRESS_KEY) {
             Some(address) => address,
             None => {
@@ -141,11 +152,12 @@ pub(crate) fn resolve_auto(
 
 /// Returns the MTU inside a tunnel from this member. The other members are assumed to have the same.
 fn tunnel_mtu(view: &StateView) -> u32 {
-    let cluster = view.members.values().filter_map(|member| member.announced.cluster_address.parse().ok());
-    let cluster: Vec<IpAddr> = cluster.map(|address: std::net::SocketAddr| address.ip()).collect();
-    let link_mtu = cluster.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu_for_address(*ip));
+    let cluster_addresses = view.members.values().filter_map(|member| member.announced.cluster_address.parse().ok());
+    let cluster_addresses: Vec<IpAddr> = cluster_addresses.map(|address: std::net::SocketAddr| address.ip()).collect();
+    let link_mtu =
+        cluster_addresses.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu_for_address(*ip));
     // A host name may stand for an address of either family.
-    let overhead = span::overhead(cluster.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
+    let overhead = span::overhead(cluster_addresses.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
     link_mtu.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(MIN_IPV6_MTU)
 }
 
@@ -157,9 +169,9 @@ fn has_ipv6() -> bool {
 /// Returns the uplink of a logical network that names none: the only physical network open to the project.
 fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error> {
     let is_usable = |n: &&Network| n.kind == NetworkKind::Physical && view.may_use_uplink(project, &n.name);
-    let mut physical = view.networks.values().filter(is_usable);
-    match (physical.next(), physical.next()) {
-        (Some(only), None) => Ok(only.name.to_string()),
+    let mut uplinks = view.networks.values().filter(is_usable);
+    match (uplinks.next(), uplinks.next()) {
+        (Some(uplink), None) => Ok(uplink.name.to_string()),
         (None, _) | (Some(_), Some(_)) => {
             let why = "is missing: specify the uplink, a network of type physical or bridge, or none for an isolated \
                  network";
@@ -191,44 +203,51 @@ fn used_subnets(view: &StateView) -> Vec<IpNet> {
         .networks
         .values()
         .flat_map(|n| [n.subnet4().map(IpNet::V4), n.subnet6().map(IpNet::V6)].into_iter().flatten());
-    let members = view.members.values().flat_map(|member| member.addresses()).map(|own| IpNet::from(own.ip()));
-    let routed = view.networks.values().flat_map(Network::routes);
-    let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let of_host = span::host_routes(&table).map(|(_, net)| IpNet::V4(net));
-    networks.chain(routed).chain(members).chain(super::host::interface_addresses(|_| true)).chain(of_host).collect()
+    let members = view.members.values().flat_map(|member| member.addresses()).map(|address| IpNet::from(address.ip()));
+    let routed_subnets = view.networks.values().flat_map(Network::routes);
+    let routing_table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let host_routes = span::host_routes(&routing_table).map(|(_, net)| IpNet::V4(net));
+    networks
+        .chain(routed_subnets)
+        .chain(members)
+        .chain(super::host::interface_addresses(|_| true))
+        .chain(host_routes)
+        .collect()
 }
 
-fn overlaps(candidate: IpNet, used: &[IpNet]) -> bool {
-    used.iter().any(|u| u.contains(&candidate.network()) || candidate.contains(&u.network()))
+fn overlaps(candidate: IpNet, subnets_in_use: &[IpNet]) -> bool {
+    subnets_in_use.iter().any(|u| u.contains(&candidate.network()) || candidate.contains(&u.network()))
 }
 
-fn free_ipv4_subnet(used: &[IpNet]) -> Option<IpNet> {
+fn free_ipv4_subnet(subnets_in_use: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
     (0..MAX_SUBNET_ATTEMPTS).find_map(|_| {
         let address = Ipv4Addr::new(10, random.random_range(1..255), random.random_range(0..255), 1);
         let net = IpNet::V4(Ipv4Net::new(address, 24).ok()?);
-        (!overlaps(net, used)).then_some(net)
+        (!overlaps(net, subnets_in_use)).then_some(net)
     })
 }
 
 /// Returns the first address of a free subnet that holds the instances of a whole cluster.
-fn free_cluster_subnet(used: &[IpNet]) -> Option<IpNet> {
-    CLUSTER_SUBNET_BLOCKS.into_iter().find_map(|(block, width, prefix)| {
-        let subnets = Ipv4Net::new(block, width).ok()?.subnets(prefix).ok()?;
-        let free = subnets.filter(|net| !overlaps(IpNet::V4(*net), used)).choose(&mut rand::rng())?;
-        Ipv4Net::new(free.hosts().next()?, prefix).ok().map(IpNet::V4)
+fn free_cluster_subnet(subnets_in_use: &[IpNet]) -> Option<IpNet> {
+    CLUSTER_SUBNET_BLOCKS.into_iter().find_map(|(block, block_prefix_len, subnet_prefix_len)| {
+        let subnets = Ipv4Net::new(block, block_prefix_len).ok()?.subnets(subnet_prefix_len).ok()?;
+        let free_subnet = subnets.filter(|net| !overlaps(IpNet::V4(*net), subnets_in_use)).choose(&mut rand::rng())?;
+        Ipv4Net::new(free_subnet.hosts().next()?, subnet_prefix_len).ok().map(IpNet::V4)
     })
 }
 
-fn free_ipv6_subnet(used: &[IpNet]) -> Option<IpNet> {
+fn free_ipv6_subnet(subnets_in_use: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
     (0..MAX_SUBNET_ATTEMPTS).find_map(|_| {
         // A unique local address with a random global id (RFC 4193).
-        let part = |random: &mut rand::rngs::ThreadRng| random.random::<u16>();
-        let id = [0xfd42, part(&mut random), part(&mut random), part(&mut random)];
-        let address = Ipv6Addr::new(id[0], id[1], id[2], id[3], 0, 0, 0, 1);
+        let random_segment = |random: &mut rand::rngs::ThreadRng| random.random::<u16>();
+        let prefix_segments =
+            [0xfd42, random_segment(&mut random), random_segment(&mut random), random_segment(&mut random)];
+        let address =
+            Ipv6Addr::new(prefix_segments[0], prefix_segments[1], prefix_segments[2], prefix_segments[3], 0, 0, 0, 1);
         let net = IpNet::V6(Ipv6Net::new(address, 64).ok()?);
-        (!overlaps(net, used)).then_some(net)
+        (!overlaps(net, subnets_in_use)).then_some(net)
     })
 }
 

@@ -28,7 +28,7 @@ fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
     }
 }
 
-/// Returns the configuration; the secrets of peers only for callers that may set them.
+/// Returns the configuration of a zone. The secrets of DNS peers are included only for callers that may set them.
 fn visible_config(call: &Call, zone: &Zone) -> Map {
     let mut config = zone.config.clone();
     if !call.caller.rights.has_on_server(Need::Cluster) {
@@ -39,18 +39,18 @@ fn visible_config(call: &Call, zone: &Zone) -> Map {
 
 /// Returns the zone of that name, among those of the request's project.
 fn find(call: &Call, name: &str) -> Result<Zone, Error> {
-    let missing = || Error::NotFound("Network zone".into());
+    let not_found_error = || Error::NotFound("Network zone".into());
     let project = call.view.zone_project(&call.project()?);
-    let name = ZoneName::new(name).map_err(|_| missing())?;
+    let name = ZoneName::new(name).map_err(|_| not_found_error())?;
     call.view
         .zones
         .get(&name)
         .filter(|zone| zone.project == project)
         .map(|zone| visible_part(call, zone))
-        .ok_or_else(missing)
+        .ok_or_else(not_found_error)
 }
 
-/// Returns what the caller may see of a zone: of a shared one, only the name.
+/// Returns what the caller may see of a zone. For a zone shared from another project, that is only the name.
 fn visible_part(call: &Call, zone: &Zone) -> Zone {
     if super::shared::lacks_role_in(call, &zone.project) {
         Zone::new(zone.name.clone(), zone.project.clone())
@@ -85,38 +85,38 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let location = url(&zone);
     let name = zone.name.clone();
     let project = zone.project.clone();
-    let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
-    let added = call.propose(Command::Zone(put)).await?;
+    let command = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
+    let commit = call.propose(Command::Zone(command)).await?;
     call.publish_event("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
-    call.await_zone_changes(added.version).await.add_warning(outcome::created(&location))
+    call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
-    let current = find(&call, &name)?;
+    let current_zone = find(&call, &name)?;
     let config = clean_config(body.config.unwrap_or_default())?;
     let description = body.description.unwrap_or_default();
-    update(&call, &current, Zone { description, config, ..current.clone() }).await
+    update(&call, &current_zone, Zone { description, config, ..current_zone.clone() }).await
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
-    let current = find(&call, &name)?;
-    let config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
-    let description = body.description.unwrap_or_else(|| current.description.clone());
-    update(&call, &current, Zone { description, config, ..current.clone() }).await
+    let current_zone = find(&call, &name)?;
+    let config = clean_config(spec::config_after_patch(&current_zone.config, body.config.unwrap_or_default()))?;
+    let description = body.description.unwrap_or_else(|| current_zone.description.clone());
+    update(&call, &current_zone, Zone { description, config, ..current_zone.clone() }).await
 }
 
-async fn update(call: &Call, current: &Zone, zone: Zone) -> Outcome {
-    call.check_etag(|| compute_etag(call, current))?;
-    let expect = Expect::Present(call.expected_generation(current.generation));
-    let updated = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
-    let path = format!("/1.0/network-zones/{}", current.name);
-    call.publish_event("network-zone-updated", path, Some(&current.project));
-    call.await_zone_changes(updated.version).await.add_warning(outcome::done())
+async fn update(call: &Call, current_zone: &Zone, zone: Zone) -> Outcome {
+    call.check_etag(|| compute_etag(call, current_zone))?;
+    let expect = Expect::Present(call.expected_generation(current_zone.generation));
+    let commit = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
+    let path = format!("/1.0/network-zones/{}", current_zone.name);
+    call.publish_event("network-zone-updated", path, Some(&current_zone.project));
+    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
-    let deleted = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
+    let commit = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
     call.publish_event("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
-    call.await_zone_changes(deleted.version).await.add_warning(outcome::done())
+    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
