@@ -13,19 +13,19 @@ use crate::numa::Topology;
 impl QemuDriver {
     /// Returns the NUMA nodes for a VM that is about to start; empty if it may use all.
     pub(super) fn choose_numa_nodes(&self, guest: &GuestSpec) -> Result<Vec<u32>, Error> {
-        let Some(configured) = &guest.vm()?.numa_nodes else { return Ok(Vec::new()) };
+        let Some(configured_nodes) = &guest.vm()?.numa_nodes else { return Ok(Vec::new()) };
         // Count configured sizes, not the kernel's figures: a VM allocates its memory only gradually.
         let mut bytes_by_node = BTreeMap::new();
-        let running = list_instance_ids(&self.host.engine_directory)?
+        let running_ids = list_instance_ids(&self.host.engine_directory)?
             .into_iter()
             .filter(|id| process_of(&self.directory(*id)).is_some());
-        for record in running.filter_map(|id| self.host.read_vm_record(id).ok()) {
+        for record in running_ids.filter_map(|id| self.host.read_vm_record(id).ok()) {
             for node in &record.nodes {
                 *bytes_by_node.entry(*node).or_default() += record.memory / record.nodes.len() as u64;
             }
         }
         Topology::of_host()
-            .and_then(|host| host.choose(configured, hardware::boot_memory_bytes(guest), &bytes_by_node))
+            .and_then(|topology| topology.choose(configured_nodes, hardware::boot_memory_bytes(guest), &bytes_by_node))
             .map_err(Error::Host)
     }
 }

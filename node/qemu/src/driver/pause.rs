@@ -1,8 +1,8 @@
 //! Pausing VMs.
 //!
-//! vhost-device-vsock stops serving its guest if a connection is opened, written to or closed during a pause. This driver calls
-//! the agent of each guest every few seconds, so a pause waits for those calls to end. After traffic of a user during a pause,
-//! `contact` gives the guest another device.
+//! vhost-device-vsock stops serving its guest if a connection is opened, written to or closed during a pause. This
+//! driver calls the guest agent of each VM every few seconds, so a pause waits for those calls to end. If a user's
+//! connection has traffic during a pause, the module `contact` replaces the guest's vsock device.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::probe::Version;
 use crate::qmp::{BlockdevSetActive, Stop};
 use crate::vsock;
 
-/// How long a pause waits for calls: longer than a report may take.
+/// How long a pause waits for calls to the guest agent. It exceeds the time limit of such a call.
 const AGENT_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the vsock helper and the guest to close the last connection, which cannot be observed.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
@@ -38,14 +38,15 @@ impl QemuDriver {
         if self.is_paused_by_migration(id, "pause").await? {
             return self.abort_migration_paused(id).await;
         }
-        // A VM that has arrived paused needs its disks for snapshots. Since 10.0, QEMU takes them over only when it resumes.
+        // A VM that was migrated while paused needs active disks for snapshots. Since version 10.0, QEMU by itself
+        // activates them only when the VM resumes.
         if self.host.read_vm_record(id).is_ok_and(|record| record.arrives)
             && self.version().await.is_ok_and(|Version(major, ..)| major >= 10)
         {
-            let activated = async { self.connect_qmp(id).await?.run(&BlockdevSetActive { active: true }).await };
-            activated.await.map_err(qmp_error(id, "take over its disks"))?;
+            let activate_disks = async { self.connect_qmp(id).await?.run(&BlockdevSetActive { active: true }).await };
+            activate_disks.await.map_err(qmp_error(id, "take over its disks"))?;
         }
-        let _no_calls = if vsock::uses_helper(self.directory(id).path()) {
+        let _agent_calls_lock = if vsock::uses_helper(self.directory(id).path()) {
             let lock_result =
                 tokio::time::timeout(AGENT_CALLS_TIMEOUT, self.host.agent_calls.0.lock_for(id).write_owned()).await;
             tokio::time::sleep(SETTLE_TIME).await;
@@ -53,7 +54,7 @@ impl QemuDriver {
         } else {
             None
         };
-        let paused = async { self.connect_qmp(id).await?.run(&Stop {}).await };
-        paused.await.map(drop).map_err(qmp_error(id, "pause"))
+        let stop_command = async { self.connect_qmp(id).await?.run(&Stop {}).await };
+        stop_command.await.map(drop).map_err(qmp_error(id, "pause"))
     }
 }

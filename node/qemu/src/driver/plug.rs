@@ -1,10 +1,8 @@
 //! Plugging devices into a running VM, and unplugging them.
 //!
-//! ```text
-//!   machine.json   lists each device from before it is plugged in until nothing is left of it
-//! ```
+//! The VM's record, `machine.json`, lists each device from before it is plugged in until all its parts are removed.
 //! After a crash, or when a guest releases a device too late, a listed device may be missing in QEMU. The VM then does
-//! not match its configuration, and the next change first removes what is left of the device.
+//! not match its configuration, and the next change first removes the remaining parts of that device.
 //!
 //! Each device is changed independently: if a change fails, the VM keeps the old device, and the agent retries. A
 //! replacement that QEMU has refused is not retried before the next start, because each attempt would briefly unplug
@@ -53,72 +51,74 @@ type Failures = BTreeMap<String, BoxError>;
 struct DeferredToNextStart(String);
 
 impl QemuDriver {
-    /// Gives a running VM the devices of a new configuration, and notifies it of disks that have grown. Returns why
-    /// some devices have not changed.
+    /// Gives a running VM the devices of a new configuration, and notifies it of disks that have grown. Returns an
+    /// error for each device that could not be changed.
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let record = VmRecord { usb: usb_filters(guest.vm()?), ..self.host.read_vm_record(id)? };
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
         }
-        let mut desired = Vec::new();
-        let mut unavailable = BTreeSet::new();
+        let mut desired_devices = Vec::new();
+        let mut unavailable_names = BTreeSet::new();
         let mut errors = Vec::new();
         let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
         for (name, device) in Device::list_for_guest(guest, revision) {
-            let checked = async {
+            let device_check = async {
                 let device = device?;
                 self.check_mountable(id, &record, &device).await.map(|()| device)
             };
-            match checked.await {
-                Ok(device) => desired.push(device),
+            match device_check.await {
+                Ok(device) => desired_devices.push(device),
                 Err(error) => {
-                    unavailable.insert(name);
+                    unavailable_names.insert(name);
                     errors.push(error);
                 }
             }
         }
         let change_error = |detail| Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None };
-        self.switch_layers_if_grown(id, &record, &desired).await.map_err(|why| change_error(chain(&*why)))?;
+        self.switch_layers_if_grown(id, &record, &desired_devices)
+            .await
+            .map_err(|cause| change_error(chain(&*cause)))?;
         let deferred_error = |detail| Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail };
         let tpm = guest.vm()?.tpm.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(deferred_error));
-        let directories = self.unmount_removed_directories(guest, &record, &desired, &unavailable).await;
-        let groups = if directories.is_empty() {
+        let directories = self.unmount_removed_directories(guest, &record, &desired_devices, &unavailable_names).await;
+        let cgroup_procs_files = if directories.is_empty() {
             Vec::new()
         } else {
             self.cgroup(id).create().map_err(step_error(id, LIVE_UPDATE_STEP))?
         };
         let runner = &*self.host.runner;
         let directory = self.directory(id);
-        let owner = hardware::passthrough_owner(guest, &desired);
-        let changed = match record.devices.clone() {
+        let claiming_vm = hardware::passthrough_owner(guest, &desired_devices);
+        let change_result = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.connect_qmp(id).await.map_err(qmp_error(id, LIVE_UPDATE_STEP))?;
-                let deadline = Instant::now() + RELEASE_TIMEOUT;
+                let release_deadline = Instant::now() + RELEASE_TIMEOUT;
                 DeviceChanger {
                     runner,
                     directory,
-                    cgroup_procs_files: groups,
-                    owner,
+                    cgroup_procs_files,
+                    owner: claiming_vm,
                     qmp,
-                    release_deadline: deadline,
+                    release_deadline,
                     record,
                     devices,
                 }
-                .apply_changes(&desired, &unavailable)
+                .apply_changes(&desired_devices, &unavailable_names)
                 .await
             }
             None => Err("the devices of the running VM are not recorded: restart it to apply the change".into()),
         };
         // Record the devices even after an error, because some of them may have changed.
         errors.extend(self.record_devices(id).await.err());
-        let failures = changed.map_err(|why| change_error(chain(&*why)))?;
-        let plugged = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
-        errors.extend(self.mount_directories(id, &plugged.collect::<Vec<_>>()).await);
-        for (name, why) in failures {
-            let detail = format!("device {name}: {}", chain(&*why));
-            errors.push(if why.is::<DeferredToNextStart>() { deferred_error(detail) } else { change_error(detail) });
+        let failures = change_result.map_err(|cause| change_error(chain(&*cause)))?;
+        let plugged_directories = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
+        errors.extend(self.mount_directories(id, &plugged_directories.collect::<Vec<_>>()).await);
+        for (name, cause) in failures {
+            let detail = format!("device {name}: {}", chain(&*cause));
+            errors.push(if cause.is::<DeferredToNextStart>() { deferred_error(detail) } else { change_error(detail) });
         }
         Ok(errors)
     }
@@ -128,18 +128,17 @@ impl QemuDriver {
     pub(super) async fn has_device_drift(&self, id: InstanceId) -> bool {
         let Ok(VmRecord { devices: Some(devices), usb, .. }) = self.host.read_vm_record(id) else { return false };
         let has_changed = |(name, filter): (String, UsbFilter)| {
-            let attached = devices.plugged.iter().map(|attached| &attached.device).find(|device| device.name() == name);
+            let plugged_device =
+                devices.plugged.iter().map(|plugged| &plugged.device).find(|device| device.name() == name);
             passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten()
-                != attached.and_then(Device::as_host_device)
+                != plugged_device.and_then(Device::as_host_device)
         };
         if usb.into_iter().any(has_changed) {
             return true;
         }
         let socket = self.directory(id).file("qmp.sock");
-        let ids_in_qemu = async { list_device_ids(&mut Qmp::connect(&socket, LIST_TIMEOUT).await?).await };
-        ids_in_qemu
-            .await
-            .is_ok_and(|ids_in_qemu| devices.plugged.iter().any(|attached| !ids_in_qemu.contains(&attached.id())))
+        let query = async { list_device_ids(&mut Qmp::connect(&socket, LIST_TIMEOUT).await?).await };
+        query.await.is_ok_and(|ids_in_qemu| devices.plugged.iter().any(|plugged| !ids_in_qemu.contains(&plugged.id())))
     }
 }
 
@@ -158,12 +157,13 @@ async fn list_device_ids(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
     Ok(objects.into_iter().map(|object| object.name).collect())
 }
 
-/// The devices of one running VM, and the means to change them.
+/// Plugs and unplugs the devices of one running VM, and keeps its record up to date.
 struct DeviceChanger<'a> {
     runner: &'a dyn CommandRunner,
     directory: Directory,
-    /// Files through which programs for new devices enter the VM's control groups.
+    /// The `cgroup.procs` files through which the helper programs of new devices join the VM's control groups.
     cgroup_procs_files: Vec<PathBuf>,
+    /// The VM for which host devices are taken, and the user that its QEMU runs as.
     owner: ClaimingVm,
     qmp: Qmp,
     /// Deadline for the guest to release devices.
@@ -173,47 +173,58 @@ struct DeviceChanger<'a> {
 }
 
 impl DeviceChanger<'_> {
-    /// Applies all possible changes. The devices named in `unavailable` are configured but unusable, and stay as they
+    /// Applies all possible changes. The devices in `unavailable_names` are configured but unusable, and stay as they
     /// are.
-    async fn apply_changes(&mut self, desired: &[Device], unavailable: &BTreeSet<&str>) -> Result<Failures, BoxError> {
+    async fn apply_changes(
+        &mut self,
+        desired_devices: &[Device],
+        unavailable_names: &BTreeSet<&str>,
+    ) -> Result<Failures, BoxError> {
         let mut failures = self.remove_leftovers().await?;
-        self.devices.refused.retain(|(refused, _)| desired.iter().any(|device| device.is_same(refused)));
+        self.devices
+            .refused
+            .retain(|(refused_device, _)| desired_devices.iter().any(|device| device.is_same(refused_device)));
         self.write()?;
-        let is_stuck = |device: &Device| unavailable.contains(device.name()) || failures.contains_key(device.name());
-        let is_desired = |attached: &PluggedDevice| desired.iter().any(|device| device.is_same(&attached.device));
-        let stays = |attached: &PluggedDevice| is_stuck(&attached.device) || is_desired(attached);
-        let (kept, obsolete): (Vec<PluggedDevice>, Vec<PluggedDevice>) =
-            self.devices.plugged.clone().into_iter().partition(stays);
-        let is_new =
-            |device: &&Device| !is_stuck(device) && !kept.iter().any(|attached| attached.device.is_same(device));
-        let added: Vec<&Device> = desired.iter().filter(is_new).collect();
-        let stuck: Vec<&PluggedDevice> = kept.iter().filter(|attached| is_stuck(&attached.device)).collect();
-        let mut refused = Vec::new();
-        for device in added {
-            let replaced = match stuck.iter().find(|attached| attached.device.conflicts_with(device)) {
-                Some(attached) => Err(format!("device {} is still in its place", attached.device.name()).into()),
-                None => self.replace(&obsolete, device).await,
+        let is_stuck =
+            |device: &Device| unavailable_names.contains(device.name()) || failures.contains_key(device.name());
+        let is_desired = |plugged: &PluggedDevice| desired_devices.iter().any(|device| device.is_same(&plugged.device));
+        let should_keep = |plugged: &PluggedDevice| is_stuck(&plugged.device) || is_desired(plugged);
+        let (retained_devices, obsolete_devices): (Vec<PluggedDevice>, Vec<PluggedDevice>) =
+            self.devices.plugged.clone().into_iter().partition(should_keep);
+        let is_new = |device: &&Device| {
+            !is_stuck(device) && !retained_devices.iter().any(|plugged| plugged.device.is_same(device))
+        };
+        let new_devices: Vec<&Device> = desired_devices.iter().filter(is_new).collect();
+        let stuck_devices: Vec<&PluggedDevice> =
+            retained_devices.iter().filter(|plugged| is_stuck(&plugged.device)).collect();
+        let mut failed_devices = Vec::new();
+        for device in new_devices {
+            let replace_result = match stuck_devices.iter().find(|plugged| plugged.device.conflicts_with(device)) {
+                Some(plugged) => Err(format!("device {} is still in its place", plugged.device.name()).into()),
+                None => self.replace(&obsolete_devices, device).await,
             };
-            if let Err(why) = replaced {
-                refused.push(device);
-                failures.insert(device.name().to_owned(), why);
+            if let Err(error) = replace_result {
+                failed_devices.push(device);
+                failures.insert(device.name().to_owned(), error);
             }
         }
-        for attached in &obsolete {
-            let stays = refused.iter().any(|added: &&Device| added.conflicts_with(&attached.device));
-            if !stays
-                && self.devices.plugged.contains(attached)
-                && let Err(why) = self.unplug(attached).await
+        for plugged in &obsolete_devices {
+            let has_failed_replacement =
+                failed_devices.iter().any(|failed_device: &&Device| failed_device.conflicts_with(&plugged.device));
+            if !has_failed_replacement
+                && self.devices.plugged.contains(plugged)
+                && let Err(error) = self.unplug(plugged).await
             {
-                failures.insert(attached.device.name().to_owned(), why);
+                failures.insert(plugged.device.name().to_owned(), error);
             }
         }
-        self.adjust_disks(desired, &mut failures).await?;
+        self.adjust_disks(desired_devices, &mut failures).await?;
         Ok(failures)
     }
 
-    /// Plugs in a device. The `obsolete` devices that conflict with it are unplugged first, and restored if it fails.
-    async fn replace(&mut self, obsolete: &[PluggedDevice], device: &Device) -> Result<(), BoxError> {
+    /// Plugs in a device. Those of `obsolete_devices` that conflict with it are unplugged first, and restored if it
+    /// fails.
+    async fn replace(&mut self, obsolete_devices: &[PluggedDevice], device: &Device) -> Result<(), BoxError> {
         // Detect a missing bridge, the most common mistake, before the old device is unplugged.
         if let Device::Interface(interface) = device
             && let Some(bridge) = interface.bridge.as_ref().filter(|bridge| !interface_exists(bridge))
@@ -223,35 +234,36 @@ impl DeviceChanger<'_> {
         if let Some(description) = device.describe_if_not_hotpluggable() {
             return Err(DeferredToNextStart(format!("the VM gets {description} at its next start")).into());
         }
-        let conflicts = |attached: &&PluggedDevice| {
-            attached.device.conflicts_with(device) && self.devices.plugged.contains(attached)
-        };
-        let obsolete: Vec<&PluggedDevice> = obsolete.iter().filter(conflicts).collect();
-        if obsolete.is_empty() {
+        let is_conflicting =
+            |plugged: &&PluggedDevice| plugged.device.conflicts_with(device) && self.devices.plugged.contains(plugged);
+        let obsolete_devices: Vec<&PluggedDevice> = obsolete_devices.iter().filter(is_conflicting).collect();
+        if obsolete_devices.is_empty() {
             return self.plug(device).await;
         }
-        if let Some((_, why)) = self.devices.refused.iter().find(|(refused, _)| refused.is_same(device)) {
-            return Err(why.clone().into());
+        if let Some((_, reason)) =
+            self.devices.refused.iter().find(|(refused_device, _)| refused_device.is_same(device))
+        {
+            return Err(reason.clone().into());
         }
-        let mut unplugged = Vec::new();
-        for attached in obsolete {
-            if let Err(why) = self.unplug(attached).await {
-                self.plug_again(&unplugged).await;
-                return Err(why);
+        let mut unplugged_devices = Vec::new();
+        for plugged in obsolete_devices {
+            if let Err(reason) = self.unplug(plugged).await {
+                self.restore_devices(&unplugged_devices).await;
+                return Err(reason);
             }
-            unplugged.push(attached);
+            unplugged_devices.push(plugged);
         }
-        let Err(why) = self.plug(device).await else { return Ok(()) };
-        let why = format!("{}; until its next start, the VM keeps the previous configuration", chain(&*why));
-        self.devices.refused.push((device.clone(), why.clone()));
-        self.plug_again(&unplugged).await;
-        Err(why.into())
+        let Err(reason) = self.plug(device).await else { return Ok(()) };
+        let reason = format!("{}; until its next start, the VM keeps the previous configuration", chain(&*reason));
+        self.devices.refused.push((device.clone(), reason.clone()));
+        self.restore_devices(&unplugged_devices).await;
+        Err(reason.into())
     }
 
-    async fn plug_again(&mut self, unplugged: &[&PluggedDevice]) {
-        for attached in unplugged {
-            if let Err(error) = self.plug(&attached.device).await {
-                let device = attached.device.name();
+    async fn restore_devices(&mut self, unplugged_devices: &[&PluggedDevice]) {
+        for plugged in unplugged_devices {
+            if let Err(error) = self.plug(&plugged.device).await {
+                let device = plugged.device.name();
                 let error = chain(&*error);
                 tracing::error!(device, error, "cannot restore a device of the running VM");
             }
@@ -261,12 +273,12 @@ impl DeviceChanger<'_> {
     /// Removes what is left of devices that are missing in QEMU. Returns the reasons for failures.
     async fn remove_leftovers(&mut self) -> Result<Failures, BoxError> {
         let ids_in_qemu = list_device_ids(&mut self.qmp).await?;
-        let is_gone = |attached: &&PluggedDevice| !ids_in_qemu.contains(&attached.id());
-        let gone: Vec<PluggedDevice> = self.devices.plugged.iter().filter(is_gone).cloned().collect();
+        let is_missing = |plugged: &&PluggedDevice| !ids_in_qemu.contains(&plugged.id());
+        let missing_devices: Vec<PluggedDevice> = self.devices.plugged.iter().filter(is_missing).cloned().collect();
         let mut failures = Failures::new();
-        for attached in gone {
-            if let Err(why) = self.unplug(&attached).await {
-                failures.insert(attached.device.name().to_owned(), why);
+        for plugged in missing_devices {
+            if let Err(error) = self.unplug(&plugged).await {
+                failures.insert(plugged.device.name().to_owned(), error);
             }
         }
         Ok(failures)
@@ -274,41 +286,41 @@ impl DeviceChanger<'_> {
 
     /// Plugs in a device. After a failure, removes the parts that were already created.
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
-        let new =
+        let new_device =
             PluggedDevice { place: self.devices.first_free_position(device), device: disks::as_hot_plugged(device) };
-        let deferred = |why: &str| Err(DeferredToNextStart(format!("{why} at its next start")).into());
-        if !self.devices.has_position(&new) {
-            return deferred("all ports of the VM are in use: the device is added");
+        let defer = |reason: &str| Err(DeferredToNextStart(format!("{reason} at its next start")).into());
+        if !self.devices.has_position(&new_device) {
+            return defer("all ports of the VM are in use: the device is added");
         }
         if self.devices.merges_memory && matches!(device, Device::FileSystem(_)) {
-            return deferred("the VM was started with limits.memory.merge: the directory is added");
+            return defer("the VM was started with limits.memory.merge: the directory is added");
         }
         if self.devices.private_memory && matches!(device, Device::FileSystem(_)) {
-            return deferred("the VM was started with private memory: the directory is added");
+            return defer("the VM was started with private memory: the directory is added");
         }
-        self.devices.plugged.push(new.clone());
+        self.devices.plugged.push(new_device.clone());
         let create_result = match self.write() {
-            Ok(()) => self.create_device(&new).await,
+            Ok(()) => self.create_device(&new_device).await,
             Err(error) => Err(error),
         };
         if create_result.is_err()
-            && let Err(error) = self.unplug(&new).await
+            && let Err(error) = self.unplug(&new_device).await
         {
             // The next change retries the cleanup first.
             tracing::warn!(device = device.name(), error = chain(&*error), "cannot clean up after a device");
         }
         create_result?;
-        // Immediately, as other devices may be slow. Failures are retried with the changes to all disks, and reported
-        // then.
+        // Apply the disk's limits immediately, because other devices may take long. A failure is retried, and reported,
+        // when all disks are adjusted.
         self.adjust_disks(std::slice::from_ref(device), &mut Failures::new()).await
     }
 
-    async fn create_device(&mut self, new: &PluggedDevice) -> Result<(), BoxError> {
-        match &new.device {
+    async fn create_device(&mut self, new_device: &PluggedDevice) -> Result<(), BoxError> {
+        match &new_device.device {
             Device::Interface(interface) => {
                 interface.tap().create(self.runner, self.owner.user).await?;
                 let mut netdev = json!({
-                    "type": "tap", "id": new.backend_id(), "ifname": interface.host_name,
+                    "type": "tap", "id": new_device.backend_id(), "ifname": interface.host_name,
                     "script": "no", "downscript": "no",
                 });
                 if fs::exists(VHOST_NET_PATH) && interface.bus == NicBus::Virtio {
@@ -326,7 +338,7 @@ impl DeviceChanger<'_> {
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
                 let directory = self.directory.path();
-                let port = new.place;
+                let port = new_device.place;
                 let readonly = *readonly;
                 let user = self.owner.user;
                 let server =
@@ -334,7 +346,7 @@ impl DeviceChanger<'_> {
                 server.start(self.runner).await?;
                 let address = json!({ "type": "unix", "data": { "path": virtiofs::socket_path(directory, port) } });
                 let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
-                self.qmp.run(&ChardevAdd { id: new.backend_id(), backend }).await?;
+                self.qmp.run(&ChardevAdd { id: new_device.backend_id(), backend }).await?;
             }
             Device::Pci(pci) => {
                 passthrough::take_from_host(self.runner, &self.owner, HostDevice::Pci(pci.clone())).await?;
@@ -344,49 +356,51 @@ impl DeviceChanger<'_> {
             Device::Usb(usb) => {
                 passthrough::take_from_host(self.runner, &self.owner, HostDevice::Usb(usb.clone())).await?;
                 let file = block_in_place(|| File::options().read(true).write(true).open(usb.device_file()))?;
-                let mut device = new.frontend_arguments();
-                let opened_as = |name: String| {
+                let mut device = new_device.frontend_arguments();
+                let build_command = |name: String| {
                     device["hostdevice"] = name.into();
                     DeviceAdd { device }
                 };
-                return Ok(self.qmp.run_with_fdset(&file, opened_as).await.map(drop)?);
+                return Ok(self.qmp.run_with_fdset(&file, build_command).await.map(drop)?);
             }
         }
-        disks::add_frontend(&mut self.qmp, new, &self.devices).await?;
+        disks::add_frontend(&mut self.qmp, new_device, &self.devices).await?;
         Ok(())
     }
 
     /// Unplugs a device, or removes what is left of it.
-    async fn unplug(&mut self, attached: &PluggedDevice) -> Result<(), BoxError> {
-        if let Some(description) = attached.device.describe_if_not_hotpluggable() {
+    async fn unplug(&mut self, plugged: &PluggedDevice) -> Result<(), BoxError> {
+        if let Some(description) = plugged.device.describe_if_not_hotpluggable() {
             return Err(DeferredToNextStart(format!("the VM loses {description} at its next start")).into());
         }
-        let limit = self.release_deadline.saturating_duration_since(Instant::now()).max(MIN_RELEASE_TIMEOUT);
-        self.qmp.unplug(&attached.id(), limit).await?;
-        if let Some((adapter, _)) = attached.usb_adapter() {
-            self.qmp.unplug(&adapter, limit).await?;
+        let time_limit = self.release_deadline.saturating_duration_since(Instant::now()).max(MIN_RELEASE_TIMEOUT);
+        self.qmp.unplug(&plugged.id(), time_limit).await?;
+        if let Some((adapter, _)) = plugged.usb_adapter() {
+            self.qmp.unplug(&adapter, time_limit).await?;
         }
-        match &attached.device {
+        match &plugged.device {
             Device::Interface(interface) => {
-                self.qmp.run_removal(&NetdevDel { id: attached.backend_id() }).await?;
+                self.qmp.run_removal(&NetdevDel { id: plugged.backend_id() }).await?;
                 interface.tap().remove(self.runner).await?;
             }
-            Device::Drive(_) => self.qmp.run_removal(&BlockdevDel { node_name: attached.backend_id() }).await?,
+            Device::Drive(_) => self.qmp.run_removal(&BlockdevDel { node_name: plugged.backend_id() }).await?,
             Device::FileSystem(_) => {
                 // virtiofsd exits when its connection closes.
-                self.qmp.run_removal(&ChardevRemove { id: attached.backend_id() }).await?;
-                virtiofs::stop_unconnected_server(self.directory.path(), attached.place);
+                self.qmp.run_removal(&ChardevRemove { id: plugged.backend_id() }).await?;
+                virtiofs::stop_unconnected_server(self.directory.path(), plugged.place);
             }
             Device::Pci(_) | Device::Usb(_) => {
-                let others = self.devices.plugged.iter().filter(|other| *other != attached);
-                let others: Vec<HostDevice> = others.filter_map(|other| other.device.as_host_device()).collect();
-                passthrough::return_to_host(self.owner.id, &others).await?;
+                let other_devices = self.devices.plugged.iter().filter(|other| *other != plugged);
+                let other_devices: Vec<HostDevice> =
+                    other_devices.filter_map(|other| other.device.as_host_device()).collect();
+                passthrough::return_to_host(self.owner.id, &other_devices).await?;
             }
         }
-        self.devices.plugged.retain(|other| other != attached);
+        self.devices.plugged.retain(|other| other != plugged);
         self.write()
     }
 
+    /// Writes the VM's record with the current devices.
     fn write(&self) -> Result<(), BoxError> {
         let record = VmRecord { devices: Some(self.devices.clone()), ..self.record.clone() };
         Ok(record.write(&self.directory)?)

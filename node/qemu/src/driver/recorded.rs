@@ -1,9 +1,10 @@
-//! VMs keep the hardware of their first start: see [`HardwareRecord`].
+//! Chooses the virtual hardware of a VM, and records it, so that the VM keeps the hardware of its first start: see
+//! [`HardwareRecord`].
 //!
 //! ```text
-//!   start:    record -> command line -> paused VM -> record -> it runs
-//!   change:   devices of the running VM ----------> record
-//!   incoming:  what the source says -> paused VM -> record
+//!   start:      read record -> command line -> paused VM -> write record -> run
+//!   hot-plug:   devices of the running VM ----------------> write record
+//!   migration:  description from the source -> paused VM -> write record
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -44,21 +45,23 @@ impl QemuDriver {
     /// Returns the hardware for a boot: the recorded hardware, with the currently configured devices.
     pub(super) async fn hardware_at_start(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
         let vm = guest.vm()?;
-        let previous = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
-        let previous = previous.unwrap_or_else(|| {
-            let new = HardwareRecord::new(vm.hardware_version.clone());
-            HardwareRecord { processor_slots: Some(default_processor_slots()), ..new }
+        let previous_record = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
+        let previous_record = previous_record.unwrap_or_else(|| {
+            let new_record = HardwareRecord::new(vm.hardware_version.clone());
+            HardwareRecord { processor_slots: Some(default_processor_slots()), ..new_record }
         });
-        let all = Device::list_for_guest(guest, previous.places.revision).map(|(_, device)| device);
-        let devices = Devices::arrange_for_boot(all.collect::<Result<Vec<_>, _>>()?, &previous.places);
+        let configured_devices =
+            Device::list_for_guest(guest, previous_record.places.revision).map(|(_, device)| device);
+        let devices =
+            Devices::arrange_for_boot(configured_devices.collect::<Result<Vec<_>, _>>()?, &previous_record.places);
         devices.check_positions()?;
-        let (processor, cpu) = self.cpu_at_boot(guest, previous.processor.clone()).await?;
+        let (processor, cpu) = self.cpu_at_boot(guest, previous_record.processor.clone()).await?;
         let max_address_bits = processor
             .as_ref()
             .zip(self.cached_host_cpu().await?)
-            .map(|(vm_processor, host)| vm_processor.limited_to_host(&host.processor).address_bits());
+            .map(|(vm_processor, host_cpu)| vm_processor.limited_to_host(&host_cpu.processor).address_bits());
         let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(max_address_bits);
-        let processor_slots = previous.processor_slots.map(|slots| next_processor_slots(slots, vm.processors));
+        let processor_slots = previous_record.processor_slots.map(|slots| next_processor_slots(slots, vm.processors));
         let headroom = processor_slots.map(|processors| match vm.huge_pages {
             // No memory headroom: QEMU would reserve huge pages for the maximum size.
             true => Headroom { processors, memory: 0 },
@@ -82,10 +85,10 @@ impl QemuDriver {
             standard_vga,
             ..devices
         };
-        let chosen_firmware = hardware::choose_firmware(vm, previous.firmware.as_deref())?;
-        let firmware = firmware::value_to_record(vm.firmware, chosen_firmware, previous.firmware.clone());
-        let recorded = HardwareRecord { processor, processor_slots, firmware, ..previous };
-        Ok(Hardware { recorded, devices, cpu, resumes_from_memory: false, memory_directory: None })
+        let chosen_firmware = hardware::choose_firmware(vm, previous_record.firmware.as_deref())?;
+        let firmware = firmware::value_to_record(vm.firmware, chosen_firmware, previous_record.firmware.clone());
+        let hardware_record = HardwareRecord { processor, processor_slots, firmware, ..previous_record };
+        Ok(Hardware { recorded: hardware_record, devices, cpu, resumes_from_memory: false, memory_directory: None })
     }
 
     /// Checks that this host has the machine type with which a VM was first started.
@@ -94,10 +97,10 @@ impl QemuDriver {
             return Ok(());
         }
         // QEMU may have been upgraded since it was last asked.
-        let supported =
+        let supported_types =
             probe::query_machine_types(&*self.host.runner, program).await.map_err(capability_query_error)?;
-        let is_known = supported.contains(machine_type);
-        *self.machine_types.lock() = supported;
+        let is_known = supported_types.contains(machine_type);
+        *self.machine_types.lock() = supported_types;
         if is_known {
             Ok(())
         } else {
@@ -116,23 +119,24 @@ impl QemuDriver {
         hardware: &Hardware,
         qmp: &mut Qmp,
     ) -> Result<(), Error> {
-        let mut recorded = HardwareRecord { places: hardware.devices.positions(), ..hardware.recorded.clone() };
-        if recorded.board == NEWEST_MACHINE_TYPE {
-            let board = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
-            recorded.board =
-                board.map_err(qmp_error(guest.id, WRITE_HARDWARE_STEP))?.trim_end_matches("-machine").to_owned();
-            self.machine_types.lock().insert(recorded.board.clone());
+        let mut hardware_record = HardwareRecord { places: hardware.devices.positions(), ..hardware.recorded.clone() };
+        if hardware_record.board == NEWEST_MACHINE_TYPE {
+            let machine_type = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
+            hardware_record.board =
+                machine_type.map_err(qmp_error(guest.id, WRITE_HARDWARE_STEP))?.trim_end_matches("-machine").to_owned();
+            self.machine_types.lock().insert(hardware_record.board.clone());
         }
-        write(guest.id, &guest.vm()?.state_directory, recorded).await
+        write(guest.id, &guest.vm()?.state_directory, hardware_record).await
     }
 
-    /// Records where a running VM has its devices now.
+    /// Records the current positions (ports and slots) of a running VM's devices.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_vm_record(id)?;
-        let last = HardwareRecord::read_any_version(&record.state).map_err(step_error(id, READ_HARDWARE_STEP))?;
-        match (record.devices, last) {
-            (Some(devices), Some(last)) => {
-                write(id, &record.state, HardwareRecord { places: devices.positions(), ..last }).await
+        let hardware_record =
+            HardwareRecord::read_any_version(&record.state).map_err(step_error(id, READ_HARDWARE_STEP))?;
+        match (record.devices, hardware_record) {
+            (Some(devices), Some(hardware_record)) => {
+                write(id, &record.state, HardwareRecord { places: devices.positions(), ..hardware_record }).await
             }
             // An earlier release started the VM. It gets a record at its next start.
             (_, None) | (None, _) => Ok(()),
@@ -144,8 +148,8 @@ fn capability_query_error(error: ExecError) -> Error {
     Error::Host(format!("QEMU does not say what it supports: {}", chain(&error)))
 }
 
-async fn write(id: InstanceId, state: &Path, recorded: HardwareRecord) -> Result<(), Error> {
-    let state = state.to_owned();
-    let written = spawn_blocking("qemu hardware", move || recorded.write(&state)).await;
-    written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step_error(id, WRITE_HARDWARE_STEP))
+async fn write(id: InstanceId, state_directory: &Path, hardware_record: HardwareRecord) -> Result<(), Error> {
+    let state_directory = state_directory.to_owned();
+    let result = spawn_blocking("qemu hardware", move || hardware_record.write(&state_directory)).await;
+    result.unwrap_or_else(|panic| Err(std::io::Error::other(panic))).map_err(step_error(id, WRITE_HARDWARE_STEP))
 }

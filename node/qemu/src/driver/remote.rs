@@ -1,4 +1,5 @@
-//! Root disks that QEMU opens with its own client: see [`RemoteDisk`].
+//! Root disks on network storage, which QEMU opens with its built-in client: see [`RemoteDisk`]. The pool records that
+//! client, so that it can be fenced.
 
 use std::io;
 use std::sync::Arc;
@@ -42,9 +43,9 @@ impl QemuDriver {
         let open_error = |error| step_error(id, "open its root disk")(io::Error::other(error));
         let clients = self.disk_clients.get().ok_or_else(|| open_error("this process has no pools".into()))?;
         let clients_before = clients.before_open(id.into()).await.map_err(open_error)?;
-        let launched = launch.await?;
+        let launch_output = launch.await?;
         clients.after_open(id.into(), &clients_before).await.map_err(open_error)?;
-        Ok(launched)
+        Ok(launch_output)
     }
 
     /// Lets a QEMU that is about to be killed close its remote disk. A killed client keeps its lock, and the next writer

@@ -1,5 +1,5 @@
-//! Guests that have just resumed, after a migration or with saved memory. Their agents still run, but are unreachable
-//! until vsock works again. Requests of users wait for that.
+//! Tracks guests that have just resumed, after a migration or from saved memory. Their guest agents still run, but are
+//! unreachable until vsock works again. Requests of users wait until then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 const AGENT_RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The QEMU process and the deadline for each guest whose agent is expected to return.
+/// The QEMU process and the deadline for each guest whose agent is expected to become reachable.
 #[derive(Debug, Default)]
 pub(super) struct ResumedGuests(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
 
@@ -26,23 +26,26 @@ impl ResumedGuests {
         guests.insert(id, (process, now + AGENT_RETURN_TIMEOUT));
     }
 
-    /// Waits while an agent is expected and `call` finds none. Other errors are left to the request that follows.
-    pub(super) async fn wait_for_agent<F>(&self, id: InstanceId, call: impl Fn() -> F)
+    /// Repeats `ping` while it reports `NoAgent` for a guest that has just resumed. Other errors are left to the
+    /// request that follows.
+    pub(super) async fn wait_for_agent<F>(&self, id: InstanceId, ping: impl Fn() -> F)
     where
         F: Future<Output = Result<(), Error>>,
     {
-        let expected = self.0.lock().get(&id).copied();
-        let Some((_, deadline)) = expected.filter(|(process, end)| *end > Instant::now() && process.is_alive()) else {
+        let expected_entry = self.0.lock().get(&id).copied();
+        let Some((_, deadline)) =
+            expected_entry.filter(|(process, expires_at)| *expires_at > Instant::now() && process.is_alive())
+        else {
             return;
         };
         loop {
-            match timeout_at(deadline, call()).await {
+            match timeout_at(deadline, ping()).await {
                 Ok(Err(Error::NoAgent { .. })) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 Ok(Err(_)) | Err(_) => return,
                 Ok(Ok(())) => break,
             }
         }
-        self.0.lock().retain(|other, entry| *other != id || Some(*entry) != expected);
+        self.0.lock().retain(|guest_id, entry| *guest_id != id || Some(*entry) != expected_entry);
     }
 }
 

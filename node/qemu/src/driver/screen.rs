@@ -1,7 +1,7 @@
-//! The guest's screen: QEMU serves it to viewers, and takes pictures of it.
+//! The guest's screen: QEMU serves it over SPICE and VNC, and takes screenshots.
 //!
-//! The screen itself is hardware that every VM has. So a VM that was started without SPICE or VNC needs no other
-//! hardware to be served, only a new start.
+//! Every VM has a display adapter. So a VM that was started without SPICE or VNC needs only a restart to get them, not
+//! new hardware.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -82,12 +82,12 @@ impl GuestScreen for QemuDriver {
         self.require_running(id).await?;
         let version = self.version().await.map_err(Error::Host)?;
         if version < MIN_VERSION_FOR_PNG {
-            let why =
+            let reason =
                 format!("QEMU {version} does not support screenshots: upgrade it to {MIN_VERSION_FOR_PNG} or newer");
-            return Err(Error::Unsupported(why));
+            return Err(Error::Unsupported(reason));
         }
-        let taken = async { take_screenshot(&mut self.connect_qmp(id).await?).await };
-        let picture = taken.await.map_err(qmp_error(id, "take a screenshot"))?;
+        let screenshot_request = async { take_screenshot(&mut self.connect_qmp(id).await?).await };
+        let picture = screenshot_request.await.map_err(qmp_error(id, "take a screenshot"))?;
         read(picture).map_err(step_error(id, "take a screenshot"))
     }
 }
@@ -96,8 +96,9 @@ impl GuestScreen for QemuDriver {
 async fn take_screenshot(qmp: &mut Qmp) -> Result<File, QmpError> {
     let picture = File::from(memfd_create("screenshot", MFdFlags::MFD_CLOEXEC).map_err(io::Error::from)?);
     // QEMU accepts the descriptor only in the mode in which it would open the file: write-only.
-    let target = block_in_place(|| File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd())))?;
-    qmp.run_with_fdset(&target, |filename| Screendump { filename, format: "png" }).await?;
+    let write_only_file =
+        block_in_place(|| File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd())))?;
+    qmp.run_with_fdset(&write_only_file, |filename| Screendump { filename, format: "png" }).await?;
     Ok(picture)
 }
 
@@ -105,8 +106,8 @@ fn read(mut picture: File) -> io::Result<Vec<u8>> {
     block_in_place(|| {
         let length = picture.metadata()?.len();
         if length > MAX_SCREENSHOT_BYTES {
-            let megabytes = length >> 20;
-            return Err(io::Error::other(format!("it is {megabytes} MiB: lower the screen resolution in the guest")));
+            let mebibytes = length >> 20;
+            return Err(io::Error::other(format!("it is {mebibytes} MiB: lower the screen resolution in the guest")));
         }
         let mut bytes = Vec::new();
         picture.read_to_end(&mut bytes)?;

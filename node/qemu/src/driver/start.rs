@@ -1,10 +1,10 @@
-//! Preparing and starting VMs. The order of steps lets a later driver recover from a crash at any point.
+//! Prepares and starts VMs. The order of the steps lets `basaltd` recover from its own crash at any point.
 //!
 //! ```text
 //!   starting.json -> cgroup -> vsock -> QEMU, paused -> interfaces attached -> cont -> run.json
-//!   '-------- a later driver finds it paused and removes it ----------------'  '-- and adopts it
+//!   '-------- recovery finds the VM paused and removes it ------------------'  '-- recovery adopts the VM
 //! ```
-//! A VM with saved memory loads it first. From then on, a later driver also adopts the VM, and resumes it.
+//! A VM with saved memory loads it first. From then on, recovery also adopts the VM, and resumes it.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
@@ -45,7 +45,7 @@ use crate::vsock::{Vsock, VsockHelper};
 
 /// Time limit for QEMU to create a VM on a busy host.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// The longest path of a Unix socket, and the longest one below the runtime directory.
+/// The maximum length of a Unix socket path, and the longest socket path below the runtime directory.
 const MAX_SOCKET_PATH: usize = 107;
 const LONGEST_SOCKET_SUFFIX: &str = "/vsock/guest_65535";
 /// With less memory the firmware stops without a message.
@@ -77,7 +77,7 @@ impl QemuDriver {
         };
         let start_check = self.check_prerequisites(guest).await.map(drop);
         let failure = match is_running {
-            // Before the stamp, so that an interrupted change is repeated.
+            // Apply the changes before writing the stamp, so that an interrupted change is repeated.
             true => Error::from_failed_changes(self.change_guest(guest, start_check.err()).await),
             false => {
                 start_check?;
@@ -90,35 +90,36 @@ impl QemuDriver {
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
         if old_stamp.as_ref() != Some(&stamp) {
             let directory = self.directory(id);
-            let work = move || ensure_directory(directory.path(), 0o711).and_then(|()| directory.write_stamp(&stamp));
-            let written = spawn_blocking("qemu prepare", work).await;
-            written
-                .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
+            let write_stamp =
+                move || ensure_directory(directory.path(), 0o711).and_then(|()| directory.write_stamp(&stamp));
+            let write_result = spawn_blocking("qemu prepare", write_stamp).await;
+            write_result
+                .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
                 .map_err(step_error(id, "prepare"))?;
         }
         failure.map_or(Ok(()), Err)
     }
 
-    /// Applies each limit and device change to a running guest independently. Returns `errors`, followed by those
-    /// of the changes.
-    async fn change_guest(&self, guest: &GuestSpec, errors: Option<Error>) -> Vec<Error> {
-        let mut errors: Vec<Error> = errors.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
+    /// Applies each limit and device change to a running guest independently. Returns `earlier_error`, followed by the
+    /// errors of the changes.
+    async fn change_guest(&self, guest: &GuestSpec, earlier_error: Option<Error>) -> Vec<Error> {
+        let mut errors: Vec<Error> = earlier_error.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
         errors.extend(self.record_ignores_agent(guest).err());
         errors.extend(self.change_processors(guest).await.err());
         // Resize the memory while the devices change, because clients wait for both.
-        let resizing = match check_guest_memory(guest) {
+        let pending_resize = match check_guest_memory(guest) {
             Ok(()) => Some(self.request_memory_resize(guest).await),
             // The check of the prerequisites has already reported this error.
             Err(_) => None,
         };
         self.update_guest_api_access(guest).await;
-        let devices = self.change_devices(guest).await;
-        errors.extend(match resizing {
-            Some(Ok(resizing)) => self.wait_for_memory_resize(guest.id, resizing).await.err(),
+        let device_errors = self.change_devices(guest).await;
+        errors.extend(match pending_resize {
+            Some(Ok(pending_resize)) => self.wait_for_memory_resize(guest.id, pending_resize).await.err(),
             Some(Err(error)) => Some(error),
             None => None,
         });
-        errors.extend(devices.unwrap_or_else(|error| vec![error]));
+        errors.extend(device_errors.unwrap_or_else(|error| vec![error]));
         errors
     }
 
@@ -137,11 +138,11 @@ impl QemuDriver {
         if vm.agent_cd.is_some() {
             cd::check().map_err(Error::Host)?;
         }
-        let recorded = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
-        if let Some(recorded) = &recorded {
-            self.check_machine_type(&program, &recorded.board).await?;
+        let hardware_record = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
+        if let Some(hardware_record) = &hardware_record {
+            self.check_machine_type(&program, &hardware_record.board).await?;
         }
-        let last_firmware = recorded.as_ref().and_then(|recorded| recorded.firmware.as_deref());
+        let last_firmware = hardware_record.as_ref().and_then(|hardware_record| hardware_record.firmware.as_deref());
         let firmware = hardware::choose_firmware(vm, last_firmware)?;
         let has_firmware_kind_changed = firmware.is_some_and(|firmware| firmware.changes_kind_from(last_firmware));
         Ok(Prerequisites { version, program, firmware, has_firmware_kind_changed })
@@ -154,11 +155,11 @@ impl QemuDriver {
             return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
         }
         let discovered = self.discover(&stamp, true).await?;
-        if let (Some(last), Some(_)) = (&discovered.last_start, discovered.process) {
-            if last.start == guest.start {
+        if let (Some(last_start), Some(_)) = (&discovered.last_start, discovered.process) {
+            if last_start.start == guest.start {
                 return Ok(());
             }
-            let detail = format!("it is still running (start {})", last.start);
+            let detail = format!("it is still running (start {})", last_start.start);
             return Err(Error::Step { id, doing: "start", detail, source: None });
         }
         self.clean_up(id).await?;
@@ -169,35 +170,35 @@ impl QemuDriver {
         // runs.
         let directory = self.directory(id);
         let stamp = Stamp { generation: Generation::default(), ..stamp };
-        let written = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
-        written
-            .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
+        let write_result = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
+        write_result
+            .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
             .map_err(step_error(id, "write the record"))?;
         self.create_vm(&guest, &hardware, discovered.last_start).await?;
         self.resume_guest(id).await
     }
 
-    /// Creates a VM, and runs it unless it must receive its memory first. `last` is the previous start.
+    /// Creates a VM, and runs it unless it must receive its memory first.
     pub(super) async fn create_vm(
         &self,
         guest: &GuestSpec,
         hardware: &Hardware,
-        last: Option<Started>,
+        previous_start: Option<Started>,
     ) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.directory(guest.id);
         let vsock = Vsock::of_host();
-        let _layers = self.layer_locks.lock(id).await;
-        let (command, nodes) = self.prepare_command_line(guest, hardware, &vsock).await?;
+        let _layers_lock = self.layer_locks.lock(id).await;
+        let (command, numa_nodes) = self.prepare_command_line(guest, hardware, &vsock).await?;
         let record = VmRecord {
             arrives: hardware.resumes_from_memory,
-            nodes,
+            nodes: numa_nodes,
             cpu: hardware.cpu.clone(),
             ..new_vm_record(guest, &hardware.devices)?
         };
         let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
-        directory.write_starting(last.clone(), starting).map_err(step_error(id, "write the record"))?;
-        let launched = async {
+        directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
+        let startup = async {
             let launch = self.launch_paused(guest, &hardware.devices, &record, &vsock, command);
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record_hardware(guest, hardware, &mut qmp).await?;
@@ -211,25 +212,25 @@ impl QemuDriver {
             }
             Ok(process)
         };
-        let process = match launched.await {
+        let process = match startup.await {
             Ok(process) => process,
             Err(error) => {
                 // The start may have failed because the SPICE package was removed.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
-                directory.write_run(last).map_err(step_error(id, "write the record"))?;
+                directory.write_run(previous_start).map_err(step_error(id, "write the record"))?;
                 return Err(error);
             }
         };
-        let last = start_record(&directory, guest.start, &self.boot_id, process);
-        let since = match (hardware.resumes_from_memory, &hardware.memory_directory) {
+        let new_start = start_record(&directory, guest.start, &self.boot_id, process);
+        let events_since = match (hardware.resumes_from_memory, &hardware.memory_directory) {
             (_, Some(_)) => EventsSince::SavedMemory,
             // An incoming VM has no vsock device yet, as after a missed reboot.
             (true, None) => EventsSince::Now,
             (false, None) => EventsSince::Start,
         };
-        self.watch(id, &last, process, since);
-        directory.write_run(Some(last)).map_err(step_error(id, "write the record"))?;
+        self.watch(id, &new_start, process, events_since);
+        directory.write_run(Some(new_start)).map_err(step_error(id, "write the record"))?;
         Ok(())
     }
 
@@ -241,9 +242,8 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Writes the VM's UEFI variables and share, and returns QEMU's command line and its NUMA nodes. If something
-    /// is missing on the host, fails here, before any process
-    /// is started.
+    /// Writes the VM's UEFI variables and the guest agent's configuration share, and returns QEMU's command line and
+    /// the VM's NUMA nodes. Fails before any process is started if something is missing on the host.
     async fn prepare_command_line(
         &self,
         guest: &GuestSpec,
@@ -262,30 +262,31 @@ impl QemuDriver {
         let firmware = match firmware {
             None => None,
             Some(firmware) => {
-                let state = vm.state_directory.clone();
-                let copy = move || firmware.ensure_variables_file(&state, has_firmware_kind_changed);
-                let copied = spawn_blocking("qemu firmware", copy).await;
-                let copied = copied.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
-                Some((firmware, copied.map_err(step_error(id, "copy the firmware's variables"))?))
+                let state_directory = vm.state_directory.clone();
+                let copy_variables =
+                    move || firmware.ensure_variables_file(&state_directory, has_firmware_kind_changed);
+                let copy_result = spawn_blocking("qemu firmware", copy_variables).await;
+                let copy_result = copy_result.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
+                Some((firmware, copy_result.map_err(step_error(id, "copy the firmware's variables"))?))
             }
         };
         if vm.huge_pages {
             probe::check_huge_pages(hardware::boot_memory_bytes(guest)).map_err(Error::Host)?;
         }
-        let nodes = self.choose_numa_nodes(guest)?;
+        let numa_nodes = self.choose_numa_nodes(guest)?;
         share::prepare(&*self.host.runner, guest, guest_mounts(guest)).await?;
-        let processor = self.cpu_options(hardware.recorded.processor.as_ref(), hardware.cpu.as_ref()).await?;
+        let cpu_options = self.cpu_options(hardware.recorded.processor.as_ref(), hardware.cpu.as_ref()).await?;
         let layers = hardware.devices.root_drive().map_or(Ok(None), Drive::read_layers);
         let layers =
             layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::refuse_external_data).map(|()| layers));
         let layers = layers.map_err(step_error(id, "open the layers of its root disk"))?;
         let remote_root = remote::read_remote_root(id, &hardware.devices)?;
-        let setup = LaunchSettings {
+        let settings = LaunchSettings {
             directory: directory.path(),
             version,
             accelerator: self.accelerator().await,
             machine_type: &hardware.recorded.board,
-            cpu_options: &processor,
+            cpu_options: &cpu_options,
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
             has_vhost_net: fs::exists(hardware::VHOST_NET_PATH),
@@ -293,12 +294,12 @@ impl QemuDriver {
             devices: &hardware.devices,
             layers: layers.as_ref(),
             remote_root: remote_root.as_ref(),
-            numa_nodes: &nodes,
+            numa_nodes: &numa_nodes,
             resumes_from_memory: hardware.resumes_from_memory,
         };
         let mut command = vec![program.to_string_lossy().into_owned()];
-        command.extend(hardware::build_arguments(guest, &setup)?);
-        Ok((command, nodes))
+        command.extend(hardware::build_arguments(guest, &settings)?);
+        Ok((command, numa_nodes))
     }
 
     /// Performs all steps from creating the control group to a paused VM that is ready to run.
@@ -312,7 +313,7 @@ impl QemuDriver {
     ) -> Result<(Qmp, Process), Error> {
         let id = guest.id;
         let directory = self.directory(id);
-        let groups = self.create_cgroup(guest, &record.nodes)?;
+        let cgroup_procs_files = self.create_cgroup(guest, &record.nodes)?;
         if devices.merges_memory
             && let Err(error) = merge::enable_ksm(Path::new(merge::KSM_RUN_PATH))
         {
@@ -331,35 +332,35 @@ impl QemuDriver {
             ignore_missing(fs::remove_dir_all(directory.file(name)))
                 .map_err(step_error(id, "remove the files of the previous start"))?;
         }
-        // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
+        // Keep the previous log: `boot.autorestart` restarts a VM before a user can read why it ended.
         ignore_missing(fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
             .map_err(step_error(id, "keep the previous log"))?;
         self.take_passthrough_devices(guest, devices).await?;
         if let Vsock::Helper(program) = vsock {
             let user = hardware::engine_user(id);
             let vsock_id = guest.vm()?.vsock_id;
-            let backend = VsockHelper {
+            let vsock_helper = VsockHelper {
                 program,
                 directory: directory.path(),
-                cgroup_procs_files: &groups,
+                cgroup_procs_files: &cgroup_procs_files,
                 user,
                 guest_cid: vsock_id,
             };
-            backend.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
+            vsock_helper.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
             self.open_guest_api_socket(id)?;
         }
         if devices.tpm.is_some() {
             let directory = directory.path();
-            let state = guest.vm()?.state_directory.as_path();
+            let state_directory = guest.vm()?.state_directory.as_path();
             let user = hardware::engine_user(id);
-            let tpm = Tpm { directory, state_directory: state, cgroup_procs_files: &groups, user };
+            let tpm = Tpm { directory, state_directory, cgroup_procs_files: &cgroup_procs_files, user };
             tpm.start(&*self.host.runner).await.map_err(command_error(id, "start its TPM"))?;
         }
         for (port, FileSystem { source, readonly, .. }) in devices.file_systems() {
             let directory = directory.path();
             let user = hardware::engine_user(id);
             let readonly = *readonly;
-            let server = Server { directory, cgroup_procs_files: &groups, user, port, source, readonly };
+            let server = Server { directory, cgroup_procs_files: &cgroup_procs_files, user, port, source, readonly };
             server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
@@ -367,10 +368,10 @@ impl QemuDriver {
             UnixListener::bind(directory.file("qmp.sock")).map_err(step_error(id, "create the control socket"))?;
         let log = directory.file("qemu.log");
         let command = with_status_file(&directory.file("status"), command);
-        let launch = Launch { cgroup_files: &groups, log: &log, socket: socket.into(), command };
+        let launch = Launch { cgroup_files: &cgroup_procs_files, log: &log, socket: socket.into(), command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))?;
-        let connected = Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await;
-        let mut qmp = connected.map_err(|error| {
+        let connect_result = Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await;
+        let mut qmp = connect_result.map_err(|error| {
             let output = log_tail(&log);
             let detail = if output.is_empty() { chain(&error) } else { output };
             Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
@@ -381,32 +382,32 @@ impl QemuDriver {
         let process_gone_error =
             || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
         let process = process_of(&directory).ok_or_else(process_gone_error)?;
-        if devices.plugged.iter().any(|attached| attached.device.as_pci().is_some()) {
-            let allowed = passthrough::allow_memory_locking(&*self.host.runner, process.pid).await;
-            allowed.map_err(command_error(id, "let QEMU lock its memory"))?;
+        if devices.plugged.iter().any(|plugged| plugged.device.as_pci().is_some()) {
+            let result = passthrough::allow_memory_locking(&*self.host.runner, process.pid).await;
+            result.map_err(command_error(id, "let QEMU lock its memory"))?;
         }
         Ok((qmp, process))
     }
 
     /// Takes the PCI and USB devices of a VM from the host.
     async fn take_passthrough_devices(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
-        let all = || devices.plugged.iter().map(|attached| &attached.device);
-        let owner = hardware::passthrough_owner(guest, all());
-        for device in all() {
+        let plugged_devices = || devices.plugged.iter().map(|plugged| &plugged.device);
+        let claiming_vm = hardware::passthrough_owner(guest, plugged_devices());
+        for device in plugged_devices() {
             let Some(host_device) = device.as_host_device() else { continue };
-            let taken = passthrough::take_from_host(&*self.host.runner, &owner, host_device).await;
-            taken.map_err(|why| Error::Host(format!("device {}: {why}", device.name())))?;
+            let result = passthrough::take_from_host(&*self.host.runner, &claiming_vm, host_device).await;
+            result.map_err(|reason| Error::Host(format!("device {}: {reason}", device.name())))?;
         }
         Ok(())
     }
 
     /// Creates the guest's control group, with its limits. Returns the files through which processes enter it.
-    fn create_cgroup(&self, guest: &GuestSpec, nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
-        let group = self.cgroup(guest.id);
-        let procs_files = group.create().map_err(step_error(guest.id, "create the cgroups"))?;
-        let settings = start_settings(&qemu_process_limits(guest, nodes)?, &self.host.cgroup_layout);
+    fn create_cgroup(&self, guest: &GuestSpec, numa_nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
+        let cgroup = self.cgroup(guest.id);
+        let procs_files = cgroup.create().map_err(step_error(guest.id, "create the cgroups"))?;
+        let settings = start_settings(&qemu_process_limits(guest, numa_nodes)?, &self.host.cgroup_layout);
         let settings = settings.map_err(|error| Error::Host(error.to_string()))?;
-        group.apply_all(&settings).map_err(step_error(guest.id, "apply the limits"))?;
+        cgroup.apply_all(&settings).map_err(step_error(guest.id, "apply the limits"))?;
         Ok(procs_files)
     }
 }
@@ -435,7 +436,7 @@ fn check_guest_memory(guest: &GuestSpec) -> Result<(), Error> {
 }
 
 fn check_memory(requested_bytes: u64, host_bytes: u64, min_bytes: u64) -> Result<(), Error> {
-    let megabytes = requested_bytes >> 20;
+    let requested_mib = requested_bytes >> 20;
     let host_mib = host_bytes >> 20;
     let problem = if requested_bytes < min_bytes {
         format!("the firmware needs at least {} MiB", min_bytes >> 20)
@@ -444,7 +445,7 @@ fn check_memory(requested_bytes: u64, host_bytes: u64, min_bytes: u64) -> Result
     } else {
         return Ok(());
     };
-    Err(Error::Host(format!("limits.memory is {megabytes} MiB and {problem}")))
+    Err(Error::Host(format!("limits.memory is {requested_mib} MiB and {problem}")))
 }
 
 fn ensure_directory(path: &Path, mode: u32) -> std::io::Result<()> {

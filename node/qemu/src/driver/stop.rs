@@ -20,18 +20,18 @@ const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl QemuDriver {
-    /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
-    /// removes the cgroups and the interfaces that were plugged in while the VM ran.
+    /// Cleans up after QEMU has ended: kills its helper programs, returns passthrough devices to the host, and removes
+    /// the cgroups and the VM's TAP interfaces.
     pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
-        let group = self.cgroup(id);
-        if group.exists() {
-            group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
+        let cgroup = self.cgroup(id);
+        if cgroup.exists() {
+            cgroup.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
         passthrough::return_to_host(id, &[]).await.map_err(step_error(id, "return passthrough devices to the host"))?;
         if let Some(devices) = self.host.read_vm_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
-                let removed = interface.tap().remove(&*self.host.runner).await;
-                removed.map_err(command_error(id, "remove its network interfaces"))?;
+                let result = interface.tap().remove(&*self.host.runner).await;
+                result.map_err(command_error(id, "remove its network interfaces"))?;
             }
         }
         Ok(())
@@ -51,12 +51,12 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.delete_saved_memory(id).await?;
-        // A VM that arrived paused may need its network to shut down, so resume it fully.
+        // A VM that was migrated while paused may need its network to shut down, so resume it fully.
         if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
             self.resume_guest(id).await?;
         }
         loop {
-            let pressed = async {
+            let button_press = async {
                 let mut qmp = self.connect_qmp(id).await?;
                 // A paused guest would not react.
                 if qmp.run(&QueryStatus {}).await?.status != RunState::Running {
@@ -64,7 +64,7 @@ impl QemuDriver {
                 }
                 qmp.run(&Powerdown {}).await
             };
-            match pressed.await {
+            match button_press.await {
                 Ok(_) => {}
                 Err(error) if wait_if_exiting(&error, process).await => return Ok(()),
                 Err(error) => return Err(qmp_error(id, "press the power button")(error)),

@@ -48,7 +48,7 @@ pub(super) const MAX_DOWNTIME_MS: u64 = 2_000_000;
 /// Bandwidth limit in bytes per second. It exceeds any network or disk, so it is effectively no limit.
 const MAX_BANDWIDTH: u64 = 16 << 30;
 
-/// The state of a VM that stays after a failed migration.
+/// The state in which an aborted migration leaves the VM on the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StateAfterAbort {
     Running,
@@ -81,46 +81,47 @@ impl QemuDriver {
     ) -> Result<Box<dyn Sending>, Error> {
         let allocation = self.reserve_memory(id).await?;
         let devices = self.host.read_vm_record(id)?.devices;
-        let (memory, disks) = split_connections(connections);
-        let connected =
-            memory.start_outgoing_relay(&*self.host.runner, self.directory(id).path(), engine_user(id)).await;
-        let (memory, forward) = connected.map_err(step_error(id, "connect its memory"))?;
-        let mut relays = vec![forward];
-        let mut changes = Vec::new();
+        let (memory_connections, disks) = split_connections(connections);
+        let relay_result = memory_connections
+            .start_outgoing_relay(&*self.host.runner, self.directory(id).path(), engine_user(id))
+            .await;
+        let (memory_endpoint, memory_relay) = relay_result.map_err(step_error(id, "connect its memory"))?;
+        let mut relays = vec![memory_relay];
+        let mut disk_copies = Vec::new();
         // Connect the disks one at a time, because they use the same socket path.
         for (device, connection) in disks {
-            let connect = "connect its disk";
+            let step = "connect its disk";
             let vm_drive = all_drives(devices.as_ref()).find(|drive| drive.name == device);
             let vm_drive =
                 vm_drive.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
-            let disk = changes::read_only_twin(vm_drive);
-            let _layers = self.layer_locks.lock(id).await;
-            let source = match vm_drive.read_layers().map_err(step_error(id, connect))? {
-                None if vm_drive.read_remote().map_err(step_error(id, connect))?.is_some() => {
+            let read_only_drive = changes::read_only_twin(vm_drive);
+            let _layers_lock = self.layer_locks.lock(id).await;
+            let source = match vm_drive.read_layers().map_err(step_error(id, step))? {
+                None if vm_drive.read_remote().map_err(step_error(id, step))?.is_some() => {
                     SecondNodeSource::Node(REMOTE_NODE.to_owned())
                 }
-                None => SecondNodeSource::File(disk.open().map_err(step_error(id, connect))?),
+                None => SecondNodeSource::File(read_only_drive.open().map_err(step_error(id, step))?),
                 Some(chain) => {
                     let layer_switch =
                         async { switch_to_chain(&mut self.connect_qmp(id).await?, vm_drive, &chain).await };
-                    layer_switch.await.map_err(std::io::Error::other).map_err(step_error(id, connect))?;
+                    layer_switch.await.map_err(std::io::Error::other).map_err(step_error(id, step))?;
                     SecondNodeSource::Node(chain.top.top_name())
                 }
             };
-            relays.push(self.spawn_disk_relay(id, connection).map_err(step_error(id, connect))?);
+            relays.push(self.spawn_disk_relay(id, connection).map_err(step_error(id, step))?);
             let disk_copy = self.incremental_copy(id, device);
-            let connected = disk_copy.connect(&self.directory(id).file(DISK_SOCKET), &disk, &source).await;
-            connected.map_err(qmp_error(id, connect))?;
-            changes.push(disk_copy);
+            let connect_result =
+                disk_copy.connect(&self.directory(id).file(DISK_SOCKET), &read_only_drive, &source).await;
+            connect_result.map_err(qmp_error(id, step))?;
+            disk_copies.push(disk_copy);
         }
         let host = Arc::clone(&self.host);
         let max_downtime_ms = max_downtime.map(to_downtime_ms);
-        let memory = Mutex::new(Some(memory));
         Ok(Box::new(OutgoingMigration {
             host,
             id,
-            disk_copies: changes,
-            memory_endpoint: memory,
+            disk_copies,
+            memory_endpoint: Mutex::new(Some(memory_endpoint)),
             max_downtime_ms,
             _relays: relays,
             _allocation: allocation,
@@ -131,7 +132,7 @@ impl QemuDriver {
         IncrementalCopy { qmp_socket: self.directory(id).file("qmp.sock"), device }
     }
 
-    /// Connects the socket through which QEMU reaches the disk on the target.
+    /// Listens on the socket through which QEMU reaches a disk on the target, and relays that socket to `connection`.
     fn spawn_disk_relay(&self, id: InstanceId, mut connection: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         let listener = listen_for_qemu(&path, engine_user(id))?;
@@ -151,11 +152,11 @@ impl QemuDriver {
     }
 
     /// Keeps the VM on this host after a failed migration, and removes the migration's jobs, nodes and bitmaps.
-    pub(super) async fn abort_migration(&self, id: InstanceId, afterwards: StateAfterAbort) -> Result<(), Error> {
+    pub(super) async fn abort_migration(&self, id: InstanceId, final_state: StateAfterAbort) -> Result<(), Error> {
         let process = self.require_running(id).await?;
         let devices = self.host.read_vm_record(id).ok().and_then(|record| record.devices);
-        let others = non_root_drives(devices.as_ref()).filter(|drive| !drive.readonly);
-        let disks: Vec<&str> = others.map(|drive| drive.name.as_str()).chain([ROOT]).collect();
+        let writable_drives = non_root_drives(devices.as_ref()).filter(|drive| !drive.readonly);
+        let disks: Vec<&str> = writable_drives.map(|drive| drive.name.as_str()).chain([ROOT]).collect();
         let cleanup = async {
             let mut qmp = self.connect_qmp(id).await?;
             for device in &disks {
@@ -163,10 +164,10 @@ impl QemuDriver {
             }
             cancel_migration(&mut qmp).await?;
             let status = qmp.run(&QueryStatus {}).await?.status;
-            if afterwards == StateAfterAbort::Running && status != RunState::Running {
+            if final_state == StateAfterAbort::Running && status != RunState::Running {
                 qmp.run(&Cont {}).await?;
             } else if matches!(status, RunState::FinishMigrate | RunState::Postmigrate) {
-                // QEMU takes its disks back, and accepts another migration, only if the paused VM runs for a moment.
+                // QEMU reactivates its disks, and accepts another migration, only after the paused VM has run briefly.
                 qmp.run(&Cont {}).await?;
                 qmp.run(&Stop {}).await?;
             }
@@ -192,8 +193,8 @@ fn to_downtime_ms(downtime: Duration) -> u64 {
 /// Returns the minimum downtime limit after `syncs` dirty bitmap syncs. Only a fully throttled VM gets more than
 /// [`UNTHROTTLED_DOWNTIME_MS`].
 ///
-/// QEMU pauses a VM as soon as the rest fits into the limit at the measured speed of the link, even if further rounds would
-/// leave less. So the limit starts low, and doubles with each round that has left too much.
+/// QEMU pauses a VM as soon as the remaining memory can be sent within the limit at the measured bandwidth, even if
+/// further iterations would leave less. So the limit starts low, and doubles with each iteration that leaves too much.
 fn minimum_downtime_ms(syncs: u64) -> u64 {
     (INITIAL_DOWNTIME_MS << syncs.saturating_sub(INITIAL_SYNCS).min(UNTHROTTLED_DOWNTIME_MS.ilog2().into()))
         .min(UNTHROTTLED_DOWNTIME_MS)
@@ -207,13 +208,13 @@ pub(super) async fn start_outgoing_migration(
     directory: &Path,
     is_live_migration: bool,
     downtime_ms: u64,
-    memory: Endpoint,
+    endpoint: Endpoint,
 ) -> Result<(), QmpError> {
     // A vhost-user device cannot be migrated.
     if vsock::uses_helper(directory) {
         match qmp.unplug("vsock", VSOCK_RELEASE_TIMEOUT).await {
             Err(QmpError::NotReleased) => return Err(QmpError::VsockNotReleased),
-            released => released?,
+            result => result?,
         }
         qmp.run_removal(&ChardevRemove { id: "vsock".into() }).await?;
     }
@@ -223,7 +224,7 @@ pub(super) async fn start_outgoing_migration(
     qmp.run(&MigrateSetCapabilities { capabilities: json!(capabilities) }).await?;
     let parameters = json!({ "max-bandwidth": MAX_BANDWIDTH, "downtime-limit": downtime_ms });
     qmp.run(&MigrateSetParameters { parameters }).await?;
-    let uri = memory.prepare(qmp).await?;
+    let uri = endpoint.prepare(qmp).await?;
     qmp.run(&Migrate { uri }).await.map(drop)
 }
 
@@ -250,12 +251,12 @@ impl OutgoingMigration {
     /// Returns the progress of the memory transfer; `None` once the VM is paused for the switchover.
     async fn query_progress(&self) -> Result<Option<Migration>, Error> {
         let id = self.id;
-        let doing = "send its memory";
+        let step = "send its memory";
         let query = async { self.connect_qmp().await?.run(&QueryMigrate {}).await };
-        let migration = query.await.map_err(qmp_error(id, doing))?;
+        let migration = query.await.map_err(qmp_error(id, step))?;
         progress_unless_in_state(migration, "pre-switchover").map_err(|detail| Error::Step {
             id,
-            doing,
+            doing: step,
             detail,
             source: None,
         })
@@ -264,23 +265,24 @@ impl OutgoingMigration {
 
 #[async_trait]
 impl Sending for OutgoingMigration {
-    async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
+    async fn copy_changes(&self, rate_limit: Option<u64>) -> Result<(), Error> {
         let id = self.id;
-        let doing = "send the changes of its disk";
-        for disk in &self.disk_copies {
-            let copied = disk.copy_dirty_blocks(rate).await.map_err(qmp_error(id, doing))?;
-            copied.map_err(|detail| Error::Step { id, doing, detail, source: None })?;
+        let step = "send the changes of its disk";
+        for disk_copy in &self.disk_copies {
+            let job_result = disk_copy.copy_dirty_blocks(rate_limit).await.map_err(qmp_error(id, step))?;
+            job_result.map_err(|detail| Error::Step { id, doing: step, detail, source: None })?;
         }
         Ok(())
     }
 
     async fn begin_memory(&self) -> Result<(), Error> {
         let directory = self.host.directory(self.id);
-        let memory = self.memory_endpoint.lock().take();
-        let memory = memory.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
+        let endpoint = self.memory_endpoint.lock().take();
+        let endpoint = endpoint.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
         let downtime_ms = self.max_downtime_ms.unwrap_or(INITIAL_DOWNTIME_MS).min(INITIAL_DOWNTIME_MS);
         let setup = async {
-            start_outgoing_migration(&mut self.connect_qmp().await?, directory.path(), true, downtime_ms, memory).await
+            start_outgoing_migration(&mut self.connect_qmp().await?, directory.path(), true, downtime_ms, endpoint)
+                .await
         };
         setup.await.map_err(qmp_error(self.id, "start sending it"))
     }
@@ -289,7 +291,7 @@ impl Sending for OutgoingMigration {
         let max_downtime_ms = self.max_downtime_ms.unwrap_or(MAX_DOWNTIME_MS);
         let mut downtime_ms = INITIAL_DOWNTIME_MS.min(max_downtime_ms);
         let mut sync_limit = CONVERGENCE_SYNCS;
-        let mut slowdown = ThrottleTracker::new(Instant::now());
+        let mut throttle_tracker = ThrottleTracker::new(Instant::now());
         loop {
             let event = self.host.migration_events.notified();
             let Some(migration) = self.query_progress().await? else { return Ok(()) };
@@ -297,27 +299,27 @@ impl Sending for OutgoingMigration {
             report_progress(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
             let syncs = ram.dirty_sync_count;
             let is_fully_throttled =
-                slowdown.update_and_check_stable(migration.cpu_throttle_percentage, syncs, Instant::now());
+                throttle_tracker.update_and_check_stable(migration.cpu_throttle_percentage, syncs, Instant::now());
             let mut next_downtime_ms = downtime_ms.max(minimum_downtime_ms(syncs).min(max_downtime_ms));
             if syncs > sync_limit && is_fully_throttled {
-                let expected = migration.expected_downtime.unwrap_or_default();
+                let expected_ms = migration.expected_downtime.unwrap_or_default();
                 if self.max_downtime_ms.is_some() && downtime_ms == max_downtime_ms {
-                    let why = format!(
-                        "it dirties memory so fast that downtime would be {expected} ms, and the limit is \
+                    let reason = format!(
+                        "it dirties memory so fast that downtime would be {expected_ms} ms, and the limit is \
                          {downtime_ms} ms: allow more, or move it when it is less busy"
                     );
-                    return Err(Error::Unsupported(why));
+                    return Err(Error::Unsupported(reason));
                 }
                 next_downtime_ms = (next_downtime_ms * 2).min(max_downtime_ms);
                 sync_limit += CONVERGENCE_SYNCS / 4;
             }
             if next_downtime_ms > downtime_ms {
                 downtime_ms = next_downtime_ms;
-                let raised = async {
+                let raise_limit = async {
                     let parameters = json!({ "downtime-limit": downtime_ms });
                     self.connect_qmp().await?.run(&MigrateSetParameters { parameters }).await
                 };
-                raised.await.map_err(qmp_error(self.id, "allow a longer pause"))?;
+                raise_limit.await.map_err(qmp_error(self.id, "allow a longer pause"))?;
             }
             let _ = timeout(PROGRESS_INTERVAL, event).await;
         }
@@ -325,11 +327,11 @@ impl Sending for OutgoingMigration {
 
     async fn finish(&self) -> Result<(), Error> {
         let id = self.id;
-        let doing = "send the rest of its memory";
-        let sent = async {
+        let step = "send the rest of its memory";
+        let switchover = async {
             let mut qmp = self.connect_qmp().await?;
-            for disk in &self.disk_copies {
-                disk.disconnect(&mut qmp).await?;
+            for disk_copy in &self.disk_copies {
+                disk_copy.disconnect(&mut qmp).await?;
             }
             qmp.run(&MigrateContinue { state: "pre-switchover" }).await?;
             loop {
@@ -337,12 +339,12 @@ impl Sending for OutgoingMigration {
                 match progress_unless_in_state(qmp.run(&QueryMigrate {}).await?, "completed") {
                     Ok(None) => return Ok(Ok(())),
                     Ok(Some(_)) => drop(timeout(PROGRESS_INTERVAL, event).await),
-                    Err(why) => return Ok(Err(why)),
+                    Err(reason) => return Ok(Err(reason)),
                 }
             }
         };
-        let sent: Result<(), String> = sent.await.map_err(qmp_error(id, doing))?;
-        sent.map_err(|detail| Error::Step { id, doing, detail, source: None })
+        let migration_result: Result<(), String> = switchover.await.map_err(qmp_error(id, step))?;
+        migration_result.map_err(|detail| Error::Step { id, doing: step, detail, source: None })
     }
 }
 

@@ -1,5 +1,5 @@
-//! VMs that write to their memory faster than it can be sent. QEMU throttles them gradually (auto-converge), until the
-//! remainder fits into the allowed downtime.
+//! Detects when QEMU has fully throttled a migrating VM. If a VM writes to its memory faster than it can be sent, QEMU
+//! throttles it gradually (auto-converge), until the remaining memory can be sent within the allowed downtime.
 
 use std::time::{Duration, Instant};
 
@@ -21,14 +21,14 @@ impl ThrottleTracker {
         ThrottleTracker { percentage: None, last_change: (0, now) }
     }
 
-    /// Whether the throttle has reached its final value. Until then, it is too early to allow a longer pause, or to
-    /// give up.
+    /// Records the current throttle and number of dirty bitmap syncs. Returns whether the throttle has reached its
+    /// final value. Until then, it is too early to allow a longer pause, or to give up.
     pub(super) fn update_and_check_stable(&mut self, percentage: Option<u64>, syncs: u64, now: Instant) -> bool {
         if self.percentage != percentage {
             *self = ThrottleTracker { percentage, last_change: (syncs, now) };
         }
-        let (first_sync, changed_at) = self.last_change;
-        syncs.saturating_sub(first_sync) >= STABLE_SYNCS && now.duration_since(changed_at) >= STABLE_TIME
+        let (syncs_at_change, changed_at) = self.last_change;
+        syncs.saturating_sub(syncs_at_change) >= STABLE_SYNCS && now.duration_since(changed_at) >= STABLE_TIME
     }
 }
 

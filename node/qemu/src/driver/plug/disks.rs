@@ -1,4 +1,4 @@
-//! Disks that a VM keeps, but whose size or limits change.
+//! Hot-plugs disks, and changes the size and I/O limits of the disks that a running VM keeps.
 
 use basalt_model::device::DiskLimits;
 use basalt_model::keys::disk::{IO_BUS, IO_CACHE};
@@ -21,20 +21,20 @@ pub(super) fn as_hot_plugged(device: &Device) -> Device {
 }
 
 /// Limits a disk that a VM starts with. Does nothing for other devices.
-pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, new: &PluggedDevice) -> Result<(), QmpError> {
-    match &new.device {
-        Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, new.disk_qom_path(), drive.limits).await,
+pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, plugged: &PluggedDevice) -> Result<(), QmpError> {
+    match &plugged.device {
+        Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, plugged.disk_qom_path(), drive.limits).await,
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => Ok(()),
     }
 }
 
 /// Adds the device that the guest sees to a VM with these `devices`.
-pub(super) async fn add_frontend(qmp: &mut Qmp, new: &PluggedDevice, devices: &Devices) -> Result<(), QmpError> {
-    let adapter = new.usb_adapter();
+pub(super) async fn add_frontend(qmp: &mut Qmp, plugged: &PluggedDevice, devices: &Devices) -> Result<(), QmpError> {
+    let adapter = plugged.usb_adapter();
     if let Some((_, device)) = &adapter {
         qmp.run(&DeviceAdd { device: device.clone() }).await?;
     }
-    let mut device = new.frontend_arguments();
+    let mut device = plugged.frontend_arguments();
     devices.set_queues(&mut device);
     qmp.run(&DeviceAdd { device }).await?;
     if let Some((adapter, _)) = adapter {
@@ -45,53 +45,53 @@ pub(super) async fn add_frontend(qmp: &mut Qmp, new: &PluggedDevice, devices: &D
     Ok(())
 }
 
-async fn set_limits(qmp: &mut Qmp, id: String, limits: DiskLimits) -> Result<(), QmpError> {
+async fn set_limits(qmp: &mut Qmp, qom_path: String, limits: DiskLimits) -> Result<(), QmpError> {
     // 0 means no limit. The combined limits for reading and writing are not used.
     let or_unlimited = |limit: Option<u64>| limit.unwrap_or_default();
     let limits = json!({
         "bps": 0, "bps_rd": or_unlimited(limits.read_bytes), "bps_wr": or_unlimited(limits.written_bytes),
         "iops": 0, "iops_rd": or_unlimited(limits.reads), "iops_wr": or_unlimited(limits.writes),
     });
-    qmp.run(&BlockSetIoThrottle { id, limits }).await.map(drop)
+    qmp.run(&BlockSetIoThrottle { id: qom_path, limits }).await.map(drop)
 }
 
 impl DeviceChanger<'_> {
-    /// Notifies the guest of the sizes of disks that have grown, and applies new disk limits. Reports which other
-    /// settings are pending.
+    /// Notifies the guest of the sizes of disks that have grown, and applies new disk limits. Adds to `failures` the
+    /// errors, and the settings that take effect only at the next start.
     pub(super) async fn adjust_disks(
         &mut self,
         desired_devices: &[Device],
         failures: &mut Failures,
     ) -> Result<(), BoxError> {
         for device in desired_devices {
-            let Device::Drive(desired) = device else { continue };
-            let attached = self.devices.plugged.iter_mut().find(|attached| attached.device.is_same(device));
-            let Some(attached) = attached else { continue };
-            let id = attached.disk_qom_path();
-            let node_name = attached.backend_id();
-            let Device::Drive(drive) = &mut attached.device else { continue };
-            let before = drive.clone();
+            let Device::Drive(desired_drive) = device else { continue };
+            let plugged = self.devices.plugged.iter_mut().find(|plugged| plugged.device.is_same(device));
+            let Some(plugged) = plugged else { continue };
+            let qom_path = plugged.disk_qom_path();
+            let node_name = plugged.backend_id();
+            let Device::Drive(drive) = &mut plugged.device else { continue };
+            let previous_drive = drive.clone();
             let mut record_failure = |error: QmpError| {
-                failures.entry(desired.name.clone()).or_insert_with(|| error.into());
+                failures.entry(desired_drive.name.clone()).or_insert_with(|| error.into());
             };
-            if desired.size > drive.size && !drive.readonly {
-                match self.qmp.run(&BlockResize { node_name, size: desired.size }).await {
-                    Ok(_) => drive.size = desired.size,
+            if desired_drive.size > drive.size && !drive.readonly {
+                match self.qmp.run(&BlockResize { node_name, size: desired_drive.size }).await {
+                    Ok(_) => drive.size = desired_drive.size,
                     Err(error) => record_failure(error),
                 }
             }
-            if desired.limits != drive.limits {
-                match set_limits(&mut self.qmp, id, desired.limits).await {
-                    Ok(()) => drive.limits = desired.limits,
+            if desired_drive.limits != drive.limits {
+                match set_limits(&mut self.qmp, qom_path, desired_drive.limits).await {
+                    Ok(()) => drive.limits = desired_drive.limits,
                     Err(error) => record_failure(error),
                 }
             }
-            if desired.io != drive.io {
+            if desired_drive.io != drive.io {
                 // Defer the change, because it would briefly unplug the disk.
                 let deferral = DeferredToNextStart(format!("{IO_BUS} and {IO_CACHE} change at its next start"));
-                failures.entry(desired.name.clone()).or_insert_with(|| deferral.into());
+                failures.entry(desired_drive.name.clone()).or_insert_with(|| deferral.into());
             }
-            if *drive != before {
+            if *drive != previous_drive {
                 self.write()?;
             }
         }
