@@ -204,12 +204,12 @@ async fn update(mut call: HttpCall, replace: bool) -> Reply {
     }
     call.forward_to_target()?;
     let body = call.read_json_body().await?;
-    let (member_keys, address_change) = set_config(&mut call, body, replace).await?;
+    let (member_keys, new_address) = set_config(&mut call, body, replace).await?;
     if !member_keys.is_empty() {
         let response = set_member_keys(&call, member_keys).await?;
         if !response.status().is_success() {
             return Ok(response);
         }
     }
-    reply::from_done(finish_config_update(&call, address_change).await?)
+    reply::from_done(finish_config_update(&call, new_address).await?)
 }

@@ -82,7 +82,7 @@ struct Listener {
     reported_version: Option<Version>,
     /// The stream ends with this lease on the caller's access rights.
     lease: RightsLease,
-    who: Identity,
+    caller: Identity,
 }
 
 impl Listener {
@@ -95,26 +95,27 @@ impl Listener {
                 self.socket.send(Message::Binary(relay::version_message(applied))).await?;
             }
         }
-        self.socket.send(Message::text(redacted_text(event, &self.who))).await
+        self.socket.send(Message::text(redacted_text(event, &self.caller))).await
     }
 }
 
 /// Returns the text of an event. A tenant learns neither the names and addresses of other callers, nor the load of members.
-fn redacted_text(event: &SerializedEvent, who: &Identity) -> String {
-    if who.has_full_access() {
+fn redacted_text(event: &SerializedEvent, caller: &Identity) -> String {
+    if caller.has_full_access() {
         return event.json.to_string();
     }
     let mut event_json: Value = serde_json::from_str(&event.json).unwrap_or_default();
     match (event.kind, event_json.get_mut("metadata")) {
         (Kind::Lifecycle, Some(Value::Object(metadata))) => {
             let is_caller = |value: &Value| {
-                serde_json::from_value::<Requestor>(value.clone()).is_ok_and(|requestor| who.is_requestor(&requestor))
+                serde_json::from_value::<Requestor>(value.clone())
+                    .is_ok_and(|requestor| caller.is_requestor(&requestor))
             };
             metadata.retain(|key, value| key != "requestor" || is_caller(value));
         }
         (Kind::Operation, Some(metadata)) => {
             let operation = serde_json::from_value(metadata.take()).ok();
-            *metadata = json!(operation.map(|operation| load::redact_operation(who, operation)));
+            *metadata = json!(operation.map(|operation| load::redact_operation(caller, operation)));
         }
         (Kind::Lifecycle | Kind::Operation | Kind::Logging | Kind::NetworkAcl, _) => {}
     }
@@ -136,10 +137,10 @@ async fn listen(call: HttpCall) -> Reply {
         if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();
     let lease = call.rights_lease();
-    let who = call.caller.clone();
+    let caller = call.caller.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let mut listener =
-            Listener { socket, reported_version: (!from_all_members).then(Version::default), lease, who };
+            Listener { socket, reported_version: (!from_all_members).then(Version::default), lease, caller };
         for event in missed_events.iter().filter(|event| event_filter.accepts(&api.latest_view(), event)) {
             if listener.notify(&api, event).await.is_err() {
                 return;
