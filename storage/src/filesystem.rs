@@ -9,7 +9,8 @@ use rustix::fs;
 
 use crate::Space;
 
-/// Magic numbers of `statfs`, and the first kernel that can mount the file system with an id map.
+/// For each file system type: its `statfs` magic number, and the first kernel version (major, minor) that supports
+/// idmapped mounts of it.
 const IDMAP_SINCE: &[(u64, (u32, u32))] = &[
     (EXT4_MAGIC, (5, 12)),
     (XFS_MAGIC, (5, 12)),
@@ -30,11 +31,13 @@ pub fn idmap_mounts(path: &Path) -> io::Result<bool> {
     let magic = magic(path)?;
     if magic == ZFS_MAGIC {
         let version = basalt_runtime::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
-        return Ok(leading_version(&version).is_some_and(|found| found >= (2, 2)) && kernel_version()? >= (5, 12));
+        return Ok(
+            leading_version(&version).is_some_and(|zfs_version| zfs_version >= (2, 2)) && kernel_version()? >= (5, 12)
+        );
     }
-    let since = IDMAP_SINCE.iter().find(|(known, _)| *known == magic).map(|(_, since)| *since);
-    match since {
-        Some(since) => Ok(kernel_version()? >= since),
+    let min_kernel = IDMAP_SINCE.iter().find(|(fs_magic, _)| *fs_magic == magic).map(|(_, min_kernel)| *min_kernel);
+    match min_kernel {
+        Some(min_kernel) => Ok(kernel_version()? >= min_kernel),
         None => Ok(false),
     }
 }
@@ -59,7 +62,7 @@ fn magic(path: &Path) -> io::Result<u64> {
     block_in_place(|| Ok(u64::try_from(fs::statfs(path)?.f_type).unwrap_or(0)))
 }
 
-/// Version of the kernel.
+/// Major and minor version of the running kernel.
 pub(crate) fn kernel_version() -> io::Result<(u32, u32)> {
     let release = basalt_runtime::fs::read_to_string("/proc/sys/kernel/osrelease")?;
     leading_version(&release).ok_or_else(|| io::Error::other(format!("kernel release {release:?} is not a version")))
@@ -73,11 +76,11 @@ pub(crate) fn leading_version(text: &str) -> Option<(u32, u32)> {
 
 /// Size and use of the file system that holds `path`, counted as an ordinary user sees it.
 pub fn space(path: &Path) -> io::Result<Space> {
-    let found = fs::statvfs(path)?;
-    let used = found.f_blocks.saturating_sub(found.f_bfree);
+    let stats = fs::statvfs(path)?;
+    let used_blocks = stats.f_blocks.saturating_sub(stats.f_bfree);
     Ok(Space {
-        total: used.saturating_add(found.f_bavail).saturating_mul(found.f_frsize),
-        used: used.saturating_mul(found.f_frsize),
+        total: used_blocks.saturating_add(stats.f_bavail).saturating_mul(stats.f_frsize),
+        used: used_blocks.saturating_mul(stats.f_frsize),
     })
 }
 
@@ -99,19 +102,19 @@ pub fn sync(path: &Path) -> io::Result<()> {
 
 /// Returns the current time in seconds since the Unix epoch, for comparison with file timestamps.
 pub fn unix_time() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.ok().and_then(|since| i64::try_from(since.as_secs()).ok()).unwrap_or(0)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.ok().and_then(|since_epoch| i64::try_from(since_epoch.as_secs()).ok()).unwrap_or(0)
 }
 
 /// Whether `path` is the root of a mount: it and its parent are on different devices.
 pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
     block_in_place(|| {
-        let here = match fs::lstat(path) {
+        let path_stat = match fs::lstat(path) {
             Err(rustix::io::Errno::NOENT) => return Ok(false),
             other => other?,
         };
-        let parent = fs::lstat(path.parent().unwrap_or(path))?;
-        Ok(here.st_dev != parent.st_dev)
+        let parent_stat = fs::lstat(path.parent().unwrap_or(path))?;
+        Ok(path_stat.st_dev != parent_stat.st_dev)
     })
 }
 

@@ -7,16 +7,17 @@ use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName};
 use basalt_runtime::CommandRunner;
 
-/// The state directory, command runner and engine that storage drivers use.
+/// The state directory, command runner and hypervisor interface that storage drivers use.
 #[derive(Debug, Clone)]
 pub struct StorageHost {
-    /// The agent's state directory; everything without a `source` of its own is below it.
+    /// The agent's state directory. Pools without a `source` setting are stored below it.
     pub state_dir: PathBuf,
     /// Runs host commands.
     pub runner: Arc<dyn CommandRunner>,
-    /// Identifies the state directory as the owner of pools. One host may have several, each with its own pools.
+    /// The member's name, which is recorded in its pools. One host may run several members, each with its own state
+    /// directory and pools.
     pub member: MemberName,
-    /// Runs the guests whose disks have layers. Without it, layers that are in use cannot be frozen.
+    /// Switches running VMs to new qcow2 layers. Without it, a layer that is in use cannot be made read-only.
     pub engine: Option<Arc<dyn Engine>>,
 }
 

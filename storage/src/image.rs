@@ -12,8 +12,8 @@
 //! tarball, or the second file. Tarballs may be plain or compressed with gzip, bzip2, xz, lzma, zstd or lz4; the first
 //! bytes decide, never a name.
 //!
-//! Images are untrusted. [`unpack`] says what is refused; an import reads the whole archive by the same rules, so that
-//! a bad image is refused when it is uploaded rather than when it is used.
+//! Images are untrusted. [`unpack`] documents what is refused. An import applies the same checks to the whole archive,
+//! so that a bad image is refused when it is uploaded rather than when it is used.
 
 pub mod archive;
 pub mod codec;
@@ -57,10 +57,10 @@ pub struct ImageFiles {
 /// An image to unpack, and its target.
 #[derive(Debug, Clone, Copy)]
 pub struct UnpackJob<'a> {
-    /// The pool, for errors.
+    /// Names the pool in error messages.
     pub error_context: &'a str,
     pub files: &'a ImageFiles,
-    /// An empty directory that nobody else knows.
+    /// An empty directory that nothing else uses.
     pub target: &'a Path,
     pub limits: Limits,
     pub progress: &'a Progress,

@@ -1,4 +1,4 @@
-//! Snapshots of the fake. Its trees are small, so it copies them synchronously.
+//! Snapshots of the fake pool that tests use. Its directory trees are small, so they are copied synchronously.
 
 use std::path::{Path, PathBuf};
 
@@ -18,8 +18,8 @@ impl FakeStore {
     }
 
     pub(super) fn guid(&self, state: &State, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
-        let found = require_volume(state, id)?.snapshots.iter().find(|(taken, _)| *taken == snapshot);
-        found.map(|(_, guid)| *guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
+        let entry = require_volume(state, id)?.snapshots.iter().find(|(snapshot_id, _)| *snapshot_id == snapshot);
+        entry.map(|(_, guid)| *guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
     pub(super) fn directory_at(&self, state: &State, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
@@ -51,8 +51,9 @@ impl Snapshots for FakeStore {
 
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error> {
         let state = self.lock_or_inject_fault("list_snapshots")?;
-        let taken = require_volume(&state, id).map(|volume| volume.snapshots.iter().map(|(taken, _)| *taken).collect());
-        Ok(taken.unwrap_or_default())
+        let snapshot_ids = require_volume(&state, id)
+            .map(|volume| volume.snapshots.iter().map(|(snapshot_id, _)| *snapshot_id).collect());
+        Ok(snapshot_ids.unwrap_or_default())
     }
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
@@ -71,7 +72,10 @@ impl Snapshots for FakeStore {
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         let mut state = self.lock_or_inject_fault("remove")?;
         remove_directory(&self.snapshot_directory(id, snapshot))?;
-        state.volumes.entry(id).and_modify(|volume| volume.snapshots.retain(|(taken, _)| *taken != snapshot));
+        state
+            .volumes
+            .entry(id)
+            .and_modify(|volume| volume.snapshots.retain(|(snapshot_id, _)| *snapshot_id != snapshot));
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! Copies and builds of the fake.
+//! The `Streams` trait for the fake pool that tests use: copies volumes, and starts builds, in which the caller writes
+//! a volume's content.
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
@@ -22,10 +23,10 @@ impl Streams for FakeStore {
             return Ok(attached);
         }
         let mut build = FakeBuild::new(self, new_volume, false);
-        for (old, new) in &selection.snapshots {
-            let directory = self.directory_at(&state, from, Point::Snapshot(*old))?;
-            let guid = self.guid(&state, from, *old)?;
-            build.add_snapshot(&directory, *new, guid)?;
+        for (old_id, new_id) in &selection.snapshots {
+            let directory = self.directory_at(&state, from, Point::Snapshot(*old_id))?;
+            let guid = self.guid(&state, from, *old_id)?;
+            build.add_snapshot(&directory, *new_id, guid)?;
         }
         copy_directory(&self.directory_at(&state, from, selection.point)?, &build.state_directory())?;
         build.install(&mut state)
@@ -33,9 +34,9 @@ impl Streams for FakeStore {
 
     async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error> {
         let state = self.lock_or_inject_fault("build")?;
-        let found = self.attach_existing(&state, new_volume)?;
+        let existing_volume = self.attach_existing(&state, new_volume)?;
         let build = FakeBuild::new(self, new_volume, base.is_some());
-        match (base, found) {
+        match (base, existing_volume) {
             (None, Some(attached)) => return Ok(BuildStart::Already(attached)),
             (None, None) => build.reset_to_empty()?,
             (Some(base), _) => copy_directory(

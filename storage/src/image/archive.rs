@@ -14,7 +14,7 @@ const NAME_FIELD_BYTES: usize = 100;
 const MAX_ID: u32 = 0o7_777_777;
 const MAX_SIZE: u64 = 0o77_777_777_777;
 
-/// Type of a member; the values are the format's own.
+/// Type of an archive entry. The values are the type flags of the tar format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     File = b'0' as isize,
@@ -26,7 +26,7 @@ pub enum Kind {
     Fifo = b'6' as isize,
 }
 
-/// One member.
+/// The metadata of one archive entry.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub path: Vec<u8>,
@@ -36,9 +36,11 @@ pub struct Entry {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
+    /// Modification time: seconds since the Unix epoch, and nanoseconds.
     pub modified: (i64, u32),
     /// Number of a device node.
     pub device: u64,
+    /// Extended attributes: name and value.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -51,8 +53,8 @@ impl Entry {
     }
 }
 
-/// Extents of a file's data, as start and end, and the length of the file. Extents must be aligned to 512 bytes, except
-/// at the end of the file, because GNU tar expects each extent to begin a block.
+/// The data extents of a file (`runs`, as start and end offsets) and the file's length in bytes. Extents must be
+/// aligned to 512 bytes, except at the end of the file, because GNU tar expects each extent to begin a block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layout {
     pub(crate) runs: Vec<(u64, u64)>,
@@ -68,8 +70,8 @@ impl Layout {
         self.stored_bytes() != self.size
     }
 
-    /// The sparse map in front of the data, in whole blocks. GNU tar makes a file only as long as its last extent says,
-    /// so a hole at the end needs an empty one behind it.
+    /// The sparse map that precedes the data, padded to whole blocks. GNU tar ends a file at its last extent, so a
+    /// trailing hole must be followed by an empty extent.
     fn sparse_map(&self) -> Vec<u8> {
         let end = self.runs.last().map_or(0, |(_, end)| *end);
         let end_marker = (end < self.size).then_some((self.size, self.size));
@@ -95,19 +97,19 @@ impl<W: Write> Archive<W> {
         Archive { out }
     }
 
-    /// Writes a member without data.
+    /// Writes an entry without data.
     pub fn append_empty(&mut self, entry: &Entry) -> io::Result<()> {
         self.write_headers(entry, Vec::new(), &entry.path, 0)
     }
 
-    /// A file whose data `write` outputs, extent by extent and exactly as long as `layout` says.
+    /// Writes a regular file. `write_data` must output the data of all extents in `layout`, in order.
     pub fn append_file(
         &mut self,
         entry: &Entry,
         layout: &Layout,
-        write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+        write_data: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let stored = layout.stored_bytes();
+        let stored_bytes = layout.stored_bytes();
         if layout.has_holes() {
             let map = layout.sparse_map();
             let records = [
@@ -117,21 +119,23 @@ impl<W: Write> Archive<W> {
                 ("GNU.sparse.realsize", layout.size.to_string().into_bytes()),
             ];
             let records = records.into_iter().map(|(key, value)| (key.as_bytes().to_vec(), value)).collect();
-            self.write_headers(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored)?;
+            self.write_headers(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored_bytes)?;
             self.out.write_all(&map)?;
         } else {
-            self.write_headers(entry, Vec::new(), &entry.path, stored)?
+            self.write_headers(entry, Vec::new(), &entry.path, stored_bytes)?
         }
-        write(&mut self.out)?;
-        self.pad(stored)
+        write_data(&mut self.out)?;
+        self.pad(stored_bytes)
     }
 
-    /// Writes the end mark.
+    /// Writes the end-of-archive marker.
     pub fn finish(mut self) -> io::Result<W> {
         self.out.write_all(&[0; 2 * BLOCK_BYTES])?;
         Ok(self.out)
     }
 
+    /// Writes the pax header, if one is needed, and the ustar header. `records` holds extra pax records as key and
+    /// value.
     fn write_headers(
         &mut self,
         entry: &Entry,
@@ -139,28 +143,29 @@ impl<W: Write> Archive<W> {
         path: &[u8],
         size: u64,
     ) -> io::Result<()> {
-        let mut add = |key: &str, value: Vec<u8>| records.push((key.as_bytes().to_vec(), value));
+        let mut add_record = |key: &str, value: Vec<u8>| records.push((key.as_bytes().to_vec(), value));
         if path.len() > NAME_FIELD_BYTES {
-            add("path", path.to_vec());
+            add_record("path", path.to_vec());
         }
         if entry.link.len() > NAME_FIELD_BYTES {
-            add("linkpath", entry.link.clone());
+            add_record("linkpath", entry.link.clone());
         }
         for (key, id) in [("uid", entry.uid), ("gid", entry.gid)] {
             if id > MAX_ID {
-                add(key, id.to_string().into_bytes());
+                add_record(key, id.to_string().into_bytes());
             }
         }
         if size > MAX_SIZE {
-            add("size", size.to_string().into_bytes());
+            add_record("size", size.to_string().into_bytes());
         }
         match entry.modified {
             (seconds, 0) if u64::try_from(seconds).is_ok_and(|seconds| seconds <= MAX_SIZE) => {}
             // In a negative pax time, the fraction counts away from zero.
-            (seconds @ ..0, nanos @ 1..) => {
-                add("mtime", format!("-{}.{:09}", -(seconds + 1), 1_000_000_000_u32.saturating_sub(nanos)).into_bytes())
-            }
-            (seconds, nanos) => add("mtime", format!("{seconds}.{nanos:09}").into_bytes()),
+            (seconds @ ..0, nanos @ 1..) => add_record(
+                "mtime",
+                format!("-{}.{:09}", -(seconds + 1), 1_000_000_000_u32.saturating_sub(nanos)).into_bytes(),
+            ),
+            (seconds, nanos) => add_record("mtime", format!("{seconds}.{nanos:09}").into_bytes()),
         }
         for (name, value) in &entry.xattrs {
             records.push(([b"SCHILY.xattr.", escape_xattr_name(name).as_slice()].concat(), value.clone()));
@@ -177,19 +182,19 @@ impl<W: Write> Archive<W> {
     }
 
     fn pad(&mut self, length: u64) -> io::Result<()> {
-        let rest = usize::try_from(length.wrapping_neg() % BLOCK_BYTES as u64).unwrap_or(0);
-        self.out.write_all(&[0; BLOCK_BYTES][..rest])
+        let padding_bytes = usize::try_from(length.wrapping_neg() % BLOCK_BYTES as u64).unwrap_or(0);
+        self.out.write_all(&[0; BLOCK_BYTES][..padding_bytes])
     }
 }
 
 fn ustar_header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header> {
     let mut header = Header::new_ustar();
-    let old = header.as_old_mut();
+    let fields = header.as_old_mut();
     let path = &path[..path.len().min(NAME_FIELD_BYTES)];
     let link = &entry.link[..entry.link.len().min(NAME_FIELD_BYTES)];
-    old.name[..path.len()].copy_from_slice(path);
-    old.linkname[..link.len()].copy_from_slice(link);
-    old.linkflag = [kind];
+    fields.name[..path.len()].copy_from_slice(path);
+    fields.linkname[..link.len()].copy_from_slice(link);
+    fields.linkflag = [kind];
     header.set_size(size.min(MAX_SIZE));
     header.set_mode(entry.mode);
     header.set_uid(entry.uid.min(MAX_ID).into());
@@ -215,10 +220,10 @@ fn escape_xattr_name(name: &[u8]) -> Vec<u8> {
 
 /// `<length> <key>=<value>\n`, where the length counts itself.
 fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let rest = key.len() + value.len() + 3;
-    let mut length = rest + 1;
-    while length != rest + length.to_string().len() {
-        length = rest + length.to_string().len();
+    let record_bytes = key.len() + value.len() + 3;
+    let mut length = record_bytes + 1;
+    while length != record_bytes + length.to_string().len() {
+        length = record_bytes + length.to_string().len();
     }
     [format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat()
 }

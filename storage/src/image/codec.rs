@@ -29,11 +29,11 @@ pub enum Compression {
     Lz4,
 }
 
-/// Memory limits of the decoders: a hostile header requests gigabytes.
+/// Memory limits of the decoders, because a hostile header can request gigabytes.
 const XZ_MEMORY_LIMIT: u64 = 256 << 20;
 const ZSTD_WINDOW_LOG: u32 = 27;
 
-/// Detects the format of `file` by its first bytes.
+/// Detects the format of `file` by its first bytes. The inner error says why the format is not supported.
 pub(crate) fn sniff(file: &mut File) -> io::Result<Result<Format, &'static str>> {
     let mut head = Vec::with_capacity(512);
     file.seek(SeekFrom::Start(0))?;
@@ -42,6 +42,7 @@ pub(crate) fn sniff(file: &mut File) -> io::Result<Result<Format, &'static str>>
     Ok(classify(&head))
 }
 
+/// Detects the format from `head`, the first 512 bytes of a file. The error says why the format is not supported.
 pub fn classify(head: &[u8]) -> Result<Format, &'static str> {
     match head {
         [0x1f, 0x8b, ..] => Ok(Format::Tar(Compression::Gzip)),
@@ -71,9 +72,9 @@ fn is_tar(head: &[u8]) -> bool {
 
 /// Opens a file that must be a tarball. `on_read` is called with the number of compressed bytes of each read.
 pub(crate) fn open_tarball(path: &Path, on_read: impl Fn(u64) + Send + 'static) -> Result<Box<dyn Read + Send>, Error> {
-    let failed = |source| Error::io(path.display().to_string(), "open archive", source);
-    let mut file = File::open(path).map_err(failed)?;
-    let format = sniff(&mut file).map_err(failed)?.map_err(|why| Error::invalid("image", why))?;
+    let io_error = |source| Error::io(path.display().to_string(), "open archive", source);
+    let mut file = File::open(path).map_err(io_error)?;
+    let format = sniff(&mut file).map_err(io_error)?.map_err(|reason| Error::invalid("image", reason))?;
     let compression = match format {
         Format::Tar(compression) => compression,
         Format::Squashfs | Format::Qcow2 => {
@@ -81,7 +82,7 @@ pub(crate) fn open_tarball(path: &Path, on_read: impl Fn(u64) + Send + 'static) 
         }
     };
     let input = BufReader::with_capacity(128 << 10, CountingReader { inner: file, on_read });
-    decoder(compression, input).map_err(failed)
+    decoder(compression, input).map_err(io_error)
 }
 
 /// Decompresses a stream, with a limit on the decoder's memory.

@@ -19,10 +19,10 @@ pub(super) fn refusal_error(refusal: super::rules::Refusal) -> Error {
     }
 }
 
-/// Classifies an error from reading the archive named `what`. The archive is at fault, unless it is a system error.
-pub fn archive_read_error(what: &str, error: &io::Error) -> Error {
+/// Classifies an error from reading an archive. The archive is at fault, unless the error comes from a system call.
+pub fn archive_read_error(archive_name: &str, error: &io::Error) -> Error {
     match error.raw_os_error() {
-        Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
-        None => Error::invalid(what, format!("is corrupt, truncated or not supported: {error}")),
+        Some(code) => Error::io(archive_name, "read archive", io::Error::from_raw_os_error(code)),
+        None => Error::invalid(archive_name, format!("is corrupt, truncated or not supported: {error}")),
     }
 }

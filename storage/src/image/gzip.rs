@@ -1,12 +1,12 @@
-//! Decompresses gzip like the `gzip` program: any number of members, then any number of zeros. `bsdtar` pads its last
-//! block with zeros when it writes to a pipe.
+//! Decompresses gzip like the `gzip` program: any number of concatenated gzip members, followed by any number of zeros.
+//! `bsdtar` pads its last block with zeros when it writes to a pipe.
 
 use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
 pub(super) struct GzipReader<R> {
-    /// `None` after the last member.
+    /// Decoder of the current gzip member. `None` after the last one.
     member: Option<GzDecoder<R>>,
 }
 
@@ -25,7 +25,7 @@ impl<R: BufRead> Read for GzipReader<R> {
             }
             let has_more = skip_zeros(member.get_mut())?;
             self.member =
-                if has_more { self.member.take().map(|ended| GzDecoder::new(ended.into_inner())) } else { None };
+                if has_more { self.member.take().map(|decoder| GzDecoder::new(decoder.into_inner())) } else { None };
         }
         Ok(0)
     }
@@ -37,7 +37,7 @@ fn skip_zeros(input: &mut impl BufRead) -> io::Result<bool> {
         let buffered = input.fill_buf()?;
         match buffered.iter().take_while(|byte| **byte == 0).count() {
             0 => return Ok(!buffered.is_empty()),
-            zeros => input.consume(zeros),
+            zero_count => input.consume(zero_count),
         }
     }
 }

@@ -3,9 +3,9 @@
 /// Limits for what is unpacked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Total size of all files in bytes, without holes. A pool lowers it to its free space, less a reserve.
+    /// Total size of all files in bytes, without holes. A pool lowers this limit to its free space minus the reserve.
     pub bytes: u64,
-    /// Unpacked bytes per compressed byte, once `ratio_floor` is exceeded.
+    /// Maximum number of unpacked bytes per compressed byte, once `ratio_floor` is exceeded.
     pub ratio: u64,
     /// Unpacked bytes up to which the ratio is not checked: a small image may hold a swap file or an empty database,
     /// whose zeros compress a thousandfold.
@@ -25,8 +25,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Bytes that an archive of `packed` compressed bytes may unpack to.
-    pub fn allowed_bytes(&self, packed: u64) -> u64 {
-        self.bytes.min(packed.saturating_mul(self.ratio).max(self.ratio_floor))
+    /// Bytes that an archive of `compressed_bytes` may unpack to.
+    pub fn allowed_bytes(&self, compressed_bytes: u64) -> u64 {
+        self.bytes.min(compressed_bytes.saturating_mul(self.ratio).max(self.ratio_floor))
     }
 }

@@ -9,7 +9,7 @@ pub(super) struct Lz4Reader<R: Read> {
     in_frame: bool,
 }
 
-/// Reports end of input as an error, because the decoder would take it for the end of the frame at a block boundary.
+/// Reports the end of input as an error. At a block boundary, the decoder would mistake it for the end of the frame.
 struct FailOnEof<R>(R);
 
 impl<R: Read> Read for FailOnEof<R> {

@@ -1,4 +1,4 @@
-//! `metadata.yaml`: an image's description of itself.
+//! Parses `metadata.yaml`, the file in an image that states its architecture, dates and descriptive properties.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -36,7 +36,8 @@ struct RawMetadata {
     properties: Option<Properties>,
 }
 
-/// Plain values are text as written: the release `22.10` is not the number 22.1. One without a value is empty.
+/// The `properties` map of `metadata.yaml`. Unquoted values keep their text: the release `22.10` is not read as the
+/// number 22.1. `None` stands for a key without a value.
 pub(super) type Properties = BTreeMap<String, Option<String>>;
 
 /// Reads and parses `metadata.yaml` from a stream.
@@ -54,22 +55,22 @@ pub(super) fn read(stream: &mut dyn Read) -> Result<ImageMetadata, Error> {
     parse(&text)
 }
 
-/// Deserializes a view of `metadata.yaml`, whose authors may quote numbers and booleans.
+/// Deserializes `metadata.yaml` into `T`. Quoted numbers and booleans are accepted, as some images have them.
 pub(super) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, serde_saphyr::Error> {
     serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true })
 }
 
 /// Parses `metadata.yaml`. Unknown keys are ignored.
 fn parse(text: &str) -> Result<ImageMetadata, Error> {
-    let bad = |why: String| Error::invalid("image metadata.yaml", why);
-    let raw: RawMetadata = from_yaml(text).map_err(|error| bad(error.to_string()))?;
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-    if raw.architecture.is_empty() || raw.architecture.len() > 32 || !raw.architecture.chars().all(is_plain) {
-        return Err(bad(format!("architecture {:?} is invalid", raw.architecture)));
+    let invalid_error = |reason: String| Error::invalid("image metadata.yaml", reason);
+    let raw: RawMetadata = from_yaml(text).map_err(|error| invalid_error(error.to_string()))?;
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    if raw.architecture.is_empty() || raw.architecture.len() > 32 || !raw.architecture.chars().all(is_allowed_char) {
+        return Err(invalid_error(format!("architecture {:?} is invalid", raw.architecture)));
     }
     let properties = raw.properties.unwrap_or_default();
     if properties.len() > MAX_PROPERTIES {
-        return Err(bad(format!("has more than {MAX_PROPERTIES} properties")));
+        return Err(invalid_error(format!("has more than {MAX_PROPERTIES} properties")));
     }
     Ok(ImageMetadata {
         architecture: kernel_name(raw.architecture),
@@ -79,9 +80,9 @@ fn parse(text: &str) -> Result<ImageMetadata, Error> {
     })
 }
 
-/// Debian's names for architectures are common in images.
+/// Translates Debian's architecture names, which are common in images, to the kernel's names.
 fn kernel_name(architecture: String) -> String {
-    let known = match architecture.as_str() {
+    let translated_name = match architecture.as_str() {
         "amd64" => "x86_64",
         "arm64" => "aarch64",
         "armhf" => "armv7l",
@@ -89,7 +90,7 @@ fn kernel_name(architecture: String) -> String {
         "ppc64el" => "ppc64le",
         _ => return architecture,
     };
-    known.to_owned()
+    translated_name.to_owned()
 }
 
 fn timestamp_from_seconds(value: i64) -> Timestamp {

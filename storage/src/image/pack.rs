@@ -1,6 +1,7 @@
-//! Writes the files of a volume into a tar stream, as images and backups have them. Owner ids are the guest's own.
+//! Writes the files of a volume into a tar stream, for images and backups. User and group ids are written as the guest
+//! sees them.
 //!
-//! Sockets are left out: they mean nothing without a listener.
+//! Sockets are skipped, because they are useless without a listening process.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -38,14 +39,16 @@ impl Fidelity {
     pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr, properties: false };
 }
 
-/// Writes trees that nobody changes meanwhile. `progress` counts bytes of their files.
+/// Writes directory trees to an archive. The trees must not change meanwhile. `progress` counts the bytes of their
+/// files.
 #[derive(Debug)]
 pub struct Packer<'a, W> {
     archive: &'a mut Archive<W>,
     progress: &'a Progress,
     fidelity: Fidelity,
+    /// Translates the host's user and group ids to those of the guest.
     ids: Unshift,
-    /// The first name of each file with several hard links.
+    /// The first archive path of each file with several hard links, by device and inode number.
     first_links: HashMap<(u64, u64), Vec<u8>>,
 }
 
@@ -54,9 +57,9 @@ impl<'a, W: Write> Packer<'a, W> {
         Packer { archive, progress, fidelity, ids, first_links: HashMap::new() }
     }
 
-    /// Writes the directory `top` of a volume, as `name` in the archive.
-    pub fn pack_tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
-        volume.walk_below(Path::new(top), &mut |path, node, visit| match visit {
+    /// Writes the subdirectory `directory` of a volume, under the name `name` in the archive.
+    pub fn pack_tree(&mut self, volume: &Tree, directory: &str, name: &str) -> io::Result<()> {
+        volume.walk_below(Path::new(directory), &mut |path, node, visit| match visit {
             Visit::Enter => self.pack_entry(&Path::new(name).join(path), node),
             Visit::Leave => Ok(()),
         })
@@ -83,8 +86,8 @@ impl<'a, W: Write> Packer<'a, W> {
             ..Entry::new(path.clone(), kind)
         };
         if attributes.links > 1 && kind != Kind::Dir {
-            if let Some(first) = self.first_links.get(&attributes.identity) {
-                let link = first.clone();
+            if let Some(first_path) = self.first_links.get(&attributes.identity) {
+                let link = first_path.clone();
                 return self.archive.append_empty(&Entry { kind: Kind::HardLink, link, ..entry });
             }
             self.first_links.insert(attributes.identity, path);
@@ -124,7 +127,7 @@ impl<'a, W: Write> Packer<'a, W> {
         self.pack_file(entry, &file, &layout)
     }
 
-    /// Writes a file of this layout.
+    /// Writes the extents of `file` that `layout` lists.
     pub fn pack_file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
         let progress = self.progress;
         self.archive.append_file(entry, layout, &mut |out| {
@@ -143,36 +146,36 @@ pub fn dense_layout(size: u64) -> Layout {
 /// The layout of a file that may have holes.
 pub fn sparse_layout(file: &File, size: u64) -> io::Result<Layout> {
     let mut extents = Vec::new();
-    let mut at = 0;
-    while let Some((start, end)) = next_data_extent(file, at, size)? {
+    let mut offset = 0;
+    while let Some((start, end)) = next_data_extent(file, offset, size)? {
         extents.push((start, end));
-        at = end;
+        offset = end;
     }
     Ok(Layout { runs: merge_extents(extents, MAX_EXTENTS), size })
 }
 
-/// Joins runs over the smallest holes until `max_extents` are left.
+/// Merges extents (start and end offsets) across the smallest holes until `max_extents` remain.
 pub(super) fn merge_extents(extents: Vec<(u64, u64)>, max_extents: usize) -> Vec<(u64, u64)> {
     let Some(surplus) = extents.len().checked_sub(max_extents).filter(|surplus| *surplus > 0) else { return extents };
-    // Each hole is identified by the index of the run that follows it.
+    // Each hole is identified by the index of the extent that follows it.
     let mut holes: Vec<usize> = (1..extents.len()).collect();
-    holes.sort_by_key(|after| extents[*after].0 - extents[after - 1].1);
+    holes.sort_by_key(|next_index| extents[*next_index].0 - extents[next_index - 1].1);
     let mut group_starts = holes.split_off(surplus);
     group_starts.extend([0, extents.len()]);
     group_starts.sort_unstable();
     group_starts.windows(2).map(|pair| (extents[pair[0]].0, extents[pair[1] - 1].1)).collect()
 }
 
-fn copy_extent(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<()> {
-    let mut buffer = vec![0u8; usize::try_from(end.saturating_sub(at)).unwrap_or(usize::MAX).min(128 << 10)];
-    while at < end {
-        let want = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        let got = file.read_at(&mut buffer[..want], at)?;
-        if got == 0 {
+fn copy_extent(file: &File, mut offset: u64, end: u64, out: &mut dyn Write) -> io::Result<()> {
+    let mut buffer = vec![0u8; usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX).min(128 << 10)];
+    while offset < end {
+        let chunk_length = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
+        let bytes_read = file.read_at(&mut buffer[..chunk_length], offset)?;
+        if bytes_read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        out.write_all(&buffer[..got])?;
-        at += got as u64;
+        out.write_all(&buffer[..bytes_read])?;
+        offset += bytes_read as u64;
     }
     Ok(())
 }
@@ -192,11 +195,12 @@ pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
 pub(crate) enum Loss<'a> {
     /// The extended attribute of this name.
     Xattr(&'a [u8]),
+    /// The immutable or append-only flag.
     Protection,
 }
 
 impl Loss<'_> {
-    /// Returns the error of a move, which must not lose anything of the file at `path`.
+    /// Returns the error for a move to `pool`. A move must not drop any metadata of the file at `path`.
     pub(crate) fn move_error(self, pool: &str, path: &Path) -> Error {
         let path = path.display();
         Error::invalid(

@@ -1,8 +1,9 @@
-//! Makes an image of a volume: a unified tarball of its root or disk, its templates and new metadata, written straight
-//! into the image store. Owner ids are the guest's own. A disk is first packed as qcow2 into a file of its own, because
-//! the tarball's header states the length.
+//! Publishes a volume as an image: a unified tarball with its root file system or disk, its templates and new metadata,
+//! written directly into the image store. User and group ids are written as the guest sees them. A disk is first packed
+//! as qcow2 into a temporary file, because the tar header must state its length.
 //!
-//! Left out are sockets, which mean nothing without a listener, and device nodes, which images must not contain.
+//! Sockets are skipped, because they are useless without a listening process. So are device nodes, which images must
+//! not contain.
 
 pub mod output;
 
@@ -47,8 +48,8 @@ pub struct Publication {
 }
 
 impl ImageStore {
-    /// Makes an image of a view, which nobody may change meanwhile. `progress` counts bytes of the volume's files. An
-    /// image that exists already is made again, with the same result.
+    /// Makes an image of the volume or snapshot in `view`, which must not change meanwhile. `progress` counts the bytes
+    /// of the volume's files. An image that already exists is made again, with the same result.
     pub async fn publish(
         &self,
         runner: &dyn CommandRunner,
@@ -58,27 +59,32 @@ impl ImageStore {
     ) -> Result<ImageInfo, Error> {
         let mut import = self.begin_import().await?;
         let disk = match disk_of(&view).map_err(|error| Error::io("volume", "look for disk", error))? {
-            Some(raw) => {
-                let packed = import.temporary_file("disk");
-                super::reserve::run_while_space_remains(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
-                Some(packed)
+            Some(raw_disk) => {
+                let packed_disk = import.temporary_file("disk");
+                super::reserve::run_while_space_remains(
+                    self.directory(),
+                    qcow2::pack(runner, &raw_disk, &packed_disk.0),
+                )
+                .await?;
+                Some(packed_disk)
             }
             None => None,
         };
         let (chunks, mut receiver) = mpsc::channel(8);
         let progress = progress.clone();
-        let pack = spawn_blocking("pack image", move || pack(&view, disk.as_ref(), &publication, &progress, chunks));
-        let store = async {
+        let pack_task =
+            spawn_blocking("pack image", move || pack(&view, disk.as_ref(), &publication, &progress, chunks));
+        let store_chunks = async {
             while let Some(chunk) = receiver.recv().await {
                 // Close the channel on failure, or the packer would wait forever for space in it.
                 import.write(&chunk).await.inspect_err(|_| receiver.close())?;
             }
             Ok::<_, Error>(())
         };
-        let (packed, stored) = tokio::join!(pack, store);
+        let (pack_result, store_result) = tokio::join!(pack_task, store_chunks);
         // If the store is full, packing fails as well: report the cause.
-        stored?;
-        packed?.map_err(|error| Error::io("volume", "pack image", error))?;
+        store_result?;
+        pack_result?.map_err(|error| Error::io("volume", "pack image", error))?;
         import.finish(None).await
     }
 }
@@ -97,8 +103,8 @@ fn pack(
     archive.append_file(&generated_entry(METADATA, publication), &dense_layout(metadata.len() as u64), &mut |out| {
         out.write_all(&metadata)
     })?;
-    let ids = Unshift::of(view.id_map());
-    let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, ids);
+    let id_translation = Unshift::of(view.id_map());
+    let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, id_translation);
     match disk {
         None => packer.pack_tree(&volume, ROOTFS, ROOTFS)?,
         Some(disk) => {
@@ -120,7 +126,7 @@ fn generated_entry(path: &str, publication: &Publication) -> Entry {
     Entry { modified, ..Entry::new(path.into(), Kind::File) }
 }
 
-/// What a new image keeps of the metadata of the volume's image.
+/// The metadata that a new image inherits from the image that the volume was created from.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct InheritedMetadata {
@@ -132,13 +138,14 @@ struct InheritedMetadata {
 struct Template {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     properties: Option<Properties>,
+    /// All other keys of the template, which are copied unchanged.
     #[serde(flatten)]
     rest: BTreeMap<String, Value>,
 }
 
 /// `metadata.yaml`, written as JSON, which is valid YAML.
 fn render_metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
-    let old = match volume.open_file(METADATA) {
+    let old_text = match volume.open_file(METADATA) {
         Ok(mut file) if file.metadata()?.len() <= MAX_METADATA_BYTES => {
             let mut bytes = Vec::new();
             io::Read::read_to_end(&mut file, &mut bytes)?;
@@ -149,22 +156,22 @@ fn render_metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u
         Err(error) => return Err(error),
     };
     // Invalid or missing metadata has nothing to keep.
-    let old: InheritedMetadata = super::metadata::from_yaml(&old).unwrap_or_default();
-    let mut new = json!({
+    let inherited: InheritedMetadata = super::metadata::from_yaml(&old_text).unwrap_or_default();
+    let mut new_metadata = json!({
         "architecture": publication.architecture,
         "creation_date": publication.created_at.secs(),
         "properties": match &publication.properties {
             Some(properties) => json!(properties),
-            None => json!(old.properties.unwrap_or_default()),
+            None => json!(inherited.properties.unwrap_or_default()),
         },
     });
     if publication.expires_at != Timestamp::NEVER {
-        new["expiry_date"] = json!(publication.expires_at.secs());
+        new_metadata["expiry_date"] = json!(publication.expires_at.secs());
     }
-    if let Some(templates) = old.templates {
-        new[TEMPLATES] = json!(templates);
+    if let Some(templates) = inherited.templates {
+        new_metadata[TEMPLATES] = json!(templates);
     }
-    Ok(serde_json::to_vec_pretty(&new)?)
+    Ok(serde_json::to_vec_pretty(&new_metadata)?)
 }
 
 #[cfg(test)]

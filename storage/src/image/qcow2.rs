@@ -1,9 +1,9 @@
 //! Disks of virtual machines in images: unpacked and packed by `qemu-img`.
 //!
-//! A qcow2 file can name other files as the source of its content, and a program that opens it follows them. So the
-//! header is checked here first, and the format is always given, never detected. The resources that `qemu-img` may use
-//! while it reads an untrusted file are limited, and so is its output: many parts of a disk may share one part of the
-//! file.
+//! A qcow2 file can name other files as the source of its content, and `qemu-img` would open them. So the header is
+//! checked here first, and the format is always specified, never detected. While `qemu-img` reads an untrusted file,
+//! its CPU time and memory are limited. Its output size is limited too, because many guest clusters may refer to one
+//! cluster of the file.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -28,10 +28,10 @@ const PROGRAM: &str = "qemu-img";
 const MEASURE_DEADLINE: Duration = Duration::from_secs(120);
 const UNPACK_DEADLINE: Duration = Duration::from_secs(3600);
 const PACK_DEADLINE: Duration = Duration::from_secs(4 * 3600);
-/// Address space in bytes.
+/// Limit of the address space of `qemu-img`, in bytes.
 const MEMORY_LIMIT: u64 = 4 << 30;
 
-/// Incompatible features: a reader that does not know them must not open the file.
+/// Bits of the header's `incompatible_features` field. A reader must not open a file with a bit that it does not know.
 const DIRTY: u64 = 1 << 0;
 const CORRUPT: u64 = 1 << 1;
 const DATA_FILE: u64 = 1 << 2;
@@ -48,16 +48,19 @@ pub(super) struct Header {
 impl Header {
     /// Checks the first bytes of a file of `length` bytes.
     pub(super) fn read(bytes: &[u8], length: u64) -> Result<Self, &'static str> {
-        let read_u32 = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u32::from_be_bytes(*b));
-        let read_u64 = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u64::from_be_bytes(*b));
-        let (Some(version), Some(backing), Some(size), Some(encryption), Some(features)) =
+        let read_u32 =
+            |offset: usize| bytes.get(offset..).and_then(|rest| rest.first_chunk()).map(|b| u32::from_be_bytes(*b));
+        let read_u64 =
+            |offset: usize| bytes.get(offset..).and_then(|rest| rest.first_chunk()).map(|b| u64::from_be_bytes(*b));
+        let (Some(version), Some(backing_file_offset), Some(size), Some(encryption), Some(features)) =
             (read_u32(4), read_u64(8), read_u64(24), read_u32(32), read_u64(72))
         else {
             return Err("is cut off");
         };
         // Check that the L1 table is within the file. Data beyond the end reads as zeros, so `qemu-img` would treat a
         // truncated file as an empty disk.
-        let table = read_u64(40).zip(read_u32(36)).and_then(|(at, entries)| at.checked_add(u64::from(entries) * 8));
+        let l1_table_end =
+            read_u64(40).zip(read_u32(36)).and_then(|(offset, entries)| offset.checked_add(u64::from(entries) * 8));
         // The header of version 2 ends before the features.
         let features = if version == 2 { 0 } else { features };
         if !bytes.starts_with(b"QFI\xfb") {
@@ -66,7 +69,7 @@ impl Header {
         if !(2..=3).contains(&version) {
             return Err("has an unsupported qcow2 version");
         }
-        if backing != 0 {
+        if backing_file_offset != 0 {
             return Err("is an overlay on another disk (it has a backing file)");
         }
         if features & DATA_FILE != 0 {
@@ -81,7 +84,7 @@ impl Header {
         if features & !(DIRTY | COMPRESSION | EXTENDED_TABLES) != 0 {
             return Err("has unsupported features");
         }
-        if table.is_none_or(|end| end > length) {
+        if l1_table_end.is_none_or(|end| end > length) {
             return Err("is cut off");
         }
         if size == 0 || size > MAX_SIZE {
@@ -94,19 +97,20 @@ impl Header {
 /// Checks the header of a file.
 pub(super) fn check_header(path: &Path) -> Result<Header, Error> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES);
-    let read = File::open(path).and_then(|file| {
+    let read_result = File::open(path).and_then(|file| {
         let length = file.metadata()?.len();
         file.take(HEADER_BYTES as u64).read_to_end(&mut bytes).map(|_| length)
     });
-    let length = read.map_err(|error| Error::io(path.display().to_string(), "read disk", error))?;
+    let length = read_result.map_err(|error| Error::io(path.display().to_string(), "read disk", error))?;
     Header::read(&bytes, length).map_err(disk_refused_error)
 }
 
-pub(super) fn disk_refused_error(why: &'static str) -> Error {
-    Error::invalid("image refused", format!("its disk {why}"))
+pub(super) fn disk_refused_error(reason: &'static str) -> Error {
+    Error::invalid("image refused", format!("its disk {reason}"))
 }
 
 /// Unpacks a disk into the new file `target`; zeros become holes.
+/// The unpacked size is counted against the image's limits in `rules`.
 pub(super) async fn unpack(
     runner: &dyn CommandRunner,
     source: &Path,
@@ -115,20 +119,20 @@ pub(super) async fn unpack(
 ) -> Result<(), Error> {
     let path = source.to_owned();
     let header = spawn_blocking("read disk", move || check_header(&path)).await??;
-    let measured = match runner.run(measure_command(source)).await {
-        Ok(measured) => measured,
+    let output = match runner.run(measure_command(source)).await {
+        Ok(output) => output,
         Err(error) => return Err(classify_failure(source, "measure disk", error).await),
     };
-    let measured: MeasureOutput = serde_json::from_slice(&measured.stdout)
+    let measurement: MeasureOutput = serde_json::from_slice(&output.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
-    rules.count_member(measured.required).map_err(error::refusal_error)?;
+    rules.count_member(measurement.required).map_err(error::refusal_error)?;
     match runner.run(convert_command(source, target, header.size)).await {
         Ok(_) => Ok(()),
         Err(error) => Err(classify_failure(source, "unpack disk", error).await),
     }
 }
 
-/// Packs a raw disk, which nobody may change meanwhile, into the new file `target`.
+/// Packs a raw disk, which must not change meanwhile, into the new file `target`.
 pub(super) async fn pack(runner: &dyn CommandRunner, source: &Path, target: &Path) -> Result<(), Error> {
     let command = Invocation::new(PROGRAM)
         .args(["convert", "-c", "-f", "raw", "-O", "qcow2"])
@@ -158,16 +162,17 @@ fn convert_command(source: &Path, target: &Path, size: u64) -> Invocation {
 }
 
 /// Runs `qemu-img` with limits for processor time, memory and the length of its output.
-fn limited_command(deadline: Duration, length: u64) -> Invocation {
-    let length = if length == u64::MAX { "unlimited".to_owned() } else { length.to_string() };
+fn limited_command(deadline: Duration, max_output_bytes: u64) -> Invocation {
+    let max_output_bytes =
+        if max_output_bytes == u64::MAX { "unlimited".to_owned() } else { max_output_bytes.to_string() };
     let seconds = deadline.as_secs();
-    // At the soft limit the program gets a signal that identifies the cause. If both limits were equal it would be
-    // killed, as if out of memory.
+    // At the soft CPU limit the program gets a signal that identifies the cause. If the soft and hard limits were
+    // equal, it would get SIGKILL, which looks like an out-of-memory kill.
     Invocation::new("prlimit")
         .args([
             format!("--cpu={seconds}:{}", seconds + 10),
             format!("--as={MEMORY_LIMIT}"),
-            format!("--fsize={length}"),
+            format!("--fsize={max_output_bytes}"),
         ])
         .arg(PROGRAM)
         .deadline(deadline)
@@ -179,21 +184,21 @@ const NOT_FOUND_EXIT_CODE: i32 = 127;
 /// Classifies a failure of `qemu-img`. The image is at fault if the program rejected it, crashed, or reached a limit.
 /// Anything else is a possibly transient host problem: a full or broken disk, too little memory, or an external kill.
 async fn classify_failure(source: &Path, step: &str, error: ExecError) -> Error {
-    let (refused, reason) = match &error {
+    let (is_image_at_fault, reason) = match &error {
         ExecError::Failed { status, .. } if status.code() == Some(NOT_FOUND_EXIT_CODE) => {
             return Error::unsupported("image", format!("program {PROGRAM} is not installed"));
         }
         ExecError::Failed { status, stderr, .. } => {
             let external_signals = [Signal::KILL, Signal::TERM].map(Signal::as_raw);
-            let ended_by_itself = status.signal().is_none_or(|signal| !external_signals.contains(&signal));
-            (ended_by_itself && !is_write_error(stderr), format!("{step}: {status} {}", stderr.trim()))
+            let has_ended_by_itself = status.signal().is_none_or(|signal| !external_signals.contains(&signal));
+            (has_ended_by_itself && !is_write_error(stderr), format!("{step}: {status} {}", stderr.trim()))
         }
         ExecError::NotFound { .. } | ExecError::Spawn { .. } | ExecError::Deadline { .. } | ExecError::Io { .. } => {
             (false, String::new())
         }
     };
     match Error::exec("image", step, error) {
-        Error::Host { .. } if refused => match check_readable(source).await {
+        Error::Host { .. } if is_image_at_fault => match check_readable(source).await {
             Ok(()) => Error::invalid("image refused", reason),
             Err(error) => error,
         },
@@ -209,8 +214,8 @@ fn is_write_error(stderr: &str) -> bool {
 /// Reads the whole file to detect I/O errors. `qemu-img` reports corrupt data and host read errors in the same way.
 async fn check_readable(source: &Path) -> Result<(), Error> {
     let path = source.to_owned();
-    let read = spawn_blocking("read disk", move || io::copy(&mut File::open(path)?, &mut io::sink())).await?;
-    read.map(drop).map_err(|error| Error::io(source.display().to_string(), "read disk", error))
+    let read_result = spawn_blocking("read disk", move || io::copy(&mut File::open(path)?, &mut io::sink())).await?;
+    read_result.map(drop).map_err(|error| Error::io(source.display().to_string(), "read disk", error))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::{Error, Space};
 const MAX_RESERVE: u64 = 1 << 30;
 /// Time between two checks while another program writes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes that a [`ReserveMeter`] lets pass between two checks.
+/// Bytes that may be written between two checks of a [`ReserveMeter`].
 const CHECK_STEP_BYTES: u64 = 1 << 20;
 
 /// Measures the file system that holds a directory. Blocks reserved for root count as used. Does blocking I/O.
@@ -24,8 +24,8 @@ fn measure(directory: &Path) -> io::Result<Space> {
 }
 
 async fn space(directory: &Path) -> Result<Space, Error> {
-    let owned = directory.to_owned();
-    let space = spawn_blocking("measure disk", move || measure(&owned)).await?;
+    let path = directory.to_owned();
+    let space = spawn_blocking("measure disk", move || measure(&path)).await?;
     space.map_err(|error| Error::io(directory.display().to_string(), "measure", error))
 }
 
@@ -74,13 +74,13 @@ pub async fn run_while_space_remains<E: From<Error>>(
     tokio::pin!(work);
     loop {
         check(directory, 0).await?;
-        if let Ok(done) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
-            return done;
+        if let Ok(result) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
+            return result;
         }
     }
 }
 
-/// Keeps an upload out of the reserve of the directory that it is written to.
+/// Stops an upload before it uses the reserve of the file system that it is written to.
 #[derive(Debug)]
 pub struct ReserveMeter {
     directory: PathBuf,
@@ -97,7 +97,7 @@ impl ReserveMeter {
     /// Checks that the next `bytes` can be written.
     pub async fn admit(&mut self, bytes: u64) -> Result<(), Error> {
         self.unchecked_bytes = match self.unchecked_bytes.checked_sub(bytes) {
-            Some(left) => left,
+            Some(remaining_bytes) => remaining_bytes,
             None => check(&self.directory, bytes + CHECK_STEP_BYTES).await.map(|()| CHECK_STEP_BYTES)?,
         };
         Ok(())

@@ -1,12 +1,12 @@
-//! Rules for the content of image archives, applied to each member in turn. Scanning and unpacking use the same rules.
-//! Does no I/O.
+//! Checks each member (entry) of an image's tar archives, and decides how to unpack it. Scanning and unpacking apply
+//! the same rules. This module does no I/O.
 //!
-//! Refused: `..`, names below anything but a directory (so nothing goes through a link), a root that is not a
-//! directory, hard links to anything but an earlier file of the same tree, too many or too large members. Left out:
-//! device nodes, and members next to the known ones.
+//! These are refused: `..` in a path, a path below a non-directory (so that no path passes through a link), a root that
+//! is not a directory, a hard link to anything but an earlier file of the same tree, and too many or too large members.
+//! Device nodes and unknown top-level members are skipped.
 //!
-//! As with `tar`, a leading slash means nothing, and of two members with one path the last one counts: `tar -r` appends
-//! newer files. Only a directory with content is never replaced.
+//! As with `tar`, a leading slash is ignored, and the last of several members with the same path wins, because `tar -r`
+//! appends newer files. The exception is a directory with content, which is never replaced.
 //!
 //! The unpacker creates the admitted members through [`crate::confined`], so a gap in the rules cannot reach beyond the
 //! new directory.
@@ -53,7 +53,8 @@ pub enum Action {
         existing: PathBuf,
     },
     Fifo(PathBuf),
-    /// A device node outside `/dev`, which is not created. Those in `/dev` are skipped: every guest gets its own there.
+    /// A device node outside `/dev`, which is not created. Nodes in `/dev` get `Skip` instead, because every guest has
+    /// its own `/dev`.
     Device(PathBuf),
 }
 
@@ -74,7 +75,7 @@ impl Action {
 /// Why an image is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("{} {why}", shown(.path))]
+    #[error("{} {why}", quote_path(.path))]
     Member { path: Vec<u8>, why: &'static str },
     #[error("it contains more than {0} entries")]
     TooMany(u64),
@@ -84,21 +85,24 @@ pub(crate) enum Refusal {
     NoSpace(u64),
 }
 
-fn shown(path: &[u8]) -> String {
+/// Quotes a path for an error message, and truncates it to 200 characters.
+fn quote_path(path: &[u8]) -> String {
     let mut text = format!("{:?}", String::from_utf8_lossy(path));
-    if let Some((cut, _)) = text.char_indices().nth(200) {
-        text.truncate(cut);
+    if let Some((cut_offset, _)) = text.char_indices().nth(200) {
+        text.truncate(cut_offset);
         text.push_str("…\"");
     }
     text
 }
 
+/// The type of file that earlier members have put at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PathClass {
     /// A directory that may have content.
     Dir,
     EmptyDir,
     File,
+    /// A symbolic link or a FIFO.
     Other,
     /// A device node, which is not created.
     Device,
@@ -119,18 +123,11 @@ pub(crate) struct Rules {
 impl Rules {
     /// `packed_bytes` is the total length of the image's archives.
     pub(crate) fn new(limits: Limits, packed_bytes: u64) -> Self {
-        let allowed = limits.allowed_bytes(packed_bytes);
-        Rules {
-            limits,
-            allowed_bytes: allowed,
-            entries: 0,
-            bytes: 0,
-            path_classes: HashMap::new(),
-            hasher: RandomState::new(),
-        }
+        let allowed_bytes = limits.allowed_bytes(packed_bytes);
+        Rules { limits, allowed_bytes, entries: 0, bytes: 0, path_classes: HashMap::new(), hasher: RandomState::new() }
     }
 
-    /// Bytes that may still be unpacked. A stream is cut there, whatever its headers say.
+    /// Total bytes that the image may unpack to. A stream is cut off at this length, whatever its headers say.
     pub(crate) fn allowed_bytes(&self) -> u64 {
         self.allowed_bytes
     }
@@ -157,40 +154,40 @@ impl Rules {
     /// Checks one member.
     pub(crate) fn admit(&mut self, part: ImagePart, member: &Member) -> Result<Action, Refusal> {
         self.count_member(member.stored_bytes())?;
-        let refuse = |why| Refusal::Member { path: member.path.clone(), why };
+        let refuse = |reason| Refusal::Member { path: member.path.clone(), why: reason };
         if i64::try_from(member.size).is_err() {
             return Err(refuse("is larger than the maximum file size"));
         }
-        let parts = self.split_path(&member.path).map_err(refuse)?;
-        let (first, depth) = match (part, parts.first()) {
-            (ImagePart::Root, _) => (ROOTFS.as_bytes(), parts.len() + 1),
+        let components = self.split_path(&member.path).map_err(refuse)?;
+        let (top_name, depth) = match (part, components.first()) {
+            (ImagePart::Root, _) => (ROOTFS.as_bytes(), components.len() + 1),
             (ImagePart::Unified | ImagePart::Metadata, None) => return Ok(Action::Skip),
-            (ImagePart::Unified | ImagePart::Metadata, Some(first)) => (*first, parts.len()),
+            (ImagePart::Unified | ImagePart::Metadata, Some(top_name)) => (*top_name, components.len()),
         };
         let path: PathBuf = match part {
-            ImagePart::Root => Path::new(ROOTFS).join(join_components(&parts)),
-            ImagePart::Unified | ImagePart::Metadata => join_components(&parts),
+            ImagePart::Root => Path::new(ROOTFS).join(join_components(&components)),
+            ImagePart::Unified | ImagePart::Metadata => join_components(&components),
         };
-        let inner = &path;
-        if first == ROOTFS.as_bytes() && part != ImagePart::Metadata {
-            return self.admit_tree_member(inner, part, member).map_err(refuse);
+        let member_path = &path;
+        if top_name == ROOTFS.as_bytes() && part != ImagePart::Metadata {
+            return self.admit_tree_member(member_path, part, member).map_err(refuse);
         }
-        if first == TEMPLATES.as_bytes() {
+        if top_name == TEMPLATES.as_bytes() {
             return match member.kind {
                 MemberKind::File | MemberKind::Dir | MemberKind::HardLink => {
-                    self.admit_tree_member(inner, part, member).map_err(refuse)
+                    self.admit_tree_member(member_path, part, member).map_err(refuse)
                 }
                 MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => {
                     Err(refuse("is neither a file nor a directory, as required for templates"))
                 }
             };
         }
-        if depth == 1 && first == METADATA.as_bytes() {
-            self.claim_path(inner, PathClass::File).map_err(refuse)?;
+        if depth == 1 && top_name == METADATA.as_bytes() {
+            self.record_path(member_path, PathClass::File).map_err(refuse)?;
             return if member.kind == MemberKind::File { Ok(Action::Metadata) } else { Err(refuse("is not a file")) };
         }
-        if depth == 1 && first == PACKED_DISK.as_bytes() && part == ImagePart::Unified {
-            self.claim_path(inner, PathClass::File).map_err(refuse)?;
+        if depth == 1 && top_name == PACKED_DISK.as_bytes() && part == ImagePart::Unified {
+            self.record_path(member_path, PathClass::File).map_err(refuse)?;
             return if member.kind == MemberKind::File { Ok(Action::Disk) } else { Err(refuse("is not a file")) };
         }
         Ok(Action::Skip)
@@ -205,20 +202,20 @@ impl Rules {
         if member.kind == MemberKind::Device {
             // Remember the node, because later members may be hard links to it.
             self.path_classes.entry(self.path_hash(path)).or_insert(PathClass::Device);
-            let below_dev = path.strip_prefix(ROOTFS).is_ok_and(|inner| inner.starts_with("dev"));
-            return Ok(if below_dev { Action::Skip } else { Action::Device(path.to_owned()) });
+            let is_below_dev = path.strip_prefix(ROOTFS).is_ok_and(|relative_path| relative_path.starts_with("dev"));
+            return Ok(if is_below_dev { Action::Skip } else { Action::Device(path.to_owned()) });
         }
         self.check_parents(path)?;
         let path = path.to_owned();
         match member.kind {
-            MemberKind::Dir => self.claim_path(&path, PathClass::EmptyDir).map(|()| Action::Dir(path)),
-            MemberKind::File => self.claim_path(&path, PathClass::File).map(|()| Action::File(path)),
-            MemberKind::Fifo => self.claim_path(&path, PathClass::Other).map(|()| Action::Fifo(path)),
+            MemberKind::Dir => self.record_path(&path, PathClass::EmptyDir).map(|()| Action::Dir(path)),
+            MemberKind::File => self.record_path(&path, PathClass::File).map(|()| Action::File(path)),
+            MemberKind::Fifo => self.record_path(&path, PathClass::Other).map(|()| Action::Fifo(path)),
             MemberKind::Symlink => {
                 if member.link.is_empty() || member.link.len() > self.limits.path_bytes || member.link.contains(&0) {
                     return Err("is a link with an invalid target");
                 }
-                self.claim_path(&path, PathClass::Other).map(|()| Action::Symlink(path))
+                self.record_path(&path, PathClass::Other).map(|()| Action::Symlink(path))
             }
             MemberKind::HardLink => self.admit_hard_link(path, part, &member.link),
             MemberKind::Device => Err("is a device"),
@@ -227,21 +224,21 @@ impl Rules {
 
     fn admit_hard_link(&mut self, path: PathBuf, part: ImagePart, link: &[u8]) -> Result<Action, &'static str> {
         let outside_error = "is a hard link out of the image";
-        let parts = self.split_path(link).map_err(|_| outside_error)?;
-        let existing = match part {
-            ImagePart::Root => Path::new(ROOTFS).join(join_components(&parts)),
-            ImagePart::Unified | ImagePart::Metadata => join_components(&parts),
+        let components = self.split_path(link).map_err(|_| outside_error)?;
+        let link_target = match part {
+            ImagePart::Root => Path::new(ROOTFS).join(join_components(&components)),
+            ImagePart::Unified | ImagePart::Metadata => join_components(&components),
         };
-        if existing.components().next() != path.components().next() {
+        if link_target.components().next() != path.components().next() {
             return Err(outside_error);
         }
-        match self.path_classes.get(&self.path_hash(&existing)) {
-            // This is how `tar` stores a file that it was given twice.
-            Some(PathClass::File | PathClass::Other) if existing == path => Ok(Action::Skip),
+        match self.path_classes.get(&self.path_hash(&link_target)) {
+            // `tar` stores a file that it was given twice as a hard link to itself.
+            Some(PathClass::File | PathClass::Other) if link_target == path => Ok(Action::Skip),
             Some(PathClass::File | PathClass::Other) => {
-                self.claim_path(&path, PathClass::File).map(|()| Action::HardLink { path, existing })
+                self.record_path(&path, PathClass::File).map(|()| Action::HardLink { path, existing: link_target })
             }
-            Some(PathClass::Device) => self.claim_path(&path, PathClass::Device).map(|()| Action::Skip),
+            Some(PathClass::Device) => self.record_path(&path, PathClass::Device).map(|()| Action::Skip),
             Some(PathClass::Dir | PathClass::EmptyDir) => Err("is a hard link to a directory"),
             None => Err("is a hard link to a file that does not precede it"),
         }
@@ -251,11 +248,11 @@ impl Rules {
     fn check_parents(&mut self, path: &Path) -> Result<(), &'static str> {
         for parent in path.ancestors().skip(1).take_while(|parent| !parent.as_os_str().is_empty()) {
             match self.path_classes.entry(self.path_hash(parent)) {
-                Entry::Vacant(free) => drop(free.insert(PathClass::Dir)),
-                Entry::Occupied(mut known) => match known.get() {
+                Entry::Vacant(vacant_entry) => drop(vacant_entry.insert(PathClass::Dir)),
+                Entry::Occupied(mut parent_entry) => match parent_entry.get() {
                     PathClass::Dir | PathClass::EmptyDir => {
                         // The parents of this directory were checked when it was added.
-                        known.insert(PathClass::Dir);
+                        parent_entry.insert(PathClass::Dir);
                         return Ok(());
                     }
                     PathClass::File | PathClass::Other | PathClass::Device => {
@@ -267,15 +264,16 @@ impl Rules {
         Ok(())
     }
 
-    fn claim_path(&mut self, path: &Path, class: PathClass) -> Result<(), &'static str> {
-        let known = self.path_classes.entry(self.path_hash(path)).or_insert(class);
-        match (*known, class) {
+    /// Records the type of the file at `path`. Fails if the file would replace a directory that has content.
+    fn record_path(&mut self, path: &Path, class: PathClass) -> Result<(), &'static str> {
+        let recorded_class = self.path_classes.entry(self.path_hash(path)).or_insert(class);
+        match (*recorded_class, class) {
             (PathClass::Dir, PathClass::Dir | PathClass::EmptyDir) => Ok(()),
             (PathClass::Dir, PathClass::File | PathClass::Other | PathClass::Device) => {
                 Err("replaces a directory that has content")
             }
             (PathClass::EmptyDir | PathClass::File | PathClass::Other | PathClass::Device, _) => {
-                *known = class;
+                *recorded_class = class;
                 Ok(())
             }
         }

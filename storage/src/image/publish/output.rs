@@ -25,10 +25,10 @@ impl ChunkWriter {
     }
 
     fn send(&mut self) -> io::Result<()> {
-        let reusable = self.sent.iter().rposition(Bytes::is_unique).and_then(|at| self.sent.remove(at));
-        let mut next = reusable.map_or_else(|| BytesMut::with_capacity(CHUNK_BYTES), BytesMut::from);
-        next.clear();
-        let chunk = std::mem::replace(&mut self.chunk, next).freeze();
+        let reusable_chunk = self.sent.iter().rposition(Bytes::is_unique).and_then(|index| self.sent.remove(index));
+        let mut next_buffer = reusable_chunk.map_or_else(|| BytesMut::with_capacity(CHUNK_BYTES), BytesMut::from);
+        next_buffer.clear();
+        let chunk = std::mem::replace(&mut self.chunk, next_buffer).freeze();
         self.sent.push_back(chunk.clone());
         self.chunks.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -43,9 +43,9 @@ impl Write for ChunkWriter {
         if self.chunk.len() >= CHUNK_BYTES {
             self.send()?;
         }
-        let taken = bytes.len().min(CHUNK_BYTES - self.chunk.len());
-        self.chunk.extend_from_slice(&bytes[..taken]);
-        Ok(taken)
+        let length = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..length]);
+        Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
