@@ -4,8 +4,8 @@
 //!  accept --> enter --> idle --request--> busy --answer sent--> idle ... --> gone
 //!                        '--- the longest idle connection is evicted when all slots are taken
 //! ```
-//! Clients that hold connections open without using them cannot keep others out: a new connection is refused only when
-//! every slot is busy. The number of slots bounds memory.
+//! Clients that hold idle connections open cannot block other clients: a new connection is refused only when every slot
+//! is busy. The number of slots bounds memory.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -26,13 +26,14 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct ConnectionSlots {
     capacity: usize,
-    free: Arc<Semaphore>,
+    free_slots: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Idle connections, longest idle first.
+    /// The eviction tokens of idle connections, keyed by a sequence number taken when each became idle. The first has
+    /// been idle longest.
     idle: BTreeMap<u64, CancellationToken>,
     last_idle_number: u64,
 }
@@ -46,12 +47,12 @@ pub(super) struct Slot {
 #[derive(Debug)]
 struct Inner {
     slots: Arc<ConnectionSlots>,
-    evicted: CancellationToken,
+    eviction_token: CancellationToken,
     activity: Mutex<Activity>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Position of a connection among the idle ones, and the number of requests running on it.
+/// The key of a connection in `State::idle` while it is idle, and the number of requests running on it.
 #[derive(Debug)]
 struct Activity {
     idle_number: Option<u64>,
@@ -60,7 +61,7 @@ struct Activity {
 
 impl ConnectionSlots {
     pub(super) fn new(capacity: usize) -> Arc<Self> {
-        Arc::new(ConnectionSlots { capacity, free: Arc::new(Semaphore::new(capacity)), state: Mutex::default() })
+        Arc::new(ConnectionSlots { capacity, free_slots: Arc::new(Semaphore::new(capacity)), state: Mutex::default() })
     }
 
     /// Returns the number of slots.
@@ -68,22 +69,24 @@ impl ConnectionSlots {
         self.capacity
     }
 
-    /// Takes a slot for a new connection; `None` if running requests occupy all. Only the accept loop calls this.
+    /// Takes a slot for a new connection, evicting an idle one if necessary. Returns `None` if all slots are busy. Only
+    /// the accept loop calls this.
     pub(super) async fn acquire(self: &Arc<Self>) -> Option<Slot> {
-        let permit = match self.free.clone().try_acquire_owned() {
+        let permit = match self.free_slots.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
                 let (_, longest_idle) = self.state.lock().idle.pop_first()?;
                 longest_idle.cancel();
-                tokio::time::timeout(EVICTION_TIMEOUT, self.free.clone().acquire_owned()).await.ok()?.ok()?
+                tokio::time::timeout(EVICTION_TIMEOUT, self.free_slots.clone().acquire_owned()).await.ok()?.ok()?
             }
         };
-        let evicted = CancellationToken::new();
-        let number = self.mark_idle(&evicted);
+        let eviction_token = CancellationToken::new();
+        let number = self.mark_idle(&eviction_token);
         let activity = Mutex::new(Activity { idle_number: Some(number), running_requests: 0 });
-        Some(Slot { inner: Arc::new(Inner { slots: self.clone(), evicted, activity, _permit: permit }) })
+        Some(Slot { inner: Arc::new(Inner { slots: self.clone(), eviction_token, activity, _permit: permit }) })
     }
 
+    /// Registers a connection as idle, and returns its key in `State::idle`.
     fn mark_idle(&self, token: &CancellationToken) -> u64 {
         let mut state = self.state.lock();
         state.last_idle_number += 1;
@@ -96,7 +99,7 @@ impl ConnectionSlots {
 impl Slot {
     /// Waits until the connection is evicted.
     pub(super) async fn wait_for_eviction(&self) {
-        self.inner.evicted.cancelled().await;
+        self.inner.eviction_token.cancelled().await;
     }
 
     /// Marks the connection as busy until the guard is dropped.
@@ -129,7 +132,7 @@ impl Drop for BusyGuard {
         let mut activity = self.inner.activity.lock();
         activity.running_requests -= 1;
         if activity.running_requests == 0 {
-            activity.idle_number = Some(self.inner.slots.mark_idle(&self.inner.evicted));
+            activity.idle_number = Some(self.inner.slots.mark_idle(&self.inner.eviction_token));
         }
     }
 }
@@ -176,7 +179,7 @@ mod tests {
         drop(first.mark_busy());
         let leaving = async {
             tokio::time::timeout(Duration::from_secs(5), second.wait_for_eviction()).await.unwrap();
-            assert!(!first.inner.evicted.is_cancelled());
+            assert!(!first.inner.eviction_token.is_cancelled());
             drop(second);
         };
         let (newcomer, ()) = tokio::join!(slots.acquire(), leaving);

@@ -1,5 +1,5 @@
-//! Stream that can send a final response after hyper has finished. Hyper closes a connection whose request head arrives
-//! too slowly without saying why.
+//! A stream on which the listener can send a final response after hyper has finished. Hyper itself sends no response
+//! when it closes a connection whose request head arrives too slowly.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
         self.inner.lock().has_open_request
     }
 
-    /// Sends a final response and closes the stream. Errors no longer matter and are ignored.
+    /// Sends a final response and closes the stream. Errors are ignored.
     pub(super) async fn send_and_close(mut self, text: &[u8]) {
         if self.write_all(text).await.is_ok() {
             let _ = self.shutdown().await;
@@ -53,10 +53,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for SharedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         self.with_inner(|inner| {
-            let before = buf.filled().len();
-            let polled = Pin::new(&mut inner.stream).poll_read(cx, buf);
-            inner.has_open_request |= buf.filled().len() > before;
-            polled
+            let previous_length = buf.filled().len();
+            let poll_result = Pin::new(&mut inner.stream).poll_read(cx, buf);
+            inner.has_open_request |= buf.filled().len() > previous_length;
+            poll_result
         })
     }
 }

@@ -14,9 +14,9 @@ const MAX_TEXT_HEADER_BYTES: usize = 107;
 /// Reads the header, if the connection begins with one. Returns the client's address; `None` if the header has none, as
 /// for the load balancer's own health checks.
 pub(super) async fn read_client_address(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let mut first = [0];
-    stream.peek(&mut first).await?;
-    match first {
+    let mut first_byte = [0];
+    stream.peek(&mut first_byte).await?;
+    match first_byte {
         [b'P'] => read_text_header(stream).await,
         [b'\r'] => read_binary_header(stream).await,
         // No header: this is already the client's TLS handshake.
@@ -45,24 +45,27 @@ async fn read_text_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<O
     }
 }
 
+/// Reads a header of version 2.
 async fn read_binary_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut head = [0; 16];
     stream.read_exact(&mut head).await?;
-    let [.., command, family, high, low] = head;
+    let [.., command, family, high_byte, low_byte] = head;
     if !head.starts_with(&BINARY_SIGNATURE) || command >> 4 != 2 {
         return Err(invalid_header_error());
     }
-    let mut rest = vec![0; u16::from_be_bytes([high, low]).into()];
-    stream.read_exact(&mut rest).await?;
-    match (command & 0xF, family, &*rest) {
+    let mut address_block = vec![0; u16::from_be_bytes([high_byte, low_byte]).into()];
+    stream.read_exact(&mut address_block).await?;
+    match (command & 0xF, family, &*address_block) {
         // The LOCAL command: the load balancer's own connection, such as a health check.
         (0, _, _) => Ok(None),
-        (1, 0x11, [a, b, c, d, _, _, _, _, high, low, ..]) => {
-            Ok(Some((Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes([*high, *low])).into()))
+        // The PROXY command, for TCP over IPv4 (0x11) or IPv6 (0x21): source and destination addresses, then source and
+        // destination ports.
+        (1, 0x11, [a, b, c, d, _, _, _, _, high_byte, low_byte, ..]) => {
+            Ok(Some((Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes([*high_byte, *low_byte])).into()))
         }
-        (1, 0x21, rest) => {
-            let address = rest.first_chunk::<16>().map(|bytes| Ipv6Addr::from(*bytes));
-            let port = rest.get(32..34).map(|port| u16::from_be_bytes([port[0], port[1]]));
+        (1, 0x21, address_block) => {
+            let address = address_block.first_chunk::<16>().map(|bytes| Ipv6Addr::from(*bytes));
+            let port = address_block.get(32..34).map(|port| u16::from_be_bytes([port[0], port[1]]));
             Ok(Some(address.zip(port).ok_or_else(invalid_header_error)?.into()))
         }
         // Neither TCP over IPv4 nor TCP over IPv6.

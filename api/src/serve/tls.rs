@@ -98,14 +98,14 @@ pub fn public_config(certificate_pem: &str, key_pem: &str) -> Result<Arc<ServerC
 /// The certificate for browsers, and the one that answers an ACME challenge.
 #[derive(Debug)]
 struct WebCertificates {
-    served: Arc<CertifiedKey>,
+    site_certificate: Arc<CertifiedKey>,
     challenge: Option<Arc<CertifiedKey>>,
 }
 
 impl ResolvesServerCert for WebCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let validates = hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL]));
-        if validates { self.challenge.clone() } else { Some(self.served.clone()) }
+        let is_acme_validation = hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL]));
+        if is_acme_validation { self.challenge.clone() } else { Some(self.site_certificate.clone()) }
     }
 }
 
@@ -121,7 +121,7 @@ pub fn web_config(
 ) -> Result<Arc<ServerConfig>, Error> {
     let provider = basalt_tls::server_provider();
     let (chain, key) = parse_pem(certificate_pem, key_pem)?;
-    let served = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
+    let site_certificate = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
     let challenge = challenge.map(|(certificate, key)| {
         let (chain, key) = parse_pem(certificate, key)?;
         // Not `from_der`: its check that the key matches the certificate rejects ACME's critical extension.
@@ -132,7 +132,7 @@ pub fn web_config(
         .with_safe_default_protocol_versions()
         .map_err(Error::Config)?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(WebCertificates { served, challenge }));
+        .with_cert_resolver(Arc::new(WebCertificates { site_certificate, challenge }));
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_PROTOCOL.to_vec()];
     Ok(Arc::new(config))
 }

@@ -1,4 +1,5 @@
-//! Console sessions: one at a time per instance and kind. A new session can take over with force.
+//! Console sessions over websockets. Each instance has at most one session of each kind; a request with `force`
+//! replaces the current one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use super::fd::Fd;
 use super::socket;
 use crate::error::Error;
 
-/// What a session shows.
+/// The kind of console that a session is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// The text console.
     Text,
-    /// The screen: see [`super::screen`].
+    /// The graphical screen of a VM; see `super::screen`.
     Screen(ScreenProtocol),
 }
 
@@ -39,12 +40,12 @@ impl Kind {
     }
 }
 
-/// Current console sessions.
+/// The current console sessions, each with the token that ends it.
 #[derive(Debug, Default)]
 pub(crate) struct Consoles(Mutex<BTreeMap<(InstanceId, Kind), CancellationToken>>);
 
 impl Consoles {
-    /// Takes the console of an instance.
+    /// Reserves an instance's console for a new session, and returns the token that ends the session.
     ///
     /// # Errors
     /// Another session has the console and `force` was not given.
@@ -67,24 +68,25 @@ impl Consoles {
 /// Parameters of a session with the text console.
 pub(crate) struct Session {
     pub(crate) id: InstanceId,
+    /// Columns and rows.
     pub(crate) terminal_size: (u16, u16),
     pub(crate) data_socket: oneshot::Receiver<WebSocket>,
     pub(crate) control_socket: oneshot::Receiver<WebSocket>,
-    /// Cancelled when another session takes the console, or the client may no longer use it.
+    /// Cancelled when another session takes the console, or the client loses its permission.
     pub(crate) ended: CancellationToken,
 }
 
 /// Runs one console session until the client disconnects, the guest's console ends, or another session takes over.
 pub(crate) async fn run(guests: &dyn Guests, session: Session) -> Result<Map<String, Value>, Error> {
     let session_ended = session.ended.clone();
-    let ended = attach_and_copy(guests, session).await;
+    let result = attach_and_copy(guests, session).await;
     session_ended.cancel();
-    ended.map(|()| Map::new())
+    result.map(|()| Map::new())
 }
 
 async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Error> {
-    let attached = tokio::time::timeout(ATTACH_DEADLINE, session.data_socket);
-    let socket = session.ended.run_until_cancelled(attached).await;
+    let socket_with_timeout = tokio::time::timeout(ATTACH_DEADLINE, session.data_socket);
+    let socket = session.ended.run_until_cancelled(socket_with_timeout).await;
     let socket = socket.and_then(Result::ok).and_then(Result::ok).ok_or_else(exec::not_attached_error)?;
     let (io, mut process) = guests.console(session.id).await?;
     let GuestIo::Terminal(terminal) = io else {
@@ -93,9 +95,9 @@ async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Er
     let _ = process.resize(session.terminal_size.0, session.terminal_size.1);
     let terminal = Arc::new(Fd::new(terminal).map_err(|e| Error::Internal(e.to_string()))?);
     let (sink, stream) = socket::split(socket);
-    let client_gone = CancellationToken::new();
-    // Stock clients detach by closing the control socket, and leave the other one to the server.
-    let control = exec::spawn_control_reader(session.control_socket, client_gone.clone());
+    let client_disconnected = CancellationToken::new();
+    // The LXD and Incus clients detach by closing the control socket, and expect the server to close the data socket.
+    let control = exec::spawn_control_reader(session.control_socket, client_disconnected.clone());
     let output_complete = CancellationToken::new();
     let output = socket::copy_output(terminal.clone(), sink, CancellationToken::new(), &output_complete, None);
     let input = socket::copy_input(stream, terminal);
@@ -111,7 +113,7 @@ async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Er
                 let _ = tokio::time::timeout(Duration::from_millis(500), &mut output).await;
                 break;
             }
-            () = client_gone.cancelled() => break,
+            () = client_disconnected.cancelled() => break,
             command = control.next() => exec::apply_command(process.as_ref(), command),
         }
     }

@@ -4,6 +4,8 @@
 //!  all data sockets attached (deadline) -> start -> pumps -> exit -> drain -> barriers, close -> operation ends
 //!        control socket: window-resize, signal; losing it, or stdout, kills the program
 //! ```
+//!
+//! A pump is a task that copies one stream. A barrier is the empty text frame that marks the end of a stream.
 
 mod record;
 
@@ -29,27 +31,28 @@ use super::socket::{self, CopyOutcome};
 use crate::body::parse_json;
 use crate::error::Error;
 
-/// Time that sockets may take to attach. Stock servers allow 5 s, which users on slow links exceed.
+/// Time that the client has to attach its sockets. LXD and Incus allow 5 s, which is too short on slow links.
 pub(crate) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
 /// Exit code when the client has disconnected.
 const DISCONNECTED_EXIT_CODE: i32 = 129;
 /// Time that a killed program may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
-/// Limits the delay for a client without a control socket that does not close its output sockets.
+/// Time to wait for a client without a control socket to close its output sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sockets of one program.
 pub(crate) struct Sockets {
-    /// Socket `0`; also `1` and `2` unless interactive.
+    /// The sockets of stdin, stdout and stderr, or a single socket for an interactive terminal.
     pub(crate) data: Vec<oneshot::Receiver<WebSocket>>,
     pub(crate) control: oneshot::Receiver<WebSocket>,
-    /// Cancelled when the client may no longer use them: kills the program and closes the sockets at once.
+    /// Cancelled when the client loses its permission. This kills the program and closes the sockets at once.
     pub(crate) access_revoked: CancellationToken,
 }
 
 /// Command from a control socket.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ControlCommand {
+    /// The terminal's new columns and rows.
     Resize(u16, u16),
     Signal(i32),
 }
@@ -72,11 +75,11 @@ impl ControlCommands {
 
 /// Executes a command from a control socket. Failures are only logged.
 pub(crate) fn apply_command(process: &dyn GuestProcess, command: ControlCommand) {
-    let done = match command {
+    let result = match command {
         ControlCommand::Resize(columns, rows) => process.resize(columns, rows),
         ControlCommand::Signal(signal) => process.signal(signal),
     };
-    if let Err(error) = done {
+    if let Err(error) = result {
         tracing::debug!(%error, order = ?command, "cannot execute a control command");
     }
 }
@@ -94,51 +97,50 @@ pub(crate) async fn run(
     request: ExecRequest,
     sockets: Sockets,
 ) -> Result<i32, Error> {
-    let attached = async {
-        let mut sockets_in = Vec::new();
+    let wait_for_sockets = async {
+        let mut attached_sockets = Vec::new();
         for socket in sockets.data {
-            sockets_in.push(socket.await.ok()?);
+            attached_sockets.push(socket.await.ok()?);
         }
-        Some(sockets_in)
+        Some(attached_sockets)
     };
-    let withdrawn = sockets.access_revoked;
-    let data = withdrawn
-        .run_until_cancelled(tokio::time::timeout(ATTACH_DEADLINE, attached))
+    let access_revoked = sockets.access_revoked;
+    let data_sockets = access_revoked
+        .run_until_cancelled(tokio::time::timeout(ATTACH_DEADLINE, wait_for_sockets))
         .await
         .and_then(Result::ok)
         .flatten()
         .ok_or_else(not_attached_error)?;
     let (io, process) = match guests.exec(id, request).await {
-        Ok(started) => started,
+        Ok(io_and_process) => io_and_process,
         Err(error) => {
-            for socket in data {
+            for socket in data_sockets {
                 let (mut sink, _) = socket::split(socket);
                 let _ = socket::send_barrier_and_close(&mut sink).await;
             }
             return Err(error.into());
         }
     };
-    let gone = withdrawn.child_token();
-    let has_control = CancellationToken::new();
-    let attached = has_control.clone();
-    let commands = spawn_control_reader(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
+    let client_gone = access_revoked.child_token();
+    let control_attached = CancellationToken::new();
+    let attach_signal = control_attached.clone();
+    let commands =
+        spawn_control_reader(sockets.control.inspect_ok(move |_| attach_signal.cancel()), client_gone.clone());
     let exited = CancellationToken::new();
-    let outputs = Vec::new();
-    let closes = Vec::new();
     let mut streams = Streams {
         spawner,
-        access_revoked: withdrawn,
-        client_gone: gone.clone(),
+        access_revoked,
+        client_gone: client_gone.clone(),
         exited: exited.clone(),
-        stream_ends: outputs,
-        socket_closes: closes,
+        stream_ends: Vec::new(),
+        socket_closes: Vec::new(),
     };
-    streams.start(io, data)?;
-    let code = supervise(process, commands, &gone).await;
+    streams.start(io, data_sockets)?;
+    let exit_code = supervise(process, commands, &client_gone).await;
     exited.cancel();
-    // Clients wait for the output, then for the barriers (empty text frames) and closes, then for the operation to end.
-    streams.wait_until_delivered(&has_control).await;
-    code
+    // Clients wait for the output, then for the barriers and the closing of the sockets, then for the operation to end.
+    streams.wait_until_delivered(&control_attached).await;
+    exit_code
 }
 
 /// Waits for the program and passes on commands; kills the program when the client has disconnected.
@@ -170,73 +172,74 @@ struct Streams {
     client_gone: CancellationToken,
     /// Cancelled when the program has exited.
     exited: CancellationToken,
+    /// Each completes when the task of one stream has finished.
     stream_ends: Vec<oneshot::Receiver<()>>,
     /// Each completes when the client has closed an output socket.
     socket_closes: Vec<oneshot::Receiver<()>>,
 }
 
 impl Streams {
-    fn start(&mut self, io: GuestIo, data: Vec<WebSocket>) -> Result<(), Error> {
-        let fd = |fd| Fd::new(fd).map(Arc::new).map_err(|e| Error::Internal(format!("guest stream: {e}")));
-        let mut sockets = data.into_iter();
-        let mut next = || sockets.next().ok_or_else(|| Error::Internal("a socket is missing".into()));
+    fn start(&mut self, io: GuestIo, data_sockets: Vec<WebSocket>) -> Result<(), Error> {
+        let register_fd = |fd| Fd::new(fd).map(Arc::new).map_err(|e| Error::Internal(format!("guest stream: {e}")));
+        let mut sockets = data_sockets.into_iter();
+        let mut next_socket = || sockets.next().ok_or_else(|| Error::Internal("a socket is missing".into()));
         match io {
             GuestIo::Terminal(terminal) => {
-                let terminal = fd(terminal)?;
-                self.connect_terminal(terminal, next()?);
+                let terminal = register_fd(terminal)?;
+                self.connect_terminal(terminal, next_socket()?);
             }
             GuestIo::Pipes { stdin, stdout, stderr } => {
-                let stdin = fd(stdin)?;
-                let stdout = fd(stdout)?;
-                let stderr = fd(stderr)?;
-                self.connect_stdin(stdin, next()?);
-                self.connect_output(stdout, next()?);
-                self.connect_output(stderr, next()?);
+                let stdin = register_fd(stdin)?;
+                let stdout = register_fd(stdout)?;
+                let stderr = register_fd(stderr)?;
+                self.connect_stdin(stdin, next_socket()?);
+                self.connect_output(stdout, next_socket()?);
+                self.connect_output(stderr, next_socket()?);
             }
         }
         Ok(())
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let withdrawn = self.access_revoked.clone();
+        let access_revoked = self.access_revoked.clone();
         self.spawner.spawn(name, async move {
-            let _ = withdrawn.run_until_cancelled(task).await;
+            let _ = access_revoked.run_until_cancelled(task).await;
         });
     }
 
     /// Connects a terminal to one socket for both directions. Losing the socket kills the program.
     fn connect_terminal(&mut self, terminal: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
-        let (done, finished) = oneshot::channel();
-        let gone_in = self.client_gone.clone();
-        let gone_out = self.client_gone.clone();
+        let (end_sender, end_receiver) = oneshot::channel();
+        let client_gone_for_input = self.client_gone.clone();
+        let client_gone_for_output = self.client_gone.clone();
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
         let output_is_complete = output_complete.clone();
         let input = terminal.clone();
         self.spawn("exec terminal in", async move {
-            let mut from = stream;
+            let mut client_stream = stream;
             // In a terminal, the end of input has no meaning; only the end of the socket has.
-            if forward_terminal(&mut from, &input).await == CopyOutcome::Disconnected
+            if forward_terminal(&mut client_stream, &input).await == CopyOutcome::Disconnected
                 && !output_is_complete.is_cancelled()
             {
-                gone_in.cancel();
+                client_gone_for_input.cancel();
             }
-            socket::wait_for_client_close(from).await;
+            socket::wait_for_client_close(client_stream).await;
         });
         self.spawn("exec terminal out", async move {
             if socket::copy_output(terminal, sink, exited, &output_complete, None).await == CopyOutcome::Disconnected {
-                gone_out.cancel();
+                client_gone_for_output.cancel();
             }
-            let _ = done.send(());
+            let _ = end_sender.send(());
         });
-        self.stream_ends.push(finished);
+        self.stream_ends.push(end_receiver);
     }
 
     /// Connects stdin. The end of input closes the guest's stdin; losing the socket does not kill the program.
     fn connect_stdin(&mut self, stdin: Arc<Fd>, socket: WebSocket) {
         let (mut sink, stream) = socket::split(socket);
-        let (done, finished) = oneshot::channel();
+        let (end_sender, end_receiver) = oneshot::channel();
         let exited = self.exited.clone();
         self.spawn("exec stdin", async move {
             let pump = socket::copy_input(stream, stdin);
@@ -252,52 +255,56 @@ impl Streams {
                 }
             }
             let _ = socket::send_barrier_and_close(&mut sink).await;
-            let _ = done.send(());
+            let _ = end_sender.send(());
             // Read and discard what the client still sends, so that the close reaches it.
             if is_input_open {
                 let _ = tokio::time::timeout(Duration::from_secs(3), pump).await;
             }
         });
-        self.stream_ends.push(finished);
+        self.stream_ends.push(end_receiver);
     }
 
     /// Connects an output stream. Losing the socket kills the program.
     fn connect_output(&mut self, from: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
-        let (done, finished) = oneshot::channel();
-        let gone = self.client_gone.clone();
+        let (end_sender, end_receiver) = oneshot::channel();
+        let client_gone = self.client_gone.clone();
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
-        let lost = gone.clone();
+        let client_gone_for_reader = client_gone.clone();
         let output_is_complete = output_complete.clone();
-        // pylxd discards the output that it has not read when the operation ends.
-        let ack = CancellationToken::new();
-        let reader = socket::read_ack(stream, ack.clone());
-        let (closed, close) = oneshot::channel();
-        self.socket_closes.push(close);
+        // pylxd discards the output that it has not read when the operation ends, so the client's acknowledgement is
+        // awaited.
+        let client_ack = CancellationToken::new();
+        let reader = socket::read_ack(stream, client_ack.clone());
+        let (close_sender, close_receiver) = oneshot::channel();
+        self.socket_closes.push(close_receiver);
         self.spawn("exec output socket", async move {
             reader.await;
-            let _ = closed.send(());
+            let _ = close_sender.send(());
             if !output_is_complete.is_cancelled() {
-                lost.cancel();
+                client_gone_for_reader.cancel();
             }
         });
         self.spawn("exec output", async move {
-            if socket::copy_output(from, sink, exited, &output_complete, Some(&ack)).await == CopyOutcome::Disconnected
+            if socket::copy_output(from, sink, exited, &output_complete, Some(&client_ack)).await
+                == CopyOutcome::Disconnected
             {
-                gone.cancel();
+                client_gone.cancel();
             }
-            let _ = done.send(());
+            let _ = end_sender.send(());
         });
-        self.stream_ends.push(finished);
+        self.stream_ends.push(end_receiver);
     }
 
-    /// Waits until the client has received all output.
-    async fn wait_until_delivered(self, has_control: &CancellationToken) {
+    /// Waits until the client has received all output. `control_attached` is cancelled if the client has a control
+    /// socket.
+    async fn wait_until_delivered(self, control_attached: &CancellationToken) {
         join_all(self.stream_ends).await;
-        // When the operation ends, pylxd closes the sockets that its reading thread still has. If that thread is writing its
-        // pong, this corrupts the TLS session. Clients with a control socket, unlike pylxd, may close only after the end.
-        has_control.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.socket_closes))).await;
+        // When the operation ends, pylxd closes the sockets that its reading thread still uses, which corrupts the TLS
+        // session if that thread is writing a pong. So wait for the sockets to close first. Clients with a control
+        // socket (pylxd has none) are not waited for: they may close their sockets only after the operation has ended.
+        control_attached.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.socket_closes))).await;
     }
 }
 
@@ -323,7 +330,7 @@ pub(crate) fn spawn_control_reader(
     client_gone: CancellationToken,
 ) -> mpsc::Receiver<ControlCommand> {
     let (commands, receiver) = mpsc::channel(16);
-    let reading = async move {
+    let reader_task = async move {
         let Ok(socket) = socket.await else { return };
         let (mut sink, mut stream) = socket::split(socket);
         let mut ping =
@@ -359,7 +366,7 @@ pub(crate) fn spawn_control_reader(
         }
         let _ = sink.close().await;
     };
-    spawn_detached("exec control", reading);
+    spawn_detached("exec control", reader_task);
     receiver
 }
 
@@ -368,8 +375,8 @@ fn parse_command(text: &str) -> Option<ControlCommand> {
     let control: Control = parse_json(text.as_bytes()).ok()?;
     match control.command.as_str() {
         "window-resize" => {
-            let size = |name: &str| control.args.get(name)?.parse().ok();
-            Some(ControlCommand::Resize(size("width")?, size("height")?))
+            let parse_dimension = |name: &str| control.args.get(name)?.parse().ok();
+            Some(ControlCommand::Resize(parse_dimension("width")?, parse_dimension("height")?))
         }
         "signal" => control.signal.map(ControlCommand::Signal),
         _ => None,

@@ -13,13 +13,13 @@ use tokio::io::unix::AsyncFd;
 pub(crate) struct Fd(AsyncFd<OwnedFd>);
 
 impl Fd {
-    /// Makes `fd` non-blocking and registers it.
+    /// Makes `fd` non-blocking and registers it with the Tokio reactor.
     pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
         let flags = OFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GETFL)?);
         fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
-        let writable = matches!(flags & OFlag::O_ACCMODE, OFlag::O_RDWR | OFlag::O_WRONLY);
-        let readable = flags & OFlag::O_ACCMODE != OFlag::O_WRONLY;
-        let interest = match (readable, writable) {
+        let is_writable = matches!(flags & OFlag::O_ACCMODE, OFlag::O_RDWR | OFlag::O_WRONLY);
+        let is_readable = flags & OFlag::O_ACCMODE != OFlag::O_WRONLY;
+        let interest = match (is_readable, is_writable) {
             (true, true) => Interest::READABLE | Interest::WRITABLE,
             (false, true) => Interest::WRITABLE,
             (_, false) => Interest::READABLE,
@@ -33,31 +33,33 @@ impl Fd {
 
     /// Reads available data; returns 0 at the end. A terminal whose other side is closed has ended. Cancel-safe.
     pub(crate) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.async_io(Interest::READABLE, |fd| Ok(nix::unistd::read(fd.as_fd(), buffer)?)).await;
-        eio_as_eof(read)
+        let result = self.0.async_io(Interest::READABLE, |fd| Ok(nix::unistd::read(fd.as_fd(), buffer)?)).await;
+        eio_as_eof(result)
     }
 
     /// Reads the data that is available now, without waiting for a readiness event. Returns 0 if there is none.
     pub(crate) fn read_now(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match nix::unistd::read(self.0.as_fd(), buffer) {
             Err(Errno::EAGAIN) => Ok(0),
-            read => eio_as_eof(read.map_err(io::Error::from)),
+            result => eio_as_eof(result.map_err(io::Error::from)),
         }
     }
 
     /// Writes all of `bytes`.
     pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let written = self.0.async_io(Interest::WRITABLE, |fd| Ok(nix::unistd::write(fd.as_fd(), bytes)?)).await?;
-            bytes = &bytes[written..];
+            let bytes_written =
+                self.0.async_io(Interest::WRITABLE, |fd| Ok(nix::unistd::write(fd.as_fd(), bytes)?)).await?;
+            bytes = &bytes[bytes_written..];
         }
         Ok(())
     }
 }
 
-/// A terminal indicates EOF with `EIO`. After any other error, output is missing.
-fn eio_as_eof(read: io::Result<usize>) -> io::Result<usize> {
-    match read {
+/// Treats `EIO`, by which a terminal indicates EOF, as the end of the stream. Other errors mean lost output and are
+/// passed on.
+fn eio_as_eof(result: io::Result<usize>) -> io::Result<usize> {
+    match result {
         Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
         other => other,
     }

@@ -1,7 +1,8 @@
 //! Guest files over HTTP: attributes in headers, content in bodies, and the upgrade to SFTP.
 //!
-//! Responses contain every header in both families, `X-LXD-*` and `X-Incus-*`; requests may use either. Bodies are
-//! streamed: only one piece of a file is in memory. An interrupted upload changes nothing.
+//! Responses contain every header with both prefixes, `X-LXD-*` and `X-Incus-*`; requests may use either. Bodies are
+//! streamed: only one chunk of a file is in memory. An interrupted upload changes nothing. A `Tree` selects the file
+//! system to work in, such as that of an instance or a volume.
 
 mod listing;
 mod upload;
@@ -49,7 +50,7 @@ const DEFAULT_DIR_MODE: u32 = 0o750;
 pub(crate) enum LinkMode {
     /// The link itself, as in LXD and Incus.
     Keep,
-    /// What the link leads to inside the guest.
+    /// The link's target, resolved inside the guest.
     Follow,
 }
 
@@ -60,7 +61,7 @@ impl LinkMode {
     }
 }
 
-/// Handles `GET` and `HEAD INST/files?path=`.
+/// Handles `GET` and `HEAD …/files?path=`.
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
@@ -97,7 +98,7 @@ pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: Li
     Ok(response)
 }
 
-/// Handles `GET INST/files?path=&details=true`: the entries of a directory with their attributes.
+/// Handles `GET …/files?path=&details=true`: the entries of a directory with their attributes.
 ///
 /// # Errors
 /// The path is not a directory, or cannot be read.
@@ -121,18 +122,18 @@ pub(crate) async fn get_from_backup(
 ) -> Reply {
     let path = decode_path(path)?;
     let mut stored_file = targets.open_file(target, id, &path).await.map_err(|error| file_error(&path, error))?;
-    let mut resolved = path.clone();
-    let mut followed = 0;
+    let mut resolved_path = path.clone();
+    let mut links_followed = 0;
     while links == LinkMode::Follow
         && let StoredContent::LinkTarget(link) = &stored_file.content
     {
-        if followed == MAX_LINKS {
+        if links_followed == MAX_LINKS {
             return Err(file_error(&path, FileError::Loop));
         }
-        followed += 1;
-        resolved = link_destination(&resolved, Path::new(std::ffi::OsStr::from_bytes(link)));
+        links_followed += 1;
+        resolved_path = link_destination(&resolved_path, Path::new(std::ffi::OsStr::from_bytes(link)));
         stored_file =
-            targets.open_file(target, id, &resolved).await.map_err(|error| link_target_error(&path, error))?;
+            targets.open_file(target, id, &resolved_path).await.map_err(|error| link_target_error(&path, error))?;
     }
     let StoredFile { attributes, content } = stored_file;
     let mut response = match content {
@@ -144,7 +145,7 @@ pub(crate) async fn get_from_backup(
     Ok(response)
 }
 
-/// Handles `POST INST/files?path=`.
+/// Handles `POST …/files?path=`.
 ///
 /// # Errors
 /// The headers are invalid, or the file cannot be written.
@@ -193,7 +194,7 @@ pub(crate) async fn post(
     reply::empty()
 }
 
-/// Handles `DELETE INST/files?path=` for a file or an empty directory.
+/// Handles `DELETE …/files?path=` for a file or an empty directory.
 ///
 /// # Errors
 /// The path does not exist, or the directory is not empty.
@@ -212,7 +213,7 @@ pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Rep
     reply::empty()
 }
 
-/// Handles `GET INST/sftp`: switches the connection to SFTP.
+/// Handles `GET …/sftp`: switches the connection to SFTP.
 ///
 /// # Errors
 /// The request does not ask for this upgrade, or the guest's files are not available now.
@@ -225,19 +226,19 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     // Report errors over HTTP now, rather than on every request of the session.
     let root = Path::new("/");
     files.stat(tree, root, true).await.map_err(|e| file_error(root, e))?;
-    let lease = request.extensions_mut().remove::<RightsLease>();
+    let rights_lease = request.extensions_mut().remove::<RightsLease>();
     spawner.spawn("api sftp", async move {
         let lease_ended = async {
-            match lease {
-                Some(lease) => lease.wait_until_ended().await,
+            match rights_lease {
+                Some(rights_lease) => rights_lease.wait_until_ended().await,
                 None => std::future::pending().await,
             }
         };
-        let served = match upgrade.await {
+        let result = match upgrade.await {
             Ok(stream) => basalt_sftp::serve(TokioIo::new(stream), files, tree, lease_ended).await,
             Err(error) => Err(io::Error::other(error)),
         };
-        if let Err(error) = served {
+        if let Err(error) = result {
             tracing::debug!(?tree, %error, "SFTP session failed");
         }
     });
@@ -287,7 +288,7 @@ async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, new_attributes: Se
 async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
     match files.symlink(tree, target, path).await {
         Err(FileError::Exists) if files.stat(tree, path, false).await?.kind == FileKind::Symlink => {}
-        done => return done,
+        result => return result,
     }
     if files.readlink(tree, path).await? == target {
         return Ok(());
@@ -296,21 +297,22 @@ async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) ->
     files.symlink(tree, target, path).await
 }
 
-/// Streams exactly `size` bytes. If the file shrinks meanwhile, the response breaks off rather than look complete.
+/// Streams exactly `size` bytes. If the file shrinks meanwhile, the response is aborted, so that it does not look
+/// complete.
 fn content_body(file: Arc<dyn OpenFile>, size: u64) -> Body {
-    let pieces = futures_util::stream::try_unfold((file, 0), move |(file, offset)| async move {
-        let left = usize::try_from(size - offset).unwrap_or(usize::MAX);
-        if left == 0 {
+    let chunks = futures_util::stream::try_unfold((file, 0), move |(file, offset)| async move {
+        let remaining_bytes = usize::try_from(size - offset).unwrap_or(usize::MAX);
+        if remaining_bytes == 0 {
             return Ok(None);
         }
-        let piece = file.read_at(offset, left.min(CHUNK_BYTES)).await.map_err(io::Error::other)?;
-        if piece.is_empty() {
+        let chunk = file.read_at(offset, remaining_bytes.min(CHUNK_BYTES)).await.map_err(io::Error::other)?;
+        if chunk.is_empty() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was read"));
         }
-        let next = offset + piece.len() as u64;
-        Ok(Some((piece, (file, next))))
+        let next_offset = offset + chunk.len() as u64;
+        Ok(Some((chunk, (file, next_offset))))
     });
-    Body::from_stream(pieces)
+    Body::from_stream(chunks)
 }
 
 fn response_with_length(body: Body, size: u64) -> Response {
@@ -334,8 +336,8 @@ fn add_attribute_headers(headers: &mut HeaderMap, attributes: &FileAttributes) -
     ];
     for (name, value) in values {
         let value = HeaderValue::from_str(&value).map_err(|e| Error::Internal(e.to_string()))?;
-        for family in ["x-lxd", "x-incus"] {
-            let name = HeaderName::try_from(format!("{family}-{name}")).map_err(|e| Error::Internal(e.to_string()))?;
+        for prefix in ["x-lxd", "x-incus"] {
+            let name = HeaderName::try_from(format!("{prefix}-{name}")).map_err(|e| Error::Internal(e.to_string()))?;
             headers.insert(name, value.clone());
         }
     }
@@ -343,11 +345,11 @@ fn add_attribute_headers(headers: &mut HeaderMap, attributes: &FileAttributes) -
 }
 
 /// Formats a time as Go prints it.
-fn time_text(at: i64) -> String {
-    let at = time::OffsetDateTime::from_unix_timestamp(at).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let date = at.date();
-    let month = u8::from(at.month());
-    let (hour, minute, second) = at.to_hms();
+fn time_text(unix_seconds: i64) -> String {
+    let timestamp = time::OffsetDateTime::from_unix_timestamp(unix_seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
+    let date = timestamp.date();
+    let month = u8::from(timestamp.month());
+    let (hour, minute, second) = timestamp.to_hms();
     format!("{:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} +0000 UTC", date.year(), date.day())
 }
 

@@ -20,32 +20,33 @@ pub(crate) struct Output {
     /// Cancelled when the program has exited.
     exited: CancellationToken,
     grace_deadline: Option<Instant>,
+    /// Bytes that may still be read after the program's exit.
     remaining_bytes: usize,
 }
 
 impl Output {
-    pub(crate) fn new(from: Arc<Fd>, exited: CancellationToken) -> Self {
-        Output { source: from, exited, grace_deadline: None, remaining_bytes: MAX_BYTES_AFTER_EXIT }
+    pub(crate) fn new(source: Arc<Fd>, exited: CancellationToken) -> Self {
+        Output { source, exited, grace_deadline: None, remaining_bytes: MAX_BYTES_AFTER_EXIT }
     }
 
     /// Reads available output; returns 0 at the end. Cancel-safe.
     pub(crate) async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Output { source: from, exited, grace_deadline: end, remaining_bytes: left } = self;
-        if *left == 0 {
+        let Output { source, exited, grace_deadline, remaining_bytes } = self;
+        if *remaining_bytes == 0 {
             return Ok(0);
         }
         let grace_elapsed = async {
             exited.cancelled().await;
-            sleep_until(*end.get_or_insert_with(|| Instant::now() + EXIT_GRACE_PERIOD)).await;
+            sleep_until(*grace_deadline.get_or_insert_with(|| Instant::now() + EXIT_GRACE_PERIOD)).await;
         };
         // Buffered output is read even after the deadline, because a slow client may have delayed the reads.
         let count = tokio::select! {
             biased;
-            read = from.read(buffer) => read?,
-            () = grace_elapsed => from.read_now(buffer)?,
+            result = source.read(buffer) => result?,
+            () = grace_elapsed => source.read_now(buffer)?,
         };
         if exited.is_cancelled() {
-            *left = left.saturating_sub(count);
+            *remaining_bytes = remaining_bytes.saturating_sub(count);
         }
         Ok(count)
     }

@@ -19,7 +19,7 @@ const MAX_BYTES: usize = 4 << 20;
 /// Streams recorded for all instances together; the oldest are dropped.
 const MAX_STREAMS: usize = 64;
 
-/// Recorded output of programs.
+/// Recorded output of programs: the instance, name and content of each recording, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Recordings(Mutex<VecDeque<(InstanceId, String, Bytes)>>);
 
@@ -37,13 +37,13 @@ impl Recordings {
         &self,
         id: InstanceId,
         recording_name: Option<String>,
-        out: Bytes,
-        err: Bytes,
+        stdout: Bytes,
+        stderr: Bytes,
     ) -> Option<[String; 2]> {
         let name = recording_name?;
         let names = [format!("exec_{name}.stdout"), format!("exec_{name}.stderr")];
-        self.store_stream(id, names[0].clone(), out);
-        self.store_stream(id, names[1].clone(), err);
+        self.store_stream(id, names[0].clone(), stdout);
+        self.store_stream(id, names[1].clone(), stderr);
         Some(names)
     }
 
@@ -62,9 +62,9 @@ impl Recordings {
 
     pub(crate) fn remove(&self, id: InstanceId, name: &str) -> bool {
         let mut streams = self.0.lock();
-        let before = streams.len();
+        let previous_count = streams.len();
         streams.retain(|(instance_id, n, _)| *instance_id != id || n != name);
-        streams.len() < before
+        streams.len() < previous_count
     }
 }
 
@@ -84,31 +84,31 @@ pub(crate) async fn run_recorded(
     // Close stdin, so that the program reads the end at once.
     drop(stdin);
     let exited = CancellationToken::new();
-    let exit = async {
+    let wait_for_exit = async {
         let code = process.wait().await;
         exited.cancel();
         Ok::<i32, Error>(code?)
     };
-    let read = |fd| {
+    let read_stream = |fd| {
         let exited = exited.clone();
         async move {
             let fd = Fd::new(fd).map_err(|e| Error::Internal(e.to_string()))?;
             Ok::<Bytes, Error>(read_bounded(Output::new(Arc::new(fd), exited)).await)
         }
     };
-    let (code, out, err) = tokio::try_join!(exit, read(stdout), read(stderr))?;
-    Ok((code, recordings.store_output(id, recording_name, out, err)))
+    let (code, stdout_bytes, stderr_bytes) = tokio::try_join!(wait_for_exit, read_stream(stdout), read_stream(stderr))?;
+    Ok((code, recordings.store_output(id, recording_name, stdout_bytes, stderr_bytes)))
 }
 
 async fn read_bounded(mut output: Output) -> Bytes {
-    let mut all = Vec::new();
+    let mut recording = Vec::new();
     let mut buffer = vec![0u8; 16 * 1024];
     while let Ok(count) = output.read(&mut buffer).await {
         if count == 0 {
             break;
         }
-        let space = MAX_BYTES.saturating_sub(all.len()).min(count);
-        all.extend_from_slice(&buffer[..space]);
+        let bytes_to_keep = MAX_BYTES.saturating_sub(recording.len()).min(count);
+        recording.extend_from_slice(&buffer[..bytes_to_keep]);
     }
-    all.into()
+    recording.into()
 }

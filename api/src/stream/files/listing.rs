@@ -43,21 +43,31 @@ pub(super) async fn list_entries(
     path: &Path,
     max_bytes: usize,
 ) -> Result<Vec<Entry>, FileError> {
-    let entry = |name, FileEntry { attributes: found, .. }| {
-        let kind = match found.kind {
+    let to_entry = |name, FileEntry { attributes, .. }| {
+        let kind = match attributes.kind {
             FileKind::File => "file",
             FileKind::Dir => "directory",
             FileKind::Symlink => "symlink",
             FileKind::Fifo | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => "special",
         };
-        let mode = format!("{:04o}", found.mode);
-        Entry { name, kind, size: found.size, mode, uid: found.uid, gid: found.gid, modified: found.modified }
+        let mode = format!("{:04o}", attributes.mode);
+        Entry {
+            name,
+            kind,
+            size: attributes.size,
+            mode,
+            uid: attributes.uid,
+            gid: attributes.gid,
+            modified: attributes.modified,
+        }
     };
-    let mut entries = read(files, tree, path, max_bytes, entry).await?;
+    let mut entries = read(files, tree, path, max_bytes, to_entry).await?;
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)
 }
 
+/// Reads all entries of a directory and converts each, given its encoded name. Fails if the results take more than
+/// `max_bytes`.
 async fn read<T>(
     files: &dyn Files,
     tree: Tree,
@@ -67,7 +77,7 @@ async fn read<T>(
 ) -> Result<Vec<T>, FileError> {
     let mut dir = files.open_dir(tree, path).await?;
     let mut items = Vec::new();
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     loop {
         let entries = dir.next(1024).await?;
         if entries.is_empty() {
@@ -75,10 +85,10 @@ async fn read<T>(
         }
         for entry in entries {
             let name = file_name::encode(entry.name.as_bytes());
-            bytes += name.len() + size_of::<T>();
+            total_bytes += name.len() + size_of::<T>();
             items.push(convert(name, entry));
         }
-        if bytes > max_bytes {
+        if total_bytes > max_bytes {
             return Err(FileError::Other("the directory has too many entries for one response; use SFTP".into()));
         }
     }

@@ -1,4 +1,4 @@
-//! Receives the body of an upload. The guest's file changes only once all of it has arrived.
+//! Receives the body of a file upload. The guest's file changes only once the whole body has arrived.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(super) async fn receive(
 ) -> Result<(), Error> {
     let content = Arc::clone(upload.content());
     let is_overwriting = upload.existing().is_some();
-    let (complete, completed) = oneshot::channel();
-    let (report, outcome) = oneshot::channel();
+    let (body_end_sender, body_end_receiver) = oneshot::channel();
+    let (outcome_sender, outcome) = oneshot::channel();
     // Commit or discard in a separate task: this future is dropped if the client disconnects.
     let shutdown = spawner.shutdown().clone();
     spawner.spawn_to_end("api upload", async move {
-        match shutdown.run_until_cancelled(completed).await {
-            Some(Ok(())) => drop(report.send(upload.commit(new_attributes).await.map(drop))),
+        match shutdown.run_until_cancelled(body_end_receiver).await {
+            Some(Ok(())) => drop(outcome_sender.send(upload.commit(new_attributes).await.map(drop))),
             Some(Err(_)) | None => upload.discard().await,
         }
     });
@@ -49,7 +49,7 @@ pub(super) async fn receive(
         offset += length;
     }
     // If the task has already ended, awaiting `outcome` reports that.
-    let _ = complete.send(());
+    let _ = body_end_sender.send(());
     let stopping_error = |_| Error::Unavailable("the member is stopping, and the file is unchanged: try again".into());
     outcome.await.map_err(stopping_error)?.map_err(to_api_error)
 }
