@@ -1,13 +1,14 @@
-//! Replicas of database tables, kept current across reconnects.
+//! Local replicas of OVSDB tables, kept current across reconnects. In the diagram, `last` is the id of the last
+//! transaction that the replica contains.
 //!
 //! ```text
 //! monitor_cond_since(last) --> last unknown: all rows ---------.
 //!                          --> last known: changes since then -+--> Tables (generation + 1) --> snapshot, changed
 //! update3 (last') ---------------------------------------------'
 //! ```
-//! Invariants: tables are a consistent snapshot, and advance from the end of one transaction to that of a later one.
-//! Before the first load they are absent, not empty. While the link is down they are the last known ones;
-//! [`Tables::epoch`] identifies the link that they came from.
+//! Invariants: tables are a consistent snapshot, and advance from the end of one transaction to the end of a later one.
+//! Before the first load they are absent, not empty. While the link (the connection to the server) is down, they keep
+//! their last contents; [`Tables::epoch`] identifies the link that they came from.
 
 mod feed;
 mod update;
@@ -43,7 +44,7 @@ impl MonitorTable {
         MonitorTable { table: table.into(), columns, where_: Vec::new() }
     }
 
-    /// Restricts the rows to those that meet this condition, or one given before.
+    /// Restricts the rows to those that meet this condition or any condition added earlier.
     #[must_use]
     pub fn with_condition(mut self, condition: Condition) -> Self {
         self.where_.push(condition);
@@ -71,8 +72,8 @@ impl Tables {
     }
 
     /// One row.
-    pub fn row(&self, table: &str, row: Uuid) -> Option<&Arc<Row>> {
-        self.table(table).get(&row)
+    pub fn row(&self, table: &str, uuid: Uuid) -> Option<&Arc<Row>> {
+        self.table(table).get(&uuid)
     }
 
     /// The first row of a table that has this value in that column.
@@ -80,7 +81,7 @@ impl Tables {
         self.table(table).iter().find(|(_, row)| row.get(column) == Some(value)).map(|(id, row)| (*id, row))
     }
 
-    /// Grows with each change.
+    /// A counter that increases with each change.
     pub fn generation(&self) -> u64 {
         self.generation
     }

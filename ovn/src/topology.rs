@@ -15,8 +15,9 @@
 //!                  |    |    |
 //!                 NICs of instances              basalt-net7-instance-<id>-<device>
 //! ```
-//! **Invariants.** The same state gives the same rows on every member. Keys are made of numbers and ids, never of names
-//! that users can change. A network that cannot be expressed is left out and reported; it does not hold up the others.
+//! **Invariants.** The same state gives the same rows on every member. The keys that identify rows are made of numbers
+//! and ids, never of names that users can change. A network that cannot be expressed in OVN is left out and reported;
+//! it does not block the other networks.
 
 mod acl;
 mod confinement;
@@ -38,7 +39,7 @@ pub use read::{gateways, read};
 
 use crate::nb::Rows;
 
-/// The desired rows for `facts`.
+/// The desired rows for `facts`, tagged as belonging to the cluster with the id `owner`.
 pub fn rows(owner: Uuid, facts: &Facts) -> Rows {
     let mut rows = Rows::new(owner);
     for net in &facts.networks {

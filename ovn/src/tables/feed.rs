@@ -1,4 +1,4 @@
-//! The state of one monitor: its tables, and the last transaction they contain.
+//! A feed: the state of one OVSDB monitor, which is its replicated tables and the last transaction that they contain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::ovsdb::op::Condition;
 use crate::ovsdb::schema::Schema;
 use crate::ovsdb::value::{Datum, Name, Row};
 
-/// The monitor methods, newest first; older servers only know the later ones.
+/// The monitor methods, newest first. Older servers lack the newer methods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MonitorMethod {
     /// Sends what changed since a given transaction.
@@ -44,7 +44,7 @@ impl MonitorMethod {
     }
 }
 
-/// The tables of one monitor. Written by the link, read by the handles.
+/// The tables of one monitor. The session's connection writes them, and `Monitor` handles read them.
 #[derive(Debug)]
 pub(crate) struct Feed {
     id: u64,
@@ -69,6 +69,7 @@ type Layout = BTreeMap<Name, Vec<Column>>;
 struct Column {
     name: Name,
     default: Datum,
+    /// Whether the column holds at most one value.
     single: bool,
 }
 
@@ -81,8 +82,8 @@ pub(crate) struct TableRequest {
 }
 
 impl Feed {
-    pub(crate) fn new(id: u64, wanted: Vec<MonitorTable>) -> Self {
-        Feed { id, monitored_tables: wanted, state: Mutex::default(), generation: watch::channel(0).0 }
+    pub(crate) fn new(id: u64, monitored_tables: Vec<MonitorTable>) -> Self {
+        Feed { id, monitored_tables, state: Mutex::default(), generation: watch::channel(0).0 }
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -101,8 +102,8 @@ impl Feed {
         self.state.lock().refusal.clone()
     }
 
-    /// The parameters for a server with this schema: the tables, and the last known transaction. If the schema has
-    /// changed, everything is loaded again.
+    /// Returns the parameters of the monitor request for a server with this schema: the request for each table, and the
+    /// id of the last known transaction. If the schema has changed, the id is nil, so that everything is loaded again.
     pub(crate) fn prepare_request(
         &self,
         schema: &Schema,
@@ -115,33 +116,33 @@ impl Feed {
             state.last_transaction = Uuid::nil();
             state.layout = layout;
         }
-        let asked = self.monitored_tables.iter().filter_map(|wanted| {
-            let columns = state.layout.get(&wanted.table)?.iter().map(|c| c.name.clone()).collect();
+        let table_requests = self.monitored_tables.iter().filter_map(|monitored_table| {
+            let columns = state.layout.get(&monitored_table.table)?.iter().map(|c| c.name.clone()).collect();
             let where_ = match method {
-                MonitorMethod::Since | MonitorMethod::Cond => wanted.where_.clone(),
+                MonitorMethod::Since | MonitorMethod::Cond => monitored_table.where_.clone(),
                 MonitorMethod::Plain => Vec::new(),
             };
-            Some((wanted.table.clone(), vec![TableRequest { columns, where_ }]))
+            Some((monitored_table.table.clone(), vec![TableRequest { columns, where_ }]))
         });
-        (asked.collect(), state.last_transaction)
+        (table_requests.collect(), state.last_transaction)
     }
 
-    /// Applies the reply; true if it had only the changes since the last known transaction. Does not wake waiters yet:
-    /// see [`Feed::notify_waiters`].
-    pub(crate) fn apply_initial_reply(&self, method: MonitorMethod, answer: &[u8], epoch: u64) -> Result<bool, String> {
-        let (is_resumed, last, updates) = match method {
-            MonitorMethod::Since => parse::<(bool, Uuid, Updates)>(answer)?,
-            MonitorMethod::Cond => (false, Uuid::nil(), parse(answer)?),
-            MonitorMethod::Plain => (false, Uuid::nil(), parse::<OldUpdates>(answer)?.into()),
+    /// Applies the reply to the monitor request, received over connection number `epoch`. Returns true if the reply had
+    /// only the changes since the last known transaction. Does not wake waiters: see [`Feed::notify_waiters`].
+    pub(crate) fn apply_initial_reply(&self, method: MonitorMethod, reply: &[u8], epoch: u64) -> Result<bool, String> {
+        let (is_resumed, last_transaction, updates) = match method {
+            MonitorMethod::Since => parse::<(bool, Uuid, Updates)>(reply)?,
+            MonitorMethod::Cond => (false, Uuid::nil(), parse(reply)?),
+            MonitorMethod::Plain => (false, Uuid::nil(), parse::<OldUpdates>(reply)?.into()),
         };
         let mut state = self.state.lock();
         let mut tables = if is_resumed { state.tables.clone().unwrap_or_default() } else { Arc::default() };
-        let updated = Arc::make_mut(&mut tables);
-        updated.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
-        updated.epoch = epoch;
-        apply(updated, &state.layout, updates)?;
+        let new_tables = Arc::make_mut(&mut tables);
+        new_tables.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
+        new_tables.epoch = epoch;
+        apply(new_tables, &state.layout, updates)?;
         state.tables = Some(tables);
-        state.last_transaction = last;
+        state.last_transaction = last_transaction;
         Ok(is_resumed)
     }
 
@@ -151,17 +152,17 @@ impl Feed {
         self.generation.send_replace(generation);
     }
 
-    /// Applies an update that arrives while the link is up.
-    pub(crate) fn update(&self, last: Option<Uuid>, updates: Updates) -> Result<(), String> {
+    /// Applies an update notification.
+    pub(crate) fn update(&self, last_transaction: Option<Uuid>, updates: Updates) -> Result<(), String> {
         let mut state = self.state.lock();
         let State { tables, layout, .. } = &mut *state;
         let Some(tables) = tables else { return Err("an update for tables that are not loaded yet".into()) };
         check(tables, layout, &updates)?;
-        // Copies only if somebody still reads the old tables, and then only the tables that change.
-        let updated = Arc::make_mut(tables);
-        updated.generation += 1;
-        apply(updated, layout, updates)?;
-        state.last_transaction = last.unwrap_or_default();
+        // Copies only if a reader still holds the old tables, and then only the tables that change.
+        let new_tables = Arc::make_mut(tables);
+        new_tables.generation += 1;
+        apply(new_tables, layout, updates)?;
+        state.last_transaction = last_transaction.unwrap_or_default();
         drop(state);
         self.notify_waiters();
         Ok(())
@@ -178,20 +179,24 @@ fn parse<'a, T: serde::Deserialize<'a>>(text: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(text).map_err(|e| format!("cannot parse a monitor update: {e}"))
 }
 
-fn layout(wanted: &[MonitorTable], schema: &Schema) -> Layout {
-    let columns = |wanted: &MonitorTable| {
-        let mut found: Vec<Column> = schema
-            .columns(&wanted.table)
-            .filter(|name| wanted.columns.is_empty() || wanted.columns.contains(name))
+fn layout(monitored_tables: &[MonitorTable], schema: &Schema) -> Layout {
+    let monitored_columns = |monitored_table: &MonitorTable| {
+        let mut columns: Vec<Column> = schema
+            .columns(&monitored_table.table)
+            .filter(|name| monitored_table.columns.is_empty() || monitored_table.columns.contains(name))
             .filter_map(|name| {
-                let column = schema.column(&wanted.table, name)?;
-                Some(Column { name: name.clone(), default: column.default_value(), single: column.is_single() })
+                let column = schema.column(&monitored_table.table, name)?;
+                Some(Column { name: name.clone(), default: column.default_value(), is_single: column.is_single() })
             })
             .collect();
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        found
+        columns.sort_by(|a, b| a.name.cmp(&b.name));
+        columns
     };
-    wanted.iter().filter(|w| schema.has_table(&w.table)).map(|w| (w.table.clone(), columns(w))).collect()
+    monitored_tables
+        .iter()
+        .filter(|t| schema.has_table(&t.table))
+        .map(|t| (t.table.clone(), monitored_columns(t)))
+        .collect()
 }
 
 /// Checks that the updates can be applied: all tables, and all rows to modify, must be known.
@@ -200,11 +205,11 @@ fn check(tables: &Tables, layout: &Layout, updates: &Updates) -> Result<(), Stri
         if !layout.contains_key(table) {
             return Err(format!("an update for table {table}, which was not requested"));
         }
-        let known = tables.table(table);
-        for (row, change) in rows {
+        let known_rows = tables.table(table);
+        for (uuid, change) in rows {
             match change {
-                Change::Modify(_) if !known.contains_key(row) => {
-                    return Err(format!("an update for unknown row {row} of {table}"));
+                Change::Modify(_) if !known_rows.contains_key(uuid) => {
+                    return Err(format!("an update for unknown row {uuid} of {table}"));
                 }
                 Change::Initial(_) | Change::Insert(_) | Change::Delete(()) | Change::Modify(_) => {}
             }
@@ -224,9 +229,9 @@ fn apply(tables: &mut Tables, layout: &Layout, updates: Updates) -> Result<(), S
                     drop(table.insert(id, Arc::new(with_default_columns(columns, row))))
                 }
                 Change::Delete(()) => drop(table.remove(&id)),
-                Change::Modify(changed) => {
+                Change::Modify(differences) => {
                     if let Some(row) = table.get_mut(&id) {
-                        modify(Arc::make_mut(row), columns, changed);
+                        modify(Arc::make_mut(row), columns, differences);
                     }
                 }
             }
@@ -240,10 +245,10 @@ fn with_default_columns(columns: &[Column], mut row: Row) -> Row {
     columns.iter().map(|c| (c.name.clone(), row.remove(&c.name).unwrap_or_else(|| c.default.clone()))).collect()
 }
 
-fn modify(row: &mut Row, columns: &[Column], changed: Row) {
-    for (name, difference) in changed {
-        let Ok(at) = columns.binary_search_by(|c| c.name.cmp(&name)) else { continue };
-        if let (Some(column), Some(value)) = (columns.get(at), row.get_mut(&name)) {
+fn modify(row: &mut Row, columns: &[Column], differences: Row) {
+    for (name, difference) in differences {
+        let Ok(index) = columns.binary_search_by(|c| c.name.cmp(&name)) else { continue };
+        if let (Some(column), Some(value)) = (columns.get(index), row.get_mut(&name)) {
             value.apply_difference(difference, column.single);
         }
     }

@@ -1,4 +1,5 @@
-//! Updates from the server: the newer form (`update2`, `update3`) with differences, and the older one with whole rows.
+//! The updates that an OVSDB server sends to a monitor: the newer form (`update2`, `update3`) with differences, and the
+//! older form with whole rows.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +35,13 @@ pub(crate) struct OldChange {
 }
 
 impl From<OldUpdates> for Updates {
-    fn from(old: OldUpdates) -> Self {
-        let change = |change: OldChange| match change.new {
+    fn from(old_updates: OldUpdates) -> Self {
+        let convert_change = |change: OldChange| match change.new {
             Some(row) => Change::Insert(row),
             None => Change::Delete(()),
         };
-        let rows = |rows: BTreeMap<Uuid, OldChange>| rows.into_iter().map(|(id, c)| (id, change(c))).collect();
-        Updates(old.0.into_iter().map(|(table, changes)| (table, rows(changes))).collect())
+        let convert_rows =
+            |rows: BTreeMap<Uuid, OldChange>| rows.into_iter().map(|(id, c)| (id, convert_change(c))).collect();
+        Updates(old_updates.0.into_iter().map(|(table, changes)| (table, convert_rows(changes))).collect())
     }
 }

@@ -1,4 +1,4 @@
-//! Access control lists for the interfaces of a network.
+//! Generates the northbound rows for the access control lists ("lists") of a network's interfaces.
 //!
 //! ```text
 //!  priority                                          to interfaces (to-lport)   from interfaces (from-lport)
@@ -10,20 +10,20 @@
 //!     500  drop
 //! ```
 //! A packet is checked twice, when it enters the switch and when it leaves it: what the sender's lists allow may still
-//! be denied by the receiver's. (If all rows were on one side, as in other projects, the row with the higher priority
-//! would decide for both.) Connections are tracked separately for each of the two interfaces, so that one can have
-//! stateless rules and the other stateful ones.
+//! be denied by the receiver's. (If all rows had the same OVN direction, the row with the higher priority would decide
+//! for both interfaces.) Connections are tracked separately for each of the two interfaces, so that one can have
+//! stateless rules and the other stateful rules.
 //!
-//! For each list and network there is a group of the ports that use it, which holds the list's rules. So `@internal`,
-//! `@external` and peers refer to that network, and a change of a network is one transaction. Rules with a list as
-//! subject use the addresses that OVN derives from these groups (`$basalt_acl4_net7_ip4`).
+//! For each list and network there is a port group of the interfaces that use the list, and this group holds the list's
+//! rules. So `@internal`, `@external` and peers refer to that network, and a change of a network is one transaction.
+//! Rules with a list as subject use the addresses that OVN derives from these groups (`$basalt_acl4_net7_ip4`).
 //!
 //! Two ports that reject each other's rejections would loop forever, so ICMP errors and TCP resets on their first hop
 //! are always allowed.
 //!
-//! During a live migration, both members get the packets for the interface, and the target does not know yet which of
-//! them are replies. If it rejected those, it would reset connections of the guest. So packets to such an interface are
-//! dropped instead of rejected.
+//! During a live migration, both members get the packets for the interface, and the target does not know yet which
+//! packets are replies. Rejecting them would reset the guest's connections, so packets to such an interface are dropped
+//! instead of rejected.
 
 mod terms;
 
@@ -39,12 +39,13 @@ use crate::nb::{Rows, Table};
 
 /// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
-    let used: BTreeSet<&AclKey> = net.ports.iter().filter_map(|p| p.acls.as_ref()).flat_map(|g| &g.lists).collect();
-    if used.is_empty() && !net.ports.iter().any(|port| port.acls.is_some()) {
+    let used_lists: BTreeSet<&AclKey> =
+        net.ports.iter().filter_map(|p| p.acls.as_ref()).flat_map(|g| &g.lists).collect();
+    if used_lists.is_empty() && !net.ports.iter().any(|port| port.acls.is_some()) {
         return;
     }
     add_baseline_rules(rows, net);
-    let lists: Vec<&AccessList> = used.into_iter().filter_map(|name| facts.lists.get(name)).collect();
+    let lists: Vec<&AccessList> = used_lists.into_iter().filter_map(|name| facts.lists.get(name)).collect();
     sets::add(rows, facts, net, lists.iter().copied());
     for list in lists {
         add_port_group(rows, facts, net, list);
@@ -56,8 +57,8 @@ pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
 }
 
 /// The name of the port group for a list in a network.
-fn group_name(list: u32, net: u32) -> String {
-    format!("basalt_acl{list}_net{net}")
+fn group_name(list_number: u32, network_number: u32) -> String {
+    format!("basalt_acl{list_number}_net{network_number}")
 }
 
 fn router_port(net: &Network) -> String {
@@ -68,32 +69,32 @@ fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessLi
     let key = net.key(&format!("acl/{}", list.number));
     let name = group_name(list.number, net.number);
     rows.add(Table::PortGroup, key.as_str()).set_text("name", name.as_str());
-    let members = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
+    let member_ports = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
     let mut has_migrating_port = false;
-    for port in members {
+    for port in member_ports {
         rows.add(Table::PortGroup, key.as_str()).add_reference("ports", net.key(&format!("port/{}", port.key)));
         has_migrating_port |= is_migrating(port);
     }
     for rule in &list.rules {
         let Some(condition) = terms::match_expression(facts, net, rule.direction, &rule.terms) else { continue };
-        let side = port_field(rule.direction);
+        let interface_field = port_field(rule.direction);
         let direction_label = direction_name(rule.direction);
-        let id = format!("acl/{}/{direction_label}/{}", list.number, rule.index);
-        let text = if condition.is_empty() {
-            format!("{side} == @{name}")
+        let key_suffix = format!("acl/{}/{direction_label}/{}", list.number, rule.index);
+        let full_condition = if condition.is_empty() {
+            format!("{interface_field} == @{name}")
         } else {
-            format!("{side} == @{name} && {condition}")
+            format!("{interface_field} == @{name} && {condition}")
         };
-        let log = rule.logged.then(|| format!("basalt_acl{}-{direction_label}-{}", list.number, rule.index));
+        let log_name = rule.logged.then(|| format!("basalt_acl{}-{direction_label}-{}", list.number, rule.index));
         let action = action_during_migration(has_migrating_port, rule.direction, rule.action);
         let row = AclRow {
             direction: rule.direction,
             priority: priority(rule.action),
-            condition: text,
+            condition: full_condition,
             action,
-            log_name: log,
+            log_name,
         };
-        row.add(rows, Table::PortGroup, &key, net.key(&id));
+        row.add(rows, Table::PortGroup, &key, net.key(&key_suffix));
     }
 }
 
@@ -104,8 +105,8 @@ fn is_migrating(port: &Port) -> bool {
 
 /// Returns the action to use for a rule: ingress rejections become drops while one of its interfaces is migrating.
 fn action_during_migration(has_migrating_port: bool, direction: Direction, action: Action) -> Action {
-    let resets = has_migrating_port && direction == Direction::Ingress && action == Action::Reject;
-    if resets { Action::Drop } else { action }
+    let would_reset_connections = has_migrating_port && direction == Direction::Ingress && action == Action::Reject;
+    if would_reset_connections { Action::Drop } else { action }
 }
 
 /// The field that matches the interface itself.
@@ -142,7 +143,8 @@ struct AclRow {
 }
 
 impl AclRow {
-    fn add(self, rows: &mut Rows, table: Table, holder: &str, key: String) {
+    /// Adds the row under `key`, and attaches it to the row `parent_key` of `parent_table`.
+    fn add(self, rows: &mut Rows, parent_table: Table, parent_key: &str, key: String) {
         let action = match self.action {
             Action::Allow => "allow-related",
             Action::AllowStateless => "allow-stateless",
@@ -160,29 +162,29 @@ impl AclRow {
         if let Some(name) = self.log_name {
             row.set_texts("name", [name]).set_texts("severity", ["info"]);
         }
-        rows.add(table, holder).add_reference("acls", key);
+        rows.add(parent_table, parent_key).add_reference("acls", key);
     }
 }
 
 fn add_default_rules(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
-    let group = net.key("group");
-    for (direction, (action, log)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
+    let group_key = net.key("group");
+    for (direction, (action, is_logged)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
         let direction_label = direction_name(direction);
         // The name of a log entry is limited to 63 characters. The port is in the entry itself.
-        let log = log.then(|| format!("basalt_net{}-default-{direction_label}", net.number));
-        let text = format!("{} == \"{}\"", port_field(direction), port.name);
+        let log_name = is_logged.then(|| format!("basalt_net{}-default-{direction_label}", net.number));
+        let condition = format!("{} == \"{}\"", port_field(direction), port.name);
         let action = action_during_migration(is_migrating(port), direction, action);
-        let row = AclRow { direction, priority: 100, condition: text, action, log_name: log };
-        row.add(rows, Table::PortGroup, &group, net.key(&format!("acl-default/{}/{direction_label}", port.key)));
+        let row = AclRow { direction, priority: 100, condition, action, log_name };
+        row.add(rows, Table::PortGroup, &group_key, net.key(&format!("acl-default/{}/{direction_label}", port.key)));
     }
 }
 
-/// Traffic that is allowed whatever the lists say.
+/// Adds the rules for the traffic that is allowed regardless of the lists.
 fn add_baseline_rules(rows: &mut Rows, net: &Network) {
     use Direction::{Egress, Ingress};
     let router = router_port(net);
-    let mut lines = Vec::new();
-    for (word, text) in [
+    let mut rules = Vec::new();
+    for (label, condition) in [
         ("neighbours", "arp || nd"),
         ("mld", "icmp6 && icmp6.type == 143 && ip.ttl == 1 && ip6.dst == ff02::16"),
         ("igmp", "igmp && ip.ttl == 1 && ip4.mcast"),
@@ -190,30 +192,30 @@ fn add_baseline_rules(rows: &mut Rows, net: &Network) {
         ("errors6", "icmp6 && icmp6.type == {1, 2, 3, 4} && ip.ttl == 255"),
         ("resets", "tcp && tcp.flags == 0x014"),
     ] {
-        lines.extend([Ingress, Egress].map(|direction| (direction, word.to_owned(), text.to_owned())));
+        rules.extend([Ingress, Egress].map(|direction| (direction, label.to_owned(), condition.to_owned())));
     }
-    lines.push((Ingress, "advertisements".to_owned(), format!("inport == \"{router}\" && nd_ra")));
-    let own = net.gateway4.map(|n| n.addr().into()).into_iter().chain(net.gateway6.map(|n| n.addr().into()));
-    let own: BTreeSet<IpAddr> = own.collect();
-    let mut out = vec![
+    rules.push((Ingress, "advertisements".to_owned(), format!("inport == \"{router}\" && nd_ra")));
+    let gateways = net.gateway4.map(|n| n.addr().into()).into_iter().chain(net.gateway6.map(|n| n.addr().into()));
+    let gateways: BTreeSet<IpAddr> = gateways.collect();
+    let mut egress_rules = vec![
         ("solicitations".to_owned(), "nd_rs".to_owned()),
         ("dhcp4".to_owned(), "ip4 && udp.src == 68 && udp.dst == 67".to_owned()),
         ("dhcp6".to_owned(), "ip6 && udp.src == 546 && udp.dst == 547".to_owned()),
     ];
-    for gateway in &own {
-        out.push(match gateway {
+    for gateway in &gateways {
+        egress_rules.push(match gateway {
             IpAddr::V4(ip) => ("ping4".to_owned(), format!("icmp4.type == 8 && ip4.dst == {ip}")),
             IpAddr::V6(ip) => ("ping6".to_owned(), format!("icmp6.type == 128 && ip6.dst == {ip}")),
         });
     }
-    for ip in net.resolvers.iter().copied().chain(own).collect::<BTreeSet<IpAddr>>() {
+    for ip in net.resolvers.iter().copied().chain(gateways).collect::<BTreeSet<IpAddr>>() {
         let family = if ip.is_ipv4() { "ip4" } else { "ip6" };
-        out.push((format!("names-{ip}"), format!("{family}.dst == {ip} && (udp.dst == 53 || tcp.dst == 53)")));
+        egress_rules.push((format!("names-{ip}"), format!("{family}.dst == {ip} && (udp.dst == 53 || tcp.dst == 53)")));
     }
-    lines.extend(out.into_iter().map(|(word, text)| (Egress, word, text)));
-    for (direction, what, text) in lines {
-        let row = AclRow { direction, priority: 200, condition: text, action: Action::Allow, log_name: None };
-        let key = net.key(&format!("acl-baseline/{what}/{}", direction_name(direction)));
+    rules.extend(egress_rules.into_iter().map(|(label, condition)| (Egress, label, condition)));
+    for (direction, rule_label, condition) in rules {
+        let row = AclRow { direction, priority: 200, condition, action: Action::Allow, log_name: None };
+        let key = net.key(&format!("acl-baseline/{rule_label}/{}", direction_name(direction)));
         row.add(rows, Table::LogicalSwitch, &net.key("ls-int"), key);
     }
 }

@@ -1,12 +1,14 @@
-//! Keeps the interfaces of restricted projects from members, management networks and other projects.
+//! Generates the OVN rules that keep the interfaces of restricted projects ("confined" interfaces) from reaching
+//! members, management networks and other projects. A protected subnet is any subnet that does not count as the
+//! internet.
 //!
 //! ```text
 //!  priority   from confined interfaces, after load balancing
 //!       100   drop: to a protected subnet
 //!       200   allow: to their project and what is opened for it; to published ports; DHCP, DNS, neighbour discovery
 //! ```
-//! These rows are in another stage of the switch than the access control lists, so a packet must pass both. Replies pass,
-//! as the rows that allow make the switch track connections.
+//! These rows are in another stage of the switch than the access control lists, so a packet must pass both. Replies
+//! pass, because the `allow-related` rows make the switch track connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,20 +29,20 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
         return;
     }
     let all_ports = confinement.tenants.iter().flat_map(|tenant| &tenant.ports);
-    let all = Group::add(rows, net, "confined".to_owned(), all_ports);
-    let protected = all.add_destination_sets(rows, "protected", &confinement.protected);
-    all.add_rule(rows, "protected", Verdict::Drop, &protected);
-    let routers = all.add_destination_sets(rows, "routers", &confinement.router_listeners);
-    all.add_rule(rows, "routers", Verdict::Allow, &routers);
+    let confined_group = Group::add(rows, net, "confined".to_owned(), all_ports);
+    let protected_match = confined_group.add_destination_sets(rows, "protected", &confinement.protected);
+    confined_group.add_rule(rows, "protected", Verdict::Drop, &protected_match);
+    let routers_match = confined_group.add_destination_sets(rows, "routers", &confinement.router_listeners);
+    confined_group.add_rule(rows, "routers", Verdict::Allow, &routers_match);
     for (name, condition) in always_allowed(net) {
-        all.add_rule(rows, &name, Verdict::Allow, &condition);
+        confined_group.add_rule(rows, &name, Verdict::Allow, &condition);
     }
     for tenant in &confinement.tenants {
         // Project names may contain characters that OVN's match language does not allow in names.
-        let digits: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
-        let group = Group::add(rows, net, format!("tenant{digits}"), tenant.ports.iter());
-        let reachable = group.add_destination_sets(rows, "reachable", &tenant.reachable);
-        group.add_rule(rows, "reachable", Verdict::Allow, &reachable);
+        let hex_name: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
+        let group = Group::add(rows, net, format!("tenant{hex_name}"), tenant.ports.iter());
+        let reachable_match = group.add_destination_sets(rows, "reachable", &tenant.reachable);
+        group.add_rule(rows, "reachable", Verdict::Allow, &reachable_match);
     }
 }
 
@@ -89,7 +91,7 @@ enum Verdict {
     Drop,
 }
 
-/// A port group, which holds the rules for what its interfaces send.
+/// A port group, which holds the rules for the packets that its interfaces send.
 struct Group {
     key: String,
     name: String,
@@ -109,15 +111,15 @@ impl Group {
     /// Adds the address sets for these subnets, and returns the match for packets to them.
     fn add_destination_sets(&self, rows: &mut Rows, label: &str, subnets: &[IpNet]) -> String {
         let mut matches = Vec::new();
-        for wanted in ["ip4", "ip6"] {
-            let of_family = subnets.iter().filter(|subnet| family(subnet.addr()) == wanted);
-            let addresses: Vec<String> = of_family.map(ToString::to_string).collect();
+        for family_name in ["ip4", "ip6"] {
+            let family_subnets = subnets.iter().filter(|subnet| family(subnet.addr()) == family_name);
+            let addresses: Vec<String> = family_subnets.map(ToString::to_string).collect();
             if addresses.is_empty() {
                 continue;
             }
-            let name = format!("{}_{label}_{wanted}", self.name);
-            matches.push(format!("{wanted}.dst == ${name}"));
-            let row = rows.add(Table::AddressSet, format!("{}/{label}-{wanted}", self.key));
+            let name = format!("{}_{label}_{family_name}", self.name);
+            matches.push(format!("{family_name}.dst == ${name}"));
+            let row = rows.add(Table::AddressSet, format!("{}/{label}-{family_name}", self.key));
             row.set_text("name", name).set_texts("addresses", addresses);
         }
         matches.join(" || ")

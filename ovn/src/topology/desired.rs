@@ -1,4 +1,5 @@
-//! Caches the desired rows: most changes of the replicated state do not affect networks.
+//! Caches the desired rows of the northbound database, because most changes of the replicated state do not affect
+//! networks.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use crate::northbound::Release;
 /// The desired rows; recomputed only if a change affects networks.
 #[derive(Debug)]
 pub struct DesiredRowsCache {
+    /// The id of the cluster that owns the rows.
     owner: Uuid,
     /// Whether a port may be bound to several chassis.
     allows_several_chassis: bool,
@@ -26,16 +28,16 @@ struct Cached {
 }
 
 impl DesiredRowsCache {
-    /// Creates an empty cache for the rows of the cluster `owner`.
+    /// Creates an empty cache for the rows of the cluster with the id `owner`.
     pub fn new(owner: Uuid) -> Self {
         DesiredRowsCache { owner, allows_several_chassis: true, cached: None }
     }
 
-    /// Makes the rows fit the release of northd that reads them; an unknown one counts as new.
+    /// Adapts the rows to the release of northd that reads them. An unknown release counts as recent.
     pub fn set_northd_release(&mut self, northd: Option<Release>) {
-        let several = northd.is_none_or(|release| release >= Release::FIRST_WITH_MULTI_CHASSIS);
-        if several != self.allows_several_chassis {
-            self.allows_several_chassis = several;
+        let allows_several_chassis = northd.is_none_or(|release| release >= Release::FIRST_WITH_MULTI_CHASSIS);
+        if allows_several_chassis != self.allows_several_chassis {
+            self.allows_several_chassis = allows_several_chassis;
             self.cached = None;
         }
     }
@@ -54,8 +56,8 @@ impl DesiredRowsCache {
         if !self.allows_several_chassis {
             facts.keep_first_chassis();
         }
-        let same = self.cached.take().filter(|cached| cached.facts == facts);
-        let rows = same.map_or_else(|| Arc::new(rows(self.owner, &facts)), |cached| cached.rows);
+        let reusable_entry = self.cached.take().filter(|cached| cached.facts == facts);
+        let rows = reusable_entry.map_or_else(|| Arc::new(rows(self.owner, &facts)), |cached| cached.rows);
         self.cached = Some(Cached { version: view.version, facts, rows: Arc::clone(&rows) });
         rows
     }

@@ -1,4 +1,5 @@
-//! The input for the northbound rows: everything about logical networks, with all references resolved.
+//! The input from which the northbound rows are generated: the configuration of all logical networks, with all
+//! references resolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -34,7 +35,7 @@ pub enum Ipv6Mode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
     pub number: u32,
-    /// Shown in the rows for users. Rules refer to lists, sets and networks in its project.
+    /// Shown in the rows for users. ACL rules refer to lists, sets and networks in this name's project.
     pub name: NetworkKey,
     /// The hardware address of all ports of the router.
     pub mac: Mac,
@@ -57,11 +58,12 @@ pub struct Network {
     pub confinement: Confinement,
 }
 
-/// What the interfaces of restricted projects on a network may reach; empty without any.
+/// The destinations that the interfaces of restricted projects on a network may reach; empty if there are no such
+/// interfaces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Confinement {
     pub tenants: Vec<Tenant>,
-    /// The subnets that are not the internet.
+    /// The subnets that do not count as the internet. Tenants cannot reach them, except as the other fields allow.
     pub protected: Vec<IpNet>,
     /// The protected addresses on which routers have forwards or load balancers.
     pub router_listeners: Vec<IpNet>,
@@ -75,9 +77,9 @@ pub struct Confinement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenant {
     pub project: ProjectName,
-    /// The keys of its ports.
+    /// The keys of the project's ports.
     pub ports: Vec<String>,
-    /// The subnets that its ports may reach, even if they are protected.
+    /// The subnets that the project's ports may reach, even if they are protected.
     pub reachable: Vec<IpNet>,
 }
 
@@ -90,7 +92,7 @@ pub struct UplinkConnection {
     pub addresses: Vec<IpNet>,
     /// The next routers on the uplink, at most one per address family.
     pub next_hops: Vec<IpAddr>,
-    /// Internal subnets, and the external address of their traffic.
+    /// Internal subnets, each with the external source address of its traffic.
     pub snat: Vec<(IpNet, IpAddr)>,
     /// Chassis that can be the gateway, with their priorities; the highest one is preferred.
     pub chassis: Vec<(String, u16)>,
@@ -112,15 +114,16 @@ pub struct Port {
     pub routes: Vec<IpNet>,
     /// The guest's addresses on the uplink for which the router answers ARP and neighbour solicitations.
     pub proxied_addresses: BTreeSet<IpAddr>,
-    /// Chassis where it may be bound; several while its instance moves. OVN before 22.06 gets only the first one.
+    /// The chassis on which the port may be bound; several while its instance migrates. OVN before 22.06 gets only the
+    /// first one.
     pub chassis: Vec<String>,
     /// Whether frames with other source addresses are dropped.
     pub has_port_security: bool,
-    /// Whether it is cut off from other isolated interfaces of the network.
+    /// Whether the interface is cut off from the other isolated interfaces of the network.
     pub isolated: bool,
     /// Rate limits; priorities are not supported on these networks.
     pub rates: Rates,
-    /// The access lists that apply to it; `None` without any.
+    /// The access lists that apply to the interface; `None` if there are none.
     pub acls: Option<PortAcls>,
 }
 
@@ -150,12 +153,13 @@ pub struct AccessRule {
     pub terms: ParsedRule,
 }
 
-/// The access control lists of an interface, its network's included.
+/// The access control lists of an interface, including those of its network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortAcls {
     pub lists: BTreeSet<AclKey>,
     /// The action for traffic that no rule matches, and whether to log it.
     pub ingress: (Action, bool),
+    /// The same as `ingress`, for outgoing traffic.
     pub egress: (Action, bool),
 }
 
@@ -175,7 +179,7 @@ pub struct Listener {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peering {
     pub name: PeerName,
-    /// The other network.
+    /// The number of the other network. The following fields describe that network too.
     pub number: u32,
     pub gateway4: Option<Ipv4Addr>,
     pub gateway6: Option<Ipv6Addr>,
@@ -184,7 +188,7 @@ pub struct Peering {
 }
 
 impl Facts {
-    /// Leaves each port only its first chassis: before OVN 22.06, no chassis matches a list of them.
+    /// Keeps only the first chassis of each port: OVN before 22.06 does not understand a list of chassis.
     pub(super) fn keep_first_chassis(&mut self) {
         self.networks.iter_mut().flat_map(|net| &mut net.ports).for_each(|port| port.chassis.truncate(1));
     }
@@ -197,8 +201,8 @@ impl Network {
     }
 
     /// The key of one of its rows.
-    pub fn key(&self, what: &str) -> String {
-        format!("net{}/{what}", self.number)
+    pub fn key(&self, suffix: &str) -> String {
+        format!("net{}/{suffix}", self.number)
     }
 
     /// Everything inside the network: its subnets, and the subnets routed to its interfaces.
@@ -208,21 +212,22 @@ impl Network {
 
     /// Its subnets.
     pub fn subnets(&self) -> impl Iterator<Item = IpNet> + use<> {
-        let v4 = self.gateway4.map(|net| IpNet::V4(net.trunc()));
-        v4.into_iter().chain(self.gateway6.map(|net| IpNet::V6(net.trunc())))
+        let subnet4 = self.gateway4.map(|net| IpNet::V4(net.trunc()));
+        subnet4.into_iter().chain(self.gateway6.map(|net| IpNet::V6(net.trunc())))
     }
 }
 
-/// Gateway priorities of chassis for one network. They differ between networks, to spread the load, and that of a
-/// chassis hardly depends on which others there are.
+/// Assigns each chassis a gateway priority for one network, whose HA chassis group is `group`. Priorities differ
+/// between networks, to spread the load. The priority of a chassis depends on the other chassis only if their hashes
+/// collide.
 pub fn gateway_priorities(group: &str, chassis: impl IntoIterator<Item = String>) -> Vec<(String, u16)> {
     let mut names: Vec<String> = chassis.into_iter().collect();
     names.sort();
     names.dedup();
-    let mut taken = BTreeSet::new();
+    let mut used_numbers = BTreeSet::new();
     let mut assign_priority = |name: &str| {
         let mut number = (hash(&format!("{group}/{name}")) % 32_767) as u16;
-        while !taken.insert(number) {
+        while !used_numbers.insert(number) {
             number = (number + 1) % 32_767;
         }
         number + 1
@@ -233,11 +238,11 @@ pub fn gateway_priorities(group: &str, chassis: impl IntoIterator<Item = String>
 /// FNV-1a with a final mixing step. Unlike the standard library's hash, it is the same on every member and in every
 /// version.
 fn hash(text: &str) -> u64 {
-    let folded =
+    let fnv_hash =
         text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, byte| (h ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    let mixed = (folded ^ (folded >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    let mixed_hash = (fnv_hash ^ (fnv_hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed_hash = (mixed_hash ^ (mixed_hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed_hash ^ (mixed_hash >> 31)
 }
 
 #[cfg(test)]

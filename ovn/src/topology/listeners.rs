@@ -1,5 +1,5 @@
-//! Network forwards and load balancers: map addresses on the uplink to internal ones. A forward is a load balancer with
-//! one target for each port.
+//! Generates the northbound rows for network forwards and load balancers ("listeners"), which map addresses on the
+//! uplink to internal addresses. A forward is a load balancer with one target for each port.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,16 +18,16 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
             row.add(rows, &BTreeMap::from([(address(listener.address), vec![address(target)])]));
         }
         for protocol in [Transport::Tcp, Transport::Udp] {
-            let word = protocol.as_str();
-            let mapped = listener.ports.iter().filter(|(of, ..)| *of == protocol);
-            let vips: BTreeMap<String, Vec<String>> = mapped
+            let protocol_name = protocol.as_str();
+            let mappings = listener.ports.iter().filter(|(transport, ..)| *transport == protocol);
+            let vips: BTreeMap<String, Vec<String>> = mappings
                 .map(|(_, port, targets)| {
                     let targets = targets.iter().map(|(ip, port)| socket_address(*ip, *port)).collect();
                     (socket_address(listener.address, *port), targets)
                 })
                 .collect();
             if !vips.is_empty() {
-                Balancer { net, listener, name_suffix: word, protocol: Some(word) }.add(rows, &vips);
+                Balancer { net, listener, name_suffix: protocol_name, protocol: Some(protocol_name) }.add(rows, &vips);
             }
         }
     }
@@ -60,7 +60,7 @@ impl Balancer<'_> {
         for (vip, targets) in vips {
             row.put("vips", vip.as_str(), targets.join(","));
         }
-        // The address is not one of the router's, but it must answer ARP and neighbour solicitations for it.
+        // The address is not one of the router's, but the router must answer ARP and neighbour solicitations for it.
         if self.listener.answers_neighbour_requests {
             row.put("options", "neighbor_responder", "all");
         }
@@ -74,22 +74,26 @@ impl Balancer<'_> {
         rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("load_balancer", key);
     }
 
-    /// Only backends that are interfaces of ours are checked; OVN cannot check others.
+    /// Only backends that are interfaces on this network are checked; OVN cannot check other backends.
     fn add_health_checks(&self, rows: &mut Rows, key: &str, vips: &BTreeMap<String, Vec<String>>, check: HealthCheck) {
-        let Some(from) = self.net.gateway4.map(subnet::health_check_address) else { return };
+        let Some(source_address) = self.net.gateway4.map(subnet::health_check_address) else { return };
         for port in &self.net.ports {
             let Some(ip) = port.ipv4.filter(|ip| self.listener.forwards_to((*ip).into())) else { continue };
-            rows.add(Table::LoadBalancer, key).put("ip_port_mappings", ip.to_string(), format!("{}:{from}", port.name));
+            rows.add(Table::LoadBalancer, key).put(
+                "ip_port_mappings",
+                ip.to_string(),
+                format!("{}:{source_address}", port.name),
+            );
         }
         for vip in vips.keys() {
-            let own = format!("{key}/check/{vip}");
-            let row = rows.add(Table::HealthCheck, own.as_str());
+            let check_key = format!("{key}/check/{vip}");
+            let row = rows.add(Table::HealthCheck, check_key.as_str());
             row.set_text("vip", vip.as_str());
             row.put("options", "interval", check.interval.to_string());
             row.put("options", "timeout", check.timeout.to_string());
             row.put("options", "success_count", check.success_count.to_string());
             row.put("options", "failure_count", check.failure_count.to_string());
-            rows.add(Table::LoadBalancer, key).add_reference("health_check", own);
+            rows.add(Table::LoadBalancer, key).add_reference("health_check", check_key);
         }
     }
 }

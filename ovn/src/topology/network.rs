@@ -1,4 +1,4 @@
-//! The inside of a network: router, switch, DHCP, router advertisements, DNS.
+//! Generates the northbound rows for the internal side of a network: router, switch, DHCP, router advertisements, DNS.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::facts::{Ipv6Mode, Network};
 use crate::nb::{Rows, Table};
 
-/// Adds the rows.
+/// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     add_router(rows, net);
     add_switch(rows, net);
@@ -46,11 +46,11 @@ fn configure_router_advertisements(port: &mut crate::nb::Row, net: &Network) {
     let column = "ipv6_ra_configs";
     port.put(column, "send_periodic", "true").put(column, "address_mode", mode).put(column, "mtu", net.mtu.to_string());
     port.put(column, "min_interval", "30").put(column, "max_interval", "60");
-    let search = search_domains(net);
-    if !search.is_empty() {
-        port.put(column, "dnssl", search.join(","));
+    let domains = search_domains(net);
+    if !domains.is_empty() {
+        port.put(column, "dnssl", domains.join(","));
     }
-    // OVN supports only one here.
+    // OVN supports only one name server in router advertisements.
     if let Some(server) = resolvers(net, false).first() {
         port.put(column, "rdnss", server.as_str());
     }
@@ -58,10 +58,10 @@ fn configure_router_advertisements(port: &mut crate::nb::Row, net: &Network) {
 
 fn add_switch(rows: &mut Rows, net: &Network) {
     let prefix = net.prefix();
-    let routed = net.gateway4.is_some() || net.gateway6.is_some();
+    let has_gateway = net.gateway4.is_some() || net.gateway6.is_some();
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
     switch.set_text("name", format!("{prefix}-ls-int")).put("external_ids", "basalt_network", net.name.to_string());
-    if routed {
+    if has_gateway {
         switch.add_reference("ports", net.key("ls-int-lsp-router"));
         let port = rows.add(Table::LogicalSwitchPort, net.key("ls-int-lsp-router"));
         port.set_text("name", format!("{prefix}-ls-int-lsp-router"))
@@ -73,14 +73,15 @@ fn add_switch(rows: &mut Rows, net: &Network) {
 
 /// The name servers of one address family for guests. OVN itself answers queries for instances' names, whichever server
 /// they are sent to, so without a configured server the router's address is used.
-fn resolvers(net: &Network, v4: bool) -> Vec<String> {
-    let configured: Vec<String> = net.resolvers.iter().filter(|ip| ip.is_ipv4() == v4).map(IpAddr::to_string).collect();
-    let own = if v4 {
+fn resolvers(net: &Network, is_ipv4: bool) -> Vec<String> {
+    let configured_servers: Vec<String> =
+        net.resolvers.iter().filter(|ip| ip.is_ipv4() == is_ipv4).map(IpAddr::to_string).collect();
+    let router_address = if is_ipv4 {
         net.gateway4.map(|gateway| gateway.addr().to_string())
     } else {
         net.gateway6.map(|gateway| gateway.addr().to_string())
     };
-    if configured.is_empty() { own.into_iter().collect() } else { configured }
+    if configured_servers.is_empty() { router_address.into_iter().collect() } else { configured_servers }
 }
 
 fn search_domains(net: &Network) -> Vec<&str> {
@@ -92,12 +93,12 @@ fn search_domains(net: &Network) -> Vec<&str> {
 }
 
 fn add_dhcp4_options(rows: &mut Rows, net: &Network) {
-    let (Some(gateway), Some(lease)) = (net.gateway4, net.dhcp4_lease_secs) else { return };
+    let (Some(gateway), Some(lease_secs)) = (net.gateway4, net.dhcp4_lease_secs) else { return };
     let options = rows.add(Table::DhcpOptions, net.key("dhcp4"));
     options.set_text("cidr", gateway.trunc().to_string());
-    let own = gateway.addr().to_string();
-    options.put("options", "server_id", own.as_str()).put("options", "server_mac", net.mac.to_string());
-    options.put("options", "lease_time", lease.to_string()).put("options", "router", own);
+    let router_address = gateway.addr().to_string();
+    options.put("options", "server_id", router_address.as_str()).put("options", "server_mac", net.mac.to_string());
+    options.put("options", "lease_time", lease_secs.to_string()).put("options", "router", router_address);
     options.put("options", "mtu", net.mtu.to_string());
     options.put("options", "dns_server", format!("{{{}}}", resolvers(net, true).join(", ")));
     if !net.domain.is_empty() {
@@ -117,9 +118,9 @@ fn add_dhcp6_options(rows: &mut Rows, net: &Network) {
     let options = rows.add(Table::DhcpOptions, net.key("dhcp6"));
     options.set_text("cidr", gateway.trunc().to_string()).put("options", "server_id", net.mac.to_string());
     options.put("options", "dns_server", format!("{{{}}}", resolvers(net, false).join(", ")));
-    let search = search_domains(net);
-    if !search.is_empty() {
-        options.put("options", "domain_search", format!("\"{}\"", search.join(",")));
+    let domains = search_domains(net);
+    if !domains.is_empty() {
+        options.put("options", "domain_search", format!("\"{}\"", domains.join(",")));
     }
     if net.mode6 == Ipv6Mode::Stateless {
         options.put("options", "dhcpv6_stateless", "true");
@@ -140,9 +141,9 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
         }
         let instance = port.key.split('/').next().unwrap_or_default();
         let name = format!("{}.{}", port.hostname, net.domain).to_lowercase();
-        let held = records.entry(name).or_insert_with(|| (instance, Vec::new()));
-        if held.0 == instance {
-            held.1.extend(addresses);
+        let (first_instance, record_addresses) = records.entry(name).or_insert_with(|| (instance, Vec::new()));
+        if *first_instance == instance {
+            record_addresses.extend(addresses);
         }
     }
     if records.is_empty() {
@@ -155,29 +156,30 @@ fn add_dns_records(rows: &mut Rows, net: &Network) {
     }
 }
 
-/// The router only accepts packets from inside with an internal source address. Peers and access lists use the same
-/// sets.
+/// Makes the router drop packets from the internal switch unless they have an internal source address. Peerings and
+/// access lists use the same address sets.
 fn add_source_policies(rows: &mut Rows, net: &Network) {
-    let name = |family: &str| format!("basalt_net{}_routes_{family}", net.number);
+    let set_name = |family: &str| format!("basalt_net{}_routes_{family}", net.number);
     let inport = format!("inport == \"{}-lr-lrp-int\"", net.prefix());
-    let inside: Vec<_> = net.internal_subnets().collect();
-    let mut any = false;
-    for (family, word, v4) in [("ip4", "ip4", true), ("ip6", "ip6", false)] {
-        let nets: Vec<String> = inside.iter().filter(|n| n.addr().is_ipv4() == v4).map(ToString::to_string).collect();
+    let internal_subnets: Vec<_> = net.internal_subnets().collect();
+    let mut has_subnets = false;
+    for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {
+        let nets: Vec<String> =
+            internal_subnets.iter().filter(|n| n.addr().is_ipv4() == is_ipv4).map(ToString::to_string).collect();
         if nets.is_empty() {
             continue;
         }
-        any = true;
+        has_subnets = true;
         rows.add(Table::AddressSet, net.key(&format!("routes-{family}")))
-            .set_text("name", name(family))
+            .set_text("name", set_name(family))
             .set_texts("addresses", nets);
         let key = net.key(&format!("policy-inside-{family}"));
         let policy = rows.add(Table::Policy, key.as_str());
         policy.set_integer("priority", 600).set_text("action", "allow");
-        policy.set_text("match", format!("{inport} && {word}.src == ${}", name(family)));
+        policy.set_text("match", format!("{inport} && {family}.src == ${}", set_name(family)));
         rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
     }
-    if any {
+    if has_subnets {
         let key = net.key("policy-inside-rest");
         let policy = rows.add(Table::Policy, key.as_str());
         policy.set_integer("priority", 500).set_text("action", "drop").set_text("match", inport);

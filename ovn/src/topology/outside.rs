@@ -1,4 +1,5 @@
-//! The connection to the uplink: external switch, router port, gateway chassis, SNAT and default routes.
+//! Generates the northbound rows that connect a network to its uplink: external switch, router port, gateway chassis,
+//! SNAT and default routes.
 
 use std::net::IpAddr;
 
@@ -29,17 +30,17 @@ fn add_gateway_chassis(rows: &mut Rows, net: &Network, connection: &UplinkConnec
 
 fn add_external_switch(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
     let prefix = net.prefix();
-    let router = net.key("ls-ext-lsp-router");
-    let provider = net.key("ls-ext-lsp-provider");
+    let router_port_key = net.key("ls-ext-lsp-router");
+    let provider_port_key = net.key("ls-ext-lsp-provider");
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-ext"));
     switch.set_text("name", format!("{prefix}-ls-ext")).put("external_ids", "basalt_network", net.name.to_string());
-    switch.add_reference("ports", router.as_str()).add_reference("ports", provider.as_str());
-    let port = rows.add(Table::LogicalSwitchPort, router);
+    switch.add_reference("ports", router_port_key.as_str()).add_reference("ports", provider_port_key.as_str());
+    let port = rows.add(Table::LogicalSwitchPort, router_port_key);
     port.set_text("name", format!("{prefix}-ls-ext-lsp-router"))
         .set_text("type", "router")
         .set_texts("addresses", ["router"]);
     port.put("options", "router-port", format!("{prefix}-lr-lrp-ext")).put("options", "nat-addresses", "router");
-    let port = rows.add(Table::LogicalSwitchPort, provider);
+    let port = rows.add(Table::LogicalSwitchPort, provider_port_key);
     port.set_text("name", format!("{prefix}-ls-ext-lsp-provider"))
         .set_text("type", "localnet")
         .set_texts("addresses", ["unknown"]);
@@ -55,12 +56,12 @@ fn add_external_router_port(rows: &mut Rows, net: &Network, connection: &UplinkC
 }
 
 fn add_source_nat(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
-    for (inside, external) in &connection.snat {
-        let key = net.key(&format!("snat/{inside}"));
+    for (internal_subnet, external_address) in &connection.snat {
+        let key = net.key(&format!("snat/{internal_subnet}"));
         let nat = rows.add(Table::Nat, key.as_str());
         nat.set_text("type", "snat")
-            .set_text("logical_ip", inside.to_string())
-            .set_text("external_ip", external.to_string());
+            .set_text("logical_ip", internal_subnet.to_string())
+            .set_text("external_ip", external_address.to_string());
         rows.add(Table::LogicalRouter, net.key("lr")).add_reference("nat", key);
     }
 }
@@ -83,13 +84,13 @@ fn add_proxy_translations(rows: &mut Rows, net: &Network) {
 
 fn add_default_routes(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
     for hop in &connection.next_hops {
-        let (family, all) = match hop {
+        let (family, default_prefix) = match hop {
             IpAddr::V4(_) => ("ip4", "0.0.0.0/0"),
             IpAddr::V6(_) => ("ip6", "::/0"),
         };
         let key = net.key(&format!("route-default-{family}"));
         let route = rows.add(Table::StaticRoute, key.as_str());
-        route.set_text("ip_prefix", all).set_text("nexthop", hop.to_string());
+        route.set_text("ip_prefix", default_prefix).set_text("nexthop", hop.to_string());
         route.set_texts("output_port", [format!("{}-lr-lrp-ext", net.prefix())]);
         rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
     }

@@ -1,4 +1,5 @@
-//! Peerings: connects the routers of two networks. Each network writes its own end.
+//! Generates the northbound rows for peerings, which connect the routers of two networks. Each network adds the rows
+//! for its own end.
 
 use std::net::IpAddr;
 
@@ -20,17 +21,18 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     }
 }
 
-fn port_name(net: u32, peer: u32) -> String {
-    format!("{}-lr-lrp-peer-net{peer}", basalt_model::network::northbound_prefix(net))
+fn port_name(network_number: u32, peer_number: u32) -> String {
+    format!("{}-lr-lrp-peer-net{peer_number}", basalt_model::network::northbound_prefix(network_number))
 }
 
 fn add_peer_port(rows: &mut Rows, net: &Network, peer: &Peering) {
     let key = net.key(&format!("lrp-peer-net{}", peer.number));
-    let v4 = net.gateway4.map(|net| IpNet::from(IpAddr::V4(net.addr())));
-    let own = v4.into_iter().chain(net.gateway6.map(|net| IpNet::from(IpAddr::V6(net.addr()))));
+    let address4 = net.gateway4.map(|net| IpNet::from(IpAddr::V4(net.addr())));
+    let router_addresses = address4.into_iter().chain(net.gateway6.map(|net| IpNet::from(IpAddr::V6(net.addr()))));
     let row = rows.add(Table::LogicalRouterPort, key.as_str());
     row.set_text("name", port_name(net.number, peer.number)).set_text("mac", net.mac.to_string());
-    row.set_texts("networks", own.map(|net| net.to_string())).set_texts("peer", [port_name(peer.number, net.number)]);
+    row.set_texts("networks", router_addresses.map(|net| net.to_string()))
+        .set_texts("peer", [port_name(peer.number, net.number)]);
     rows.add(Table::LogicalRouter, net.key("lr")).add_reference("ports", key);
 }
 
@@ -49,27 +51,27 @@ fn add_peer_routes(rows: &mut Rows, net: &Network, peer: &Peering) {
     }
 }
 
-/// Packets from the peer must have a source address of the peer, and no others may have one.
+/// Packets from the peer must have a source address of the peer, and packets from the uplink must not.
 fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
-    let inport = format!("inport == \"{}\"", port_name(net.number, peer.number));
-    let outside = format!("inport == \"{}-lr-lrp-ext\"", net.prefix());
-    let mut lines = vec![("rest".to_owned(), 500, "drop", inport.clone())];
-    for (family, v4) in [("ip4", true), ("ip6", false)] {
-        if !peer.subnets.iter().any(|net| net.addr().is_ipv4() == v4) {
+    let from_peer = format!("inport == \"{}\"", port_name(net.number, peer.number));
+    let from_uplink = format!("inport == \"{}-lr-lrp-ext\"", net.prefix());
+    let mut policies = vec![("rest".to_owned(), 500, "drop", from_peer.clone())];
+    for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {
+        if !peer.subnets.iter().any(|net| net.addr().is_ipv4() == is_ipv4) {
             continue;
         }
-        let set = format!("{family}.src == $basalt_net{}_routes_{family}", peer.number);
-        lines.push((format!("inside-{family}"), 600, "allow", format!("{inport} && {set}")));
+        let has_peer_source = format!("{family}.src == $basalt_net{}_routes_{family}", peer.number);
+        policies.push((format!("inside-{family}"), 600, "allow", format!("{from_peer} && {has_peer_source}")));
         if net.uplink.is_some() {
-            lines.push((format!("outside-{family}"), 500, "drop", format!("{outside} && {set}")));
+            policies.push((format!("outside-{family}"), 500, "drop", format!("{from_uplink} && {has_peer_source}")));
         }
     }
-    for (word, priority, action, text) in lines {
-        let key = net.key(&format!("policy-peer-net{}/{word}", peer.number));
+    for (label, priority, action, condition) in policies {
+        let key = net.key(&format!("policy-peer-net{}/{label}", peer.number));
         rows.add(Table::Policy, key.as_str())
             .set_integer("priority", priority)
             .set_text("action", action)
-            .set_text("match", text);
+            .set_text("match", condition);
         rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
     }
 }

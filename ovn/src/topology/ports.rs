@@ -1,4 +1,5 @@
-//! Interfaces of instances: logical ports, allowed sources, rate limits, allowed chassis, routed subnets.
+//! Generates the northbound rows for the interfaces of instances: logical ports, allowed sources, rate limits, allowed
+//! chassis, routed subnets.
 
 use std::net::IpAddr;
 
@@ -7,12 +8,12 @@ use ipnet::IpNet;
 use super::facts::{Ipv6Mode, Network, Port};
 use crate::nb::{Rows, Table};
 
-/// Priority of all QoS rows; our switches have no others.
+/// The priority of all QoS rows; Basalt's switches have no other QoS rows.
 const QOS_PRIORITY: i64 = 100;
 /// Minimum burst size of a meter, in kilobits.
 const MIN_BURST_KBITS: i64 = 1_000;
 
-/// Adds the rows.
+/// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     let mut keys = Vec::with_capacity(net.ports.len());
     for port in &net.ports {
@@ -37,23 +38,23 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
 /// Drops all traffic between isolated interfaces, including ARP and neighbour discovery. Senders are matched by
 /// address, because on the receiving host a port group only contains the ports that are bound there.
 fn add_isolation_rule(rows: &mut Rows, net: &Network) {
-    let isolated: Vec<&Port> = net.ports.iter().filter(|port| port.isolated).collect();
-    if isolated.is_empty() {
+    let isolated_ports: Vec<&Port> = net.ports.iter().filter(|port| port.isolated).collect();
+    if isolated_ports.is_empty() {
         return;
     }
     let name = format!("basalt_net{}_isolated", net.number);
     let rule = rows.add(Table::Acl, net.key("isolated/rule"));
     rule.set_integer("priority", 1000).set_text("direction", "to-lport").set_text("action", "drop");
     let families = [("ip4", net.gateway4.is_some()), ("ip6", net.gateway6.is_some())];
-    let families = families.into_iter().filter(|(_, there)| *there);
-    let senders: String = families.map(|(family, _)| format!(" || {family}.src == ${name}_{family}")).collect();
-    rule.set_text("match", format!("outport == @{name} && (eth.src == ${name}_mac{senders})"));
+    let families = families.into_iter().filter(|(_, has_gateway)| *has_gateway);
+    let sender_matches: String = families.map(|(family, _)| format!(" || {family}.src == ${name}_{family}")).collect();
+    rule.set_text("match", format!("outport == @{name} && (eth.src == ${name}_mac{sender_matches})"));
     let macs = rows.add(Table::AddressSet, net.key("isolated/mac"));
     macs.set_text("name", format!("{name}_mac"))
-        .set_texts("addresses", isolated.iter().map(|port| port.mac.to_string()));
+        .set_texts("addresses", isolated_ports.iter().map(|port| port.mac.to_string()));
     let group = rows.add(Table::PortGroup, net.key("isolated"));
     group.set_text("name", name).add_reference("acls", net.key("isolated/rule"));
-    for port in isolated {
+    for port in isolated_ports {
         group.add_reference("ports", net.key(&format!("port/{}", port.key)));
     }
 }
@@ -79,9 +80,9 @@ fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         row.set_boolean("enabled", false);
     }
     if !port.chassis.is_empty() {
-        // With several chassis, each gets all packets. `activation-strategy`, which drops them until the guest
-        // announces itself, is not set: the agent makes the target keep only those that arrive while the guest is
-        // paused.
+        // If several chassis are requested, each gets all packets. The option `activation-strategy`, which drops
+        // packets until the guest announces itself, is not set: the agent of the migration target keeps only the
+        // packets that arrive while the guest is paused.
         row.put("options", "requested-chassis", port.chassis.join(","));
     }
     if net.gateway4.is_some() && net.dhcp4_lease_secs.is_some() && port.ipv4.is_some() {
@@ -94,22 +95,22 @@ fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
 
 /// The allowed sources: the guest's own addresses, and the subnets routed to it.
 fn allowed_sources(address: &str, port: &Port) -> String {
-    port.routes.iter().fold(address.to_owned(), |all, net| format!("{all} {net}"))
+    port.routes.iter().fold(address.to_owned(), |sources, net| format!("{sources} {net}"))
 }
 
 /// Meters, applied on the member where the packet enters or leaves the network.
 fn add_rate_limits(rows: &mut Rows, net: &Network, port: &Port) {
-    let each =
+    let limits =
         [("ingress", "to-lport", "outport", port.rates.ingress), ("egress", "from-lport", "inport", port.rates.egress)];
-    for (word, direction, side, rate) in each {
+    for (label, direction, interface_field, rate) in limits {
         let Some(rate) = rate.filter(|rate| *rate > 0) else { continue };
-        // In kilobits. The burst is a tenth of a second's worth, and at least two of the largest packets that a guest
-        // hands over.
+        // In kilobits per second. The burst is a tenth of a second's worth, and at least two of the largest packets
+        // that a guest can send.
         let kbits = rate.div_ceil(1000).cast_signed();
-        let key = net.key(&format!("qos/{}/{word}", port.key));
+        let key = net.key(&format!("qos/{}/{label}", port.key));
         let row = rows.add(Table::Qos, key.as_str());
         row.set_integer("priority", QOS_PRIORITY).set_text("direction", direction);
-        row.set_text("match", format!("{side} == \"{}\"", port.name));
+        row.set_text("match", format!("{interface_field} == \"{}\"", port.name));
         row.put_integer("bandwidth", "rate", kbits).put_integer(
             "bandwidth",
             "burst",

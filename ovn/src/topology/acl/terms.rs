@@ -1,4 +1,4 @@
-//! Translates the terms of rules to OVN's match language.
+//! Translates the conditions of ACL rules (sources, destinations, protocol and ports) to OVN's match language.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,8 @@ pub(super) fn match_expression(
 fn any_of(parts: Vec<String>) -> String {
     match parts.as_slice() {
         [] => String::new(),
-        [one] => one.clone(),
-        many => format!("({})", many.join(" || ")),
+        [only_part] => only_part.clone(),
+        alternatives => format!("({})", alternatives.join(" || ")),
     }
 }
 
@@ -39,28 +39,29 @@ struct PacketSide<'a> {
     facts: &'a Facts,
     net: &'a Network,
     direction: Direction,
+    /// `src` or `dst`.
     field: &'static str,
 }
 
 impl PacketSide<'_> {
     /// One match per subject; `None` if there are subjects, but none of them exists.
     fn subject_matches(&self, subjects: &[Subject]) -> Option<Vec<String>> {
-        let parts: Vec<String> = subjects.iter().flat_map(|subject| self.one(subject)).collect();
+        let parts: Vec<String> = subjects.iter().flat_map(|subject| self.matches_for(subject)).collect();
         (subjects.is_empty() || !parts.is_empty()).then_some(parts)
     }
 
-    fn one(&self, subject: &Subject) -> Vec<String> {
-        let end = self.field;
-        let family = |v4: bool| if v4 { "ip4" } else { "ip6" };
+    fn matches_for(&self, subject: &Subject) -> Vec<String> {
+        let side = self.field;
+        let family = |is_ipv4: bool| if is_ipv4 { "ip4" } else { "ip6" };
         match subject {
-            Subject::Net(all) => vec![format!("{}.{end} == {all}", family(all.addr().is_ipv4()))],
+            Subject::Net(subnet) => vec![format!("{}.{side} == {subnet}", family(subnet.addr().is_ipv4()))],
             Subject::Range(first, last) => {
-                let field = format!("{}.{end}", family(first.is_ipv4()));
+                let field = format!("{}.{side}", family(first.is_ipv4()));
                 vec![format!("({field} >= {first} && {field} <= {last})")]
             }
             Subject::Internal => self.internal(),
             Subject::External => self.external(),
-            Subject::Set(name) => sets::matches(self.facts, self.net, name, end),
+            Subject::Set(name) => sets::matches(self.facts, self.net, name, side),
             Subject::Acl(name) => self.acl_member_matches(name),
             Subject::Peer(network, peer) => self.peer_addresses(network, peer),
         }
@@ -79,29 +80,31 @@ impl PacketSide<'_> {
         }
     }
 
-    /// Matches by address, not by port group. For egress the destination port is not known yet, and for ingress the
-    /// source port is no longer known: a host only has the group members that are bound on it.
+    /// Matches the network's internal addresses, by address and not by port group. For egress the destination port is
+    /// not known yet, and for ingress the source port may be on another host: a host only has the group members that
+    /// are bound on it.
     fn internal_match(&self, family: &str) -> String {
-        let v4 = family == "ip4";
-        let set = format!("$basalt_net{}_routes_{family}", self.net.number);
-        let own = self.net.internal_subnets().any(|net| net.addr().is_ipv4() == v4).then_some(set.as_str());
-        let near = if v4 { ["224.0.0.0/4", "255.255.255.255"] } else { ["fe80::/10", "ff00::/8"] };
-        let all: Vec<&str> = own.into_iter().chain(near).collect();
-        format!("{family}.{} == {{{}}}", self.field, all.join(", "))
+        let is_ipv4 = family == "ip4";
+        let set_name = format!("$basalt_net{}_routes_{family}", self.net.number);
+        let internal_set =
+            self.net.internal_subnets().any(|net| net.addr().is_ipv4() == is_ipv4).then_some(set_name.as_str());
+        let link_scope_addresses = if is_ipv4 { ["224.0.0.0/4", "255.255.255.255"] } else { ["fe80::/10", "ff00::/8"] };
+        let addresses: Vec<&str> = internal_set.into_iter().chain(link_scope_addresses).collect();
+        format!("{family}.{} == {{{}}}", self.field, addresses.join(", "))
     }
 
-    /// The addresses of all interfaces that use a list.
+    /// Matches the addresses of all interfaces that use the ACL `name`.
     fn acl_member_matches(&self, name: &AclName) -> Vec<String> {
         let id = self.net.name.in_same_project(name.clone());
         let Some(list) = self.facts.lists.get(&id) else { return Vec::new() };
-        let has =
+        let uses_list =
             |net: &&Network| net.ports.iter().any(|p| p.acls.as_ref().is_some_and(|acls| acls.lists.contains(&id)));
-        let nets = self.facts.networks.iter().filter(has);
+        let nets = self.facts.networks.iter().filter(uses_list);
         nets.flat_map(|net| {
             let group = group_name(list.number, net.number);
             [("ip4", net.gateway4.is_some()), ("ip6", net.gateway6.is_some())]
                 .into_iter()
-                .filter(|(_, there)| *there)
+                .filter(|(_, has_gateway)| *has_gateway)
                 .map(move |(family, _)| (family, group.clone()))
         })
         .map(|(family, group)| format!("{family}.{} == ${group}_{family}", self.field))
@@ -111,8 +114,8 @@ impl PacketSide<'_> {
     /// The addresses of the network on the other side of a peering.
     fn peer_addresses(&self, network: &NetworkName, peer: &PeerName) -> Vec<String> {
         let id = self.net.name.in_same_project(network.clone());
-        let of = self.facts.networks.iter().find(|net| net.name == id);
-        let Some(peering) = of.and_then(|net| net.peers.iter().find(|peering| peering.name == *peer)) else {
+        let named_network = self.facts.networks.iter().find(|net| net.name == id);
+        let Some(peering) = named_network.and_then(|net| net.peers.iter().find(|peering| peering.name == *peer)) else {
             return Vec::new();
         };
         let families: BTreeSet<&str> =
@@ -126,30 +129,34 @@ impl PacketSide<'_> {
 }
 
 fn protocol(protocol: &Protocol) -> String {
-    let ports = |word: &str, end: &str, ranges: &[(u16, u16)]| {
-        let one = |(first, last): &(u16, u16)| {
+    let match_ports = |protocol_name: &str, side: &str, ranges: &[(u16, u16)]| {
+        let match_range = |(first, last): &(u16, u16)| {
             if first == last {
-                format!("{word}.{end} == {first}")
+                format!("{protocol_name}.{side} == {first}")
             } else {
-                format!("({word}.{end} >= {first} && {word}.{end} <= {last})")
+                format!("({protocol_name}.{side} >= {first} && {protocol_name}.{side} <= {last})")
             }
         };
-        any_of(ranges.iter().map(one).collect())
+        any_of(ranges.iter().map(match_range).collect())
     };
-    let with_ports = |word: &str, from: &[(u16, u16)], to: &[(u16, u16)]| {
-        let parts = [word.to_owned(), ports(word, "src", from), ports(word, "dst", to)];
+    let match_transport = |protocol_name: &str, source_ports: &[(u16, u16)], destination_ports: &[(u16, u16)]| {
+        let parts = [
+            protocol_name.to_owned(),
+            match_ports(protocol_name, "src", source_ports),
+            match_ports(protocol_name, "dst", destination_ports),
+        ];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" && ")
     };
-    let icmp = |word: &str, kind: &Option<u8>, code: &Option<u8>| {
-        let kind = kind.map(|kind| format!(" && {word}.type == {kind}")).unwrap_or_default();
-        let code = code.map(|code| format!(" && {word}.code == {code}")).unwrap_or_default();
-        format!("{word}{kind}{code}")
+    let match_icmp = |protocol_name: &str, kind: &Option<u8>, code: &Option<u8>| {
+        let kind = kind.map(|kind| format!(" && {protocol_name}.type == {kind}")).unwrap_or_default();
+        let code = code.map(|code| format!(" && {protocol_name}.code == {code}")).unwrap_or_default();
+        format!("{protocol_name}{kind}{code}")
     };
     match protocol {
         Protocol::Any => String::new(),
-        Protocol::Icmp4(kind, code) => icmp("icmp4", kind, code),
-        Protocol::Icmp6(kind, code) => icmp("icmp6", kind, code),
-        Protocol::Tcp(from, to) => with_ports("tcp", from, to),
-        Protocol::Udp(from, to) => with_ports("udp", from, to),
+        Protocol::Icmp4(kind, code) => match_icmp("icmp4", kind, code),
+        Protocol::Icmp6(kind, code) => match_icmp("icmp6", kind, code),
+        Protocol::Tcp(source_ports, destination_ports) => match_transport("tcp", source_ports, destination_ports),
+        Protocol::Udp(source_ports, destination_ports) => match_transport("udp", source_ports, destination_ports),
     }
 }
