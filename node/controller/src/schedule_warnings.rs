@@ -1,4 +1,5 @@
-//! Finds the schedules of snapshots and backups that cannot run. Backups that have run and failed have warnings of their own.
+//! Finds the snapshot and backup schedules that cannot run. A backup that has run and failed gets its warning
+//! elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -25,30 +26,31 @@ struct ScheduledVolume<'a> {
     config: Config,
 }
 
-/// Returns the problems with their messages.
-pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String> {
-    let mut found = BTreeMap::new();
-    let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
-    let open: BTreeMap<&Cause, &Warning> = open.map(|warning| (&warning.cause, warning)).collect();
+/// Returns a warning message for each schedule that cannot run, by cause.
+pub(super) fn causes(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
+    let mut problems = BTreeMap::new();
+    let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
+    let open_warnings: BTreeMap<&Cause, &Warning> = open_warnings.map(|warning| (&warning.cause, warning)).collect();
     for scheduled_volume in view.ready_volumes().filter_map(as_scheduled_volume) {
         let backup_cause = scheduled_volume.cause("backups");
         let snapshot_cause = scheduled_volume.cause("snapshots");
         if let Some(why) = scheduled_volume.backup_obstacle(view) {
-            found.insert(backup_cause, format!("Scheduled backups are not created: {why}"));
+            problems.insert(backup_cause, format!("Scheduled backups are not created: {why}"));
         }
         if SNAPSHOTS_SCHEDULE
             .of(&scheduled_volume.config)
             .is_some_and(|schedule| schedule.has_times() || schedule.at_start)
         {
-            let reported = scheduled_volume
-                .snapshot_obstacle(view, at)
+            let message = scheduled_volume
+                .snapshot_obstacle(view, now)
                 .map(|why| format!("Scheduled snapshots are not taken: {why}"));
-            let reported =
-                reported.or_else(|| scheduled_volume.failed_snapshot_message(view, open.get(&snapshot_cause).copied()));
-            found.extend(reported.map(|reported| (snapshot_cause, reported)));
+            let message = message.or_else(|| {
+                scheduled_volume.failed_snapshot_message(view, open_warnings.get(&snapshot_cause).copied())
+            });
+            problems.extend(message.map(|message| (snapshot_cause, message)));
         }
     }
-    found
+    problems
 }
 
 fn as_scheduled_volume(volume: Volume<'_>) -> Option<ScheduledVolume<'_>> {
@@ -61,6 +63,7 @@ fn as_scheduled_volume(volume: Volume<'_>) -> Option<ScheduledVolume<'_>> {
 }
 
 impl ScheduledVolume<'_> {
+    /// Returns the cause of a warning about the volume's `collection`, which is "backups" or "snapshots".
     fn cause(&self, collection: &str) -> Cause {
         // Members may have volumes of the same name.
         let node = self.volume.instance().is_none().then_some(self.owner);
@@ -93,7 +96,7 @@ impl ScheduledVolume<'_> {
         if is_waiting { self.owner_offline_reason(view) } else { None }
     }
 
-    fn snapshot_obstacle(&self, view: &StateView, at: Timestamp) -> Option<String> {
+    fn snapshot_obstacle(&self, view: &StateView, now: Timestamp) -> Option<String> {
         if !are_allowed(view, self.volume.project()) {
             let project = self.volume.project();
             return Some(format!(
@@ -108,8 +111,8 @@ impl ScheduledVolume<'_> {
             ));
         }
 
-        // Omit the cause, which may contain the time: each changed message would be a write to the Raft log.
-        match (snapshot_name::name(self.volume, at), snapshot_name::expiry(self.volume, at)) {
+        // Omit the error's text, which may contain the time: each changed message would be a write to the Raft log.
+        match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
             (Ok(_), Ok(_)) if is_active(self.volume) => self.owner_offline_reason(view),
@@ -117,16 +120,20 @@ impl ScheduledVolume<'_> {
         }
     }
 
-    /// Reports a failed snapshot until a later one succeeds. Its record is removed after minutes: then only the `open`
-    /// warning remains.
-    fn failed_snapshot_message(&self, view: &StateView, open: Option<&Warning>) -> Option<String> {
-        let outcomes = view.snapshots_of_any(self.volume.id).filter_map(|one| match &one.stage {
-            Stage::Ready => Some((one.created_at, None)),
-            Stage::Failed { reason } => Some((one.created_at, Some(format!("{SNAPSHOT_FAILED_PREFIX}: {reason}")))),
+    /// Returns the message about the last snapshot if it has failed. The record of a failed snapshot is removed after
+    /// some minutes, so the message of `open_warning` is kept until a later snapshot succeeds.
+    fn failed_snapshot_message(&self, view: &StateView, open_warning: Option<&Warning>) -> Option<String> {
+        let outcomes = view.snapshots_of_any(self.volume.id).filter_map(|snapshot| match &snapshot.stage {
+            Stage::Ready => Some((snapshot.created_at, None)),
+            Stage::Failed { reason } => {
+                Some((snapshot.created_at, Some(format!("{SNAPSHOT_FAILED_PREFIX}: {reason}"))))
+            }
             Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => None,
         });
-        let reported = open.filter(|open| open.message.starts_with(SNAPSHOT_FAILED_PREFIX));
-        let reported = reported.map(|open| (open.last_seen, Some(open.message.clone())));
-        outcomes.chain(reported).max_by_key(|(at, _)| *at)?.1
+        let earlier_failure =
+            open_warning.filter(|open_warning| open_warning.message.starts_with(SNAPSHOT_FAILED_PREFIX));
+        let earlier_failure =
+            earlier_failure.map(|open_warning| (open_warning.last_seen, Some(open_warning.message.clone())));
+        outcomes.chain(earlier_failure).max_by_key(|(time, _)| *time)?.1
     }
 }

@@ -1,5 +1,5 @@
-//! Hands unused shared volumes from offline and evacuated members to others, so that requests for them are served.
-//! Volumes that instances use move with those.
+//! Transfers the ownership of unused volumes in shared pools from offline and evacuated members to other members, so
+//! that requests for these volumes are served. A volume that an instance uses moves with that instance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +35,13 @@ fn hand_over_command(view: &ClusterState, volume: &CustomVolume) -> Option<Volum
     let pool = view.pools.get(&volume.pool).filter(|pool| pool.kind.is_shared())?;
     let is_active =
         |node: NodeId| view.is_online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
-    // Content that is still arriving is sent to its present holder.
+    // A volume that is still receiving its content stays with its owner, to which the content is being sent.
     let is_being_filled = volume.stage == Stage::Pending && view.is_online(volume.owner);
     if is_active(volume.owner) || is_being_filled || view.user_on_holder(volume).is_some() {
         return None;
     }
-    let others = view.members.keys().copied().filter(|node| is_active(*node) && pool.is_ready_on(*node));
+    let candidates = view.members.keys().copied().filter(|node| is_active(*node) && pool.is_ready_on(*node));
     // Hash the volume's id with each member's, so that volumes are spread over the members.
-    let to = others.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
-    Some(VolumeCommand::Hand { id: volume.id, epoch: volume.epoch, to })
+    let new_owner = candidates.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
+    Some(VolumeCommand::Hand { id: volume.id, epoch: volume.epoch, to: new_owner })
 }

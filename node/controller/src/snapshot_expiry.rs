@@ -1,4 +1,5 @@
-//! Deletes expired snapshots and backups of instances and storage volumes, and old records of failed ones.
+//! Deletes expired snapshots and backups of instances and storage volumes, and the old records of failed snapshots and
+//! backups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub struct SnapshotExpiry {
 #[async_trait]
 impl Controller for SnapshotExpiry {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        for delete in delete_commands(view, self.clock.now()) {
-            match self.cluster.propose(delete).await {
+        for command in delete_commands(view, self.clock.now()) {
+            match self.cluster.propose(command).await {
                 Ok(_) => {}
                 // Already deleted, or in use: the next pass tries again.
                 Err(ProposeError::Rejected(why)) => {

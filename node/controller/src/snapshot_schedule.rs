@@ -1,9 +1,9 @@
 //! Takes scheduled snapshots of instances and storage volumes: `snapshots.schedule`.
 //!
 //! **Invariants.** The id of a scheduled snapshot is derived from its object's id and the minute, so neither a leader
-//! change nor a lost reply creates a duplicate. A minute without a leader is skipped, as cron skips one while the host
-//! is off. So is a minute in which the owner is offline: it would take all those snapshots at once when it returns. A
-//! snapshot that is refused because its object is busy is retried every minute.
+//! change nor a lost reply creates a duplicate. A minute without a leader is skipped, as cron skips a minute while the
+//! host is off. A minute in which the owner is offline is skipped too: the owner would otherwise take all missed
+//! snapshots at once when it returns. A snapshot that is refused because its object is busy is retried every minute.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,28 +20,29 @@ use crate::{Controller, Wake};
 /// Time between two checks for a new minute. If leadership changes within this time of a minute's start, the new leader
 /// still takes that minute's snapshots.
 const PERIOD: Duration = Duration::from_secs(5);
+
 /// Takes snapshots.
 #[derive(Debug)]
 pub struct SnapshotSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
-    /// The last minute already handled.
+    /// The last minute already handled, counted from the Unix epoch.
     last_minute: u64,
     /// Volumes whose snapshots have fallen due and could not be requested yet.
     postponed: BTreeSet<VolumeId>,
 }
 
 impl SnapshotSchedule {
-    /// Starts with the next minute.
+    /// Creates the controller, which first handles the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
         let last_minute = clock.now().0 / MINUTE_MICROS;
         SnapshotSchedule { cluster, clock, last_minute, postponed: BTreeSet::new() }
     }
 
-    /// Requests the snapshots of the minute that begins at `at`, and those that were postponed.
-    async fn request_due(&mut self, view: &StateView, at: Timestamp) {
-        for (volume, create) in due_snapshots(view, at, &std::mem::take(&mut self.postponed)) {
-            match self.cluster.propose(create).await {
+    /// Requests the snapshots of the minute that begins at `minute_start`, and those that were postponed.
+    async fn request_due(&mut self, view: &StateView, minute_start: Timestamp) {
+        for (volume, command) in due_snapshots(view, minute_start, &std::mem::take(&mut self.postponed)) {
+            match self.cluster.propose(command).await {
                 Ok(_) => {}
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
                     tracing::info!(%why, "scheduled snapshot postponed");

@@ -1,5 +1,5 @@
-//! Chooses the members that keep standby copies. Warns about instances that have too few, and about members whose
-//! instances would not fit elsewhere.
+//! Chooses the members that keep standby copies. Warns about instances that have too few copies, and about members
+//! whose instances would not fit into the memory of the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::{Controller, Wake};
 
 /// Time between two passes: each looks at all instances.
 const PERIOD: Duration = Duration::from_secs(5);
-/// How many instances a warning about a member names.
+/// Maximum number of instances that a warning about a member lists by name.
 const MAX_NAMED_INSTANCES: usize = 5;
 
 /// Assigns copies to members.
@@ -50,23 +50,25 @@ impl Controller for StandbyCopies {
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut problems = BTreeMap::new();
-    let reported: BTreeMap<&Cause, &str> =
-        view.warnings.values().map(|reported| (&reported.cause, &*reported.message)).collect();
-    let mut with_standby = BTreeSet::new();
+    let recorded_messages: BTreeMap<&Cause, &str> =
+        view.warnings.values().map(|warning| (&warning.cause, &*warning.message)).collect();
+    let mut instances_with_standby = BTreeSet::new();
     for plan in basalt_scheduler::plan_standbys(view, heartbeats, clock.now()) {
         let Some(instance) = view.instances.get(&plan.id) else { continue };
         if let Some(why) = plan.refused {
             let cause = standby_cause(instance);
             let message = format!("It has fewer copies than replication.targets specifies: {why}");
-            let message = match reported.get(&cause) {
-                // Keep the old message if only numbers differ, such as free space: they change all the time.
-                Some(known) if without_numbers(known).eq(without_numbers(&message)) => (*known).to_owned(),
+            let message = match recorded_messages.get(&cause) {
+                // Keep the recorded message if only numbers differ, such as free space, which changes all the time.
+                Some(recorded_message) if without_numbers(recorded_message).eq(without_numbers(&message)) => {
+                    (*recorded_message).to_owned()
+                }
                 Some(_) | None => message,
             };
             problems.insert(cause, message);
         }
         if !plan.nodes.is_empty() {
-            with_standby.insert(plan.id);
+            instances_with_standby.insert(plan.id);
         }
         if !plan.nodes.iter().copied().eq(view.standbys_of(plan.id)) {
             commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
@@ -74,20 +76,21 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     }
     let expects_failover = |i: &&Instance| i.has_root_volume() && view.wants_failover(i);
     for instance in view.instances.values().filter(expects_failover) {
-        let lacks_data = if with_standby.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
-        let lacks_voters = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
-        if let Some(why) = lacks_data.or_else(lacks_voters) {
+        let data_problem =
+            if instances_with_standby.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
+        let find_voter_problem = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
+        if let Some(why) = data_problem.or_else(find_voter_problem) {
             problems
                 .entry(standby_cause(instance))
                 .or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
     problems.extend(memory_shortage_warnings(view));
-    let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
-    let is_own_cause = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
+    let is_standby_cause = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
+    let is_managed_cause = |cause: &Cause| is_standby_cause(cause) || cause.kind == Kind::FailoverMemory;
     let new_warning_id = || WarningId(uuid::Uuid::new_v4());
     commands.extend(
-        warning::update_commands(view, &problems, is_own_cause, clock.now(), new_warning_id)
+        warning::update_commands(view, &problems, is_managed_cause, clock.now(), new_warning_id)
             .into_iter()
             .map(Command::Warning),
     );
@@ -100,23 +103,23 @@ fn standby_cause(instance: &Instance) -> Cause {
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
-/// Returns a warning for each member whose instances others could not all run if it were lost.
+/// Returns a warning for each member whose instances would not all fit on the other members if it were lost.
 fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<Cause, String> {
-    let warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
-        let member = &view.members.get(&node)?.name;
+    let make_warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
+        let member_name = &view.members.get(&node)?.name;
         let kind = Kind::FailoverMemory;
-        let entity = format!("/1.0/cluster/members/{member}");
-        let named =
+        let entity = format!("/1.0/cluster/members/{member_name}");
+        let instance_names =
             instances.iter().take(MAX_NAMED_INSTANCES).filter_map(|id| Some(view.instances.get(id)?.name.to_string()));
-        let others = instances.len().checked_sub(MAX_NAMED_INSTANCES + 1).map(|others| format!("{} more", others + 1));
-        let instances = named.chain(others).collect::<Vec<_>>().join(", ");
+        let remainder = instances.len().checked_sub(MAX_NAMED_INSTANCES + 1).map(|count| format!("{} more", count + 1));
+        let instances = instance_names.chain(remainder).collect::<Vec<_>>().join(", ");
         let message = format!(
-            "If member {member} were lost, the others would not have enough memory for {instances}: free memory \
+            "If member {member_name} were lost, the others would not have enough memory for {instances}: free memory \
              on them, lower limits.memory, or add a member"
         );
         Some((Cause { kind, project: None, entity, node: None }, message))
     };
-    basalt_scheduler::memory_shortages(view).into_iter().filter_map(warning).collect()
+    basalt_scheduler::memory_shortages(view).into_iter().filter_map(make_warning).collect()
 }
 
 /// Returns a text without its numbers.

@@ -1,4 +1,5 @@
-//! Compares what each project has sent this month with its `limits.traffic`, and records when it reaches that.
+//! Compares the bytes that each project has sent this month with its `limits.traffic`, and records when a project
+//! reaches the limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Source of the traffic of all members.
 #[async_trait]
 pub trait TrafficSums: Send + Sync {
-    /// Returns the present month, and the bytes sent in it by the creation time of each project.
+    /// Returns the current month, and the bytes that each project has sent in it. A project is identified by its
+    /// creation time.
     async fn sums(&self) -> (u32, BTreeMap<Timestamp, u64>);
 }
 
@@ -28,7 +30,8 @@ pub trait TrafficSums: Send + Sync {
 pub struct TrafficLimits {
     cluster: Arc<dyn Cluster>,
     source: Arc<dyn TrafficSums>,
-    /// When the last complete pass was, and the limits that it checked.
+    /// The time of the last complete pass, and the limits that it checked: each project's creation time and limit in
+    /// bytes.
     last_check: Option<(Instant, Vec<(Timestamp, u64)>)>,
 }
 
@@ -44,40 +47,43 @@ impl TrafficLimits {
     }
 }
 
-/// Returns the limit crossing to record for a project. A lower sum does not clear a crossing in the same month: it only
-/// means that a member did not report.
-fn crossing_to_record(project: &Project, measured: TrafficExcess) -> Option<TrafficExcess> {
-    let recorded = project.over_traffic.filter(|recorded| recorded.month == measured.month);
-    recorded.or_else(|| measured.reaches_limit_of(project).then_some(measured))
+/// Returns the excess to record for a project, or `None` if it has not reached its limit. A lower sum does not clear an
+/// excess recorded in the same month: it only means that a member did not report.
+fn excess_to_record(project: &Project, measured_traffic: TrafficExcess) -> Option<TrafficExcess> {
+    let recorded_excess =
+        project.over_traffic.filter(|recorded_excess| recorded_excess.month == measured_traffic.month);
+    recorded_excess.or_else(|| measured_traffic.reaches_limit_of(project).then_some(measured_traffic))
 }
 
 #[async_trait]
 impl Controller for TrafficLimits {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        let limit = |project: &Project| Some((project.created_at, LIMITS_TRAFFIC.of(&project.config)?));
-        let limits: Vec<_> = view.projects.values().filter_map(limit).collect();
+        let limit_of = |project: &Project| Some((project.created_at, LIMITS_TRAFFIC.of(&project.config)?));
+        let limits: Vec<_> = view.projects.values().filter_map(limit_of).collect();
         if limits.is_empty() {
             self.last_check = None;
             return Wake::on_change(PERIOD).with_minimum_delay(MIN_PASS_INTERVAL);
         }
-        let checked = self.last_check.as_ref().filter(|(_, checked)| *checked == limits);
-        if let Some(rest) = checked.and_then(|(at, _)| PERIOD.checked_sub(at.elapsed())) {
-            return Wake::on_change(rest).with_minimum_delay(MIN_PASS_INTERVAL);
+        let check_of_same_limits = self.last_check.as_ref().filter(|(_, checked_limits)| *checked_limits == limits);
+        if let Some(time_to_next_check) =
+            check_of_same_limits.and_then(|(checked_at, _)| PERIOD.checked_sub(checked_at.elapsed()))
+        {
+            return Wake::on_change(time_to_next_check).with_minimum_delay(MIN_PASS_INTERVAL);
         }
         let (month, sums) = self.source.sums().await;
         for project in view.projects.values() {
-            let sent = sums.get(&project.created_at).copied().unwrap_or_default();
-            let crossing = crossing_to_record(project, TrafficExcess { month, sent });
-            if crossing == project.over_traffic {
+            let sent_bytes = sums.get(&project.created_at).copied().unwrap_or_default();
+            let excess = excess_to_record(project, TrafficExcess { month, sent: sent_bytes });
+            if excess == project.over_traffic {
                 continue;
             }
             let command =
-                ProjectCommand::SetTraffic { name: project.name.clone(), expect: project.generation, crossing };
+                ProjectCommand::SetTraffic { name: project.name.clone(), expect: project.generation, crossing: excess };
             if let Err(error) = self.cluster.propose(Command::Project(command)).await {
                 tracing::debug!(project = %project.name, %error, "cannot record the traffic limit's state yet");
                 return Wake::after(MIN_PASS_INTERVAL);
             }
-            tracing::info!(project = %project.name, sent, is_reached = crossing.is_some(), "traffic limit");
+            tracing::info!(project = %project.name, sent = sent_bytes, is_reached = excess.is_some(), "traffic limit");
         }
         self.last_check = Some((Instant::now(), limits));
         Wake::after(MIN_PASS_INTERVAL)
@@ -98,13 +104,13 @@ mod tests {
     fn a_crossing_is_recorded_once_and_ends_with_its_month() {
         let mut project = Project { config: map(&[("limits.traffic", "100")]), ..testing::project("p") };
         let at = |month, sent| TrafficExcess { month, sent };
-        assert_eq!(crossing_to_record(&project, at(203_001, 99)), None);
-        project.over_traffic = crossing_to_record(&project, at(203_001, 100));
+        assert_eq!(excess_to_record(&project, at(203_001, 99)), None);
+        project.over_traffic = excess_to_record(&project, at(203_001, 100));
         assert_eq!(project.over_traffic, Some(at(203_001, 100)));
         for sent in [0, 500] {
-            assert_eq!(crossing_to_record(&project, at(203_001, sent)), project.over_traffic);
+            assert_eq!(excess_to_record(&project, at(203_001, sent)), project.over_traffic);
         }
-        assert_eq!(crossing_to_record(&project, at(203_002, 5)), None);
-        assert_eq!(crossing_to_record(&project, at(203_002, 200)), Some(at(203_002, 200)));
+        assert_eq!(excess_to_record(&project, at(203_002, 5)), None);
+        assert_eq!(excess_to_record(&project, at(203_002, 200)), Some(at(203_002, 200)));
     }
 }

@@ -31,19 +31,21 @@ pub struct ClusterWarnings {
 #[async_trait]
 impl Controller for ClusterWarnings {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
-        let at = self.clock.now();
-        let mut problems = warning::find_problems(view, &self.cluster.raft_status().voters, at);
-        problems.extend(schedule_warnings::causes(view, at));
+        let now = self.clock.now();
+        let mut problems = warning::find_problems(view, &self.cluster.raft_status().voters, now);
+        problems.extend(schedule_warnings::causes(view, now));
         for (cause, message) in self.backups.borrow().iter() {
             // The last backup may have failed, too.
-            let both = problems.get(cause).map(|failed| format!("{failed}; {message}"));
-            problems.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
+            let combined_message = problems.get(cause).map(|failure_message| format!("{failure_message}; {message}"));
+            problems.insert(cause.clone(), combined_message.unwrap_or_else(|| message.clone()));
         }
         problems.extend(self.networks.borrow().clone());
-        // A removed member can no longer resolve its own warnings.
-        let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
-        let is_own_cause = |cause: &Cause| !cause.has_own_reporter() || removed(cause);
-        for command in warning::update_commands(view, &problems, is_own_cause, at, || WarningId(uuid::Uuid::new_v4())) {
+        // A removed member cannot resolve its own warnings.
+        let is_of_removed_member = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
+        let is_managed_cause = |cause: &Cause| !cause.has_own_reporter() || is_of_removed_member(cause);
+        for command in
+            warning::update_commands(view, &problems, is_managed_cause, now, || WarningId(uuid::Uuid::new_v4()))
+        {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
                 break;

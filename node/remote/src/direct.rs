@@ -1,5 +1,5 @@
-//! Images identified by a single URL. The server may answer with headers that give the image's location and hash; a
-//! server that does not serves the image itself.
+//! Looks up an image that is identified by a single URL. The response's headers may give the image's location and hash.
+//! Without them, the URL is the image itself.
 
 use basalt_model::Fingerprint;
 use basalt_port::remote::{Offer, OfferedFile, RemoteImage};
@@ -13,19 +13,19 @@ pub(super) async fn look_up(
     fetcher: &Fetcher,
     access: &ServerAccess,
     url: &Url,
-    requested: &RemoteImage,
+    requested_image: &RemoteImage,
     architectures: &[String],
 ) -> Result<Offer, Error> {
-    let answer = fetcher.head(access, url, &client_headers(architectures)).await;
-    let answer = answer.map_err(|error| match error {
+    let response = fetcher.head(access, url, &client_headers(architectures)).await;
+    let response = response.map_err(|error| match error {
         Error::Missing(url) => Error::Missing(format!("Image {url}")),
         other => other,
     })?;
-    let hash = header(&answer, "image-hash");
+    let hash = header(&response, "image-hash");
     let hash = hash
         .map(|h| Fingerprint::new(h).map_err(|e| Error::invalid_response(url, format!("image hash: {e}"))))
         .transpose()?;
-    let requested_fingerprint = Some(requested.name.as_str()).filter(|name| !name.is_empty());
+    let requested_fingerprint = Some(requested_image.name.as_str()).filter(|name| !name.is_empty());
     let requested_fingerprint =
         requested_fingerprint.map(|f| Fingerprint::new(f).map_err(|e| Error::refused(url, e))).transpose()?;
     if let (Some(hash), Some(requested_fingerprint)) = (&hash, &requested_fingerprint)
@@ -33,18 +33,26 @@ pub(super) async fn look_up(
     {
         return Err(Error::invalid_response(url, format!("offers image {hash}, not {requested_fingerprint}")));
     }
-    let image = match header(&answer, "image-url") {
+    let image_url = match header(&response, "image-url") {
         Some(text) => Url::parse(text)?,
         None => url.clone(),
     };
     Ok(Offer {
         fingerprint: requested_fingerprint.or(hash),
         files: vec![OfferedFile {
-            url: format!("https://{}{}", image.authority(), image.path()),
+            url: format!("https://{}{}", image_url.authority(), image_url.path()),
             sha256: None,
             size: None,
         }],
-        filename: image.path().split('?').next().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned(),
+        filename: image_url
+            .path()
+            .split('?')
+            .next()
+            .unwrap_or_default()
+            .rsplit('/')
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
         ..Offer::default()
     })
 }
@@ -61,6 +69,7 @@ fn client_headers(architectures: &[String]) -> HeaderMap {
     headers
 }
 
-fn header<'a>(answer: &'a OpenResponse, name: &str) -> Option<&'a str> {
-    ["incus-", "lxd-"].iter().find_map(|prefix| answer.headers.get(format!("{prefix}{name}"))?.to_str().ok())
+/// Returns the header `incus-<name>` or, without it, `lxd-<name>`.
+fn header<'a>(response: &'a OpenResponse, name: &str) -> Option<&'a str> {
+    ["incus-", "lxd-"].iter().find_map(|prefix| response.headers.get(format!("{prefix}{name}"))?.to_str().ok())
 }

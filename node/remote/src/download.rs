@@ -17,14 +17,14 @@ use crate::url::Url;
 /// A running download. Dropping it deletes what was written.
 pub(super) struct Download<'a> {
     import: Import,
-    limit: u64,
+    size_limit: u64,
     notify: ProgressCallback<'a>,
 }
 
 impl<'a> Download<'a> {
-    /// Writes at most `limit` bytes to `import`.
-    pub(super) fn new(import: Import, limit: u64, notify: ProgressCallback<'a>) -> Self {
-        Download { import, limit, notify }
+    /// Writes at most `size_limit` bytes to `import`.
+    pub(super) fn new(import: Import, size_limit: u64, notify: ProgressCallback<'a>) -> Self {
+        Download { import, size_limit, notify }
     }
 
     /// Downloads all files of the offer, in the order that the fingerprint covers them.
@@ -36,67 +36,70 @@ impl<'a> Download<'a> {
     ) -> Result<(), Error> {
         for (index, file) in offer.files.iter().enumerate() {
             let url = Url::parse(&file.url)?;
-            let answer = fetcher.get(access, &url, &HeaderMap::new()).await;
-            let answer = answer.map_err(|error| match error {
+            let response = fetcher.get(access, &url, &HeaderMap::new()).await;
+            let response = response.map_err(|error| match error {
                 Error::Missing(url) => {
                     Error::InvalidResponse { url, why: "is listed by the server but missing".into() }
                 }
                 other => other,
             })?;
-            let what = match (index, offer.files.len()) {
+            let label = match (index, offer.files.len()) {
                 (0, 2..) => "metadata",
                 _ => "rootfs",
             };
             if index > 0 {
                 self.import.start_rootfs().await.map_err(Error::Store)?;
             }
-            let kind = answer.header_text(&CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
-            if offer.files.len() == 1 && kind.starts_with("multipart/form-data") {
-                self.read_multipart(answer).await?
+            let content_type = response.header_text(&CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
+            if offer.files.len() == 1 && content_type.starts_with("multipart/form-data") {
+                self.read_multipart(response).await?
             } else {
-                self.read_file(answer, file, what).await?
+                self.read_file(response, file, label).await?
             }
         }
         Ok(())
     }
 
     /// Verifies the complete image and stores it.
-    pub(super) async fn finish(self, expected: Option<&Fingerprint>) -> Result<ImageInfo, Error> {
-        self.import.finish(expected).await.map_err(Error::Store)
+    pub(super) async fn finish(self, expected_fingerprint: Option<&Fingerprint>) -> Result<ImageInfo, Error> {
+        self.import.finish(expected_fingerprint).await.map_err(Error::Store)
     }
 
     async fn read_file(
         &mut self,
-        mut answer: OpenResponse,
+        mut response: OpenResponse,
         file: &OfferedFile,
-        what: &'static str,
+        label: &'static str,
     ) -> Result<(), Error> {
-        let total = file.size.or(answer.content_length());
-        self.check_size_limit(&answer.url, total.unwrap_or(0))?;
-        let mut meter = Meter::new(what, total, self.notify);
-        let mut hash = Sha256::new();
-        let mut count = 0u64;
-        while let Some(bytes) = answer.chunk().await? {
-            count += bytes.len() as u64;
-            if file.size.is_some_and(|size| count > size) {
+        let total_bytes = file.size.or(response.content_length());
+        self.check_size_limit(&response.url, total_bytes.unwrap_or(0))?;
+        let mut meter = Meter::new(label, total_bytes, self.notify);
+        let mut hasher = Sha256::new();
+        let mut received_bytes = 0u64;
+        while let Some(bytes) = response.chunk().await? {
+            received_bytes += bytes.len() as u64;
+            if file.size.is_some_and(|size| received_bytes > size) {
                 return Err(Error::invalid_response(
-                    &answer.url,
+                    &response.url,
                     format!("is longer than the {} bytes announced", file.size.unwrap_or(0)),
                 ));
             }
-            self.check_size_limit(&answer.url, bytes.len() as u64)?;
-            hash.update(&bytes);
+            self.check_size_limit(&response.url, bytes.len() as u64)?;
+            hasher.update(&bytes);
             self.import.write(&bytes).await.map_err(Error::Store)?;
             meter.add(bytes.len());
         }
-        if let Some(size) = file.size.filter(|size| *size != count) {
-            return Err(Error::invalid_response(&answer.url, format!("has {count} bytes, not the {size} announced")));
+        if let Some(size) = file.size.filter(|size| *size != received_bytes) {
+            return Err(Error::invalid_response(
+                &response.url,
+                format!("has {received_bytes} bytes, not the {size} announced"),
+            ));
         }
-        let actual_hash = basalt_port::secret::hex(&hash.finalize());
+        let actual_hash = basalt_port::secret::hex(&hasher.finalize());
         if let Some(expected_hash) = file.sha256.as_ref().filter(|expected_hash| expected_hash.as_str() != actual_hash)
         {
             return Err(Error::invalid_response(
-                &answer.url,
+                &response.url,
                 format!("its sha256 is {actual_hash}, not {expected_hash}"),
             ));
         }
@@ -104,24 +107,26 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
-    /// Reads a split image as other servers export it: metadata and root in one multipart form.
-    async fn read_multipart(&mut self, answer: OpenResponse) -> Result<(), Error> {
-        let url = answer.url.clone();
-        let total = answer.content_length();
-        self.check_size_limit(&url, total.unwrap_or(0))?;
-        let content_type = answer.header_text(&CONTENT_TYPE).unwrap_or_default().to_owned();
-        let chunks = futures_util::stream::try_unfold(answer, |mut answer| async move {
-            Ok(answer.chunk().await?.map(|bytes| (bytes, answer)))
+    /// Reads a split image as other servers export it: metadata and root file system in one multipart form.
+    async fn read_multipart(&mut self, response: OpenResponse) -> Result<(), Error> {
+        let url = response.url.clone();
+        let total_bytes = response.content_length();
+        self.check_size_limit(&url, total_bytes.unwrap_or(0))?;
+        let content_type = response.header_text(&CONTENT_TYPE).unwrap_or_default().to_owned();
+        let chunks = futures_util::stream::try_unfold(response, |mut response| async move {
+            Ok(response.chunk().await?.map(|bytes| (bytes, response)))
         });
         let mut form =
             multipart::Reader::new(Box::pin(chunks), &content_type, |why| Error::invalid_response(&url, why))?;
-        let mut meter = Meter::new("rootfs", total, self.notify);
+        let mut meter = Meter::new("rootfs", total_bytes, self.notify);
         let mut part_count = 0;
         while let Some(part) = form.next_part().await? {
             match (part.name.as_str(), part_count) {
                 ("metadata", 0) => {}
                 ("rootfs" | "rootfs.img", 1) => self.import.start_rootfs().await.map_err(Error::Store)?,
-                (other, _) => return Err(Error::invalid_response(&url, format!("sent an unexpected part {other:?}"))),
+                (part_name, _) => {
+                    return Err(Error::invalid_response(&url, format!("sent an unexpected part {part_name:?}")));
+                }
             }
             part_count += 1;
             while let Some(bytes) = form.next_chunk().await? {
@@ -135,10 +140,10 @@ impl<'a> Download<'a> {
     }
 
     fn check_size_limit(&self, url: &Url, additional_bytes: u64) -> Result<(), Error> {
-        if self.import.size().saturating_add(additional_bytes) <= self.limit {
+        if self.import.size().saturating_add(additional_bytes) <= self.size_limit {
             Ok(())
         } else {
-            Err(Error::refused(url, format!("is larger than images.remote_size_limit ({} bytes)", self.limit)))
+            Err(Error::refused(url, format!("is larger than images.remote_size_limit ({} bytes)", self.size_limit)))
         }
     }
 }

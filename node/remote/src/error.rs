@@ -9,12 +9,13 @@ pub enum Error {
     /// The URL, or the address behind it, is not allowed.
     #[error("{url}: {why}")]
     Refused { url: String, why: String },
+    /// The server does not have the object that the text names.
     #[error("{0}")]
     Missing(String),
     /// No connection, no answer, or a timeout.
     #[error("{url} cannot be reached: {why}")]
     Unreachable { url: String, why: String },
-    /// The server sent an invalid answer: a bad status, a wrong hash, too much data, too little.
+    /// The server sent an invalid response: a bad status, a wrong hash, or too much or too little data.
     #[error("{url}: {why}")]
     InvalidResponse { url: String, why: String },
     /// A problem on this host.
@@ -42,7 +43,7 @@ impl From<Error> for PortError {
     fn from(error: Error) -> Self {
         let text = redact_for_response(basalt_runtime::chain(&error));
         match error {
-            Error::Missing(what) => PortError::NotFound(what),
+            Error::Missing(object) => PortError::NotFound(object),
             Error::Refused { .. } | Error::InvalidResponse { .. } => PortError::Invalid(text),
             Error::Unreachable { .. } => PortError::Unavailable(text),
             Error::Host(_) => PortError::Internal(text),

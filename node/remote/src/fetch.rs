@@ -36,14 +36,14 @@ use crate::url::Url;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
 const PROXIED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit from the request to the head of the answer.
+/// Time limit from the request to the head of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one chunk of a body.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a body that is read as a whole.
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_REDIRECTS: usize = 5;
-/// LXD and Incus servers choose answers by the client's name.
+/// The `User-Agent`. LXD and Incus servers choose their responses by it.
 const CLIENT_NAME: HeaderValue =
     HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION"), " (Linux; image pull)"));
 
@@ -51,9 +51,10 @@ const CLIENT_NAME: HeaderValue =
 #[derive(Debug, Clone)]
 pub struct ServerAccess {
     pub tls: Arc<ClientConfig>,
-    /// Networks that the operator allows although `guard` would refuse them.
+    /// Networks that the operator allows although the module `guard` would refuse them.
     pub allowed: Vec<IpNet>,
     pub proxies: Proxies,
+    /// The project's restrictions on servers.
     pub policy: ServerPolicy,
 }
 
@@ -65,7 +66,7 @@ pub struct Fetcher {
     default_tls: OnceCell<Arc<ClientConfig>>,
 }
 
-/// An answer whose body has not been read yet. Dropping it closes the connection.
+/// A response whose body has not been read yet. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct OpenResponse {
     /// Final URL, after redirects.
@@ -87,14 +88,17 @@ impl Fetcher {
         Fetcher { ca_file, default_tls: OnceCell::new() }
     }
 
-    /// Returns TLS settings for a server that presents exactly `certificate` (PEM), or, if that is empty, one of a
-    /// trusted authority.
+    /// Returns TLS settings that accept exactly `certificate` (PEM). If `certificate` is empty, they accept any
+    /// certificate of a trusted authority.
     pub async fn tls_config(&self, certificate: &str) -> Result<Arc<ClientConfig>, Error> {
         if certificate.is_empty() {
             return self.default_tls.get_or_try_init(|| load_trusted_roots(self.ca_file.clone())).await.cloned();
         }
-        let pin = basalt_client::pem_fingerprint(certificate).and_then(|pin| basalt_client::pinned_config(&pin, None));
-        pin.map(Arc::new).map_err(|error| Error::Refused { url: "certificate".into(), why: error.to_string() })
+        let pinned_config = basalt_client::pem_fingerprint(certificate)
+            .and_then(|fingerprint| basalt_client::pinned_config(&fingerprint, None));
+        pinned_config
+            .map(Arc::new)
+            .map_err(|error| Error::Refused { url: "certificate".into(), why: error.to_string() })
     }
 
     /// Requests `url` and follows redirects. Any status but success is an error; "not found" has its own variant.
@@ -117,14 +121,14 @@ impl Fetcher {
         self.request_with_redirects(access, Method::HEAD, url, headers).await
     }
 
-    /// Sends a GET without a deadline for the answer; the caller sets one.
+    /// Sends a GET without a deadline for the response; the caller sets one.
     pub(super) async fn get_without_deadline(&self, access: &ServerAccess, url: &Url) -> Result<OpenResponse, Error> {
         let request = Request::get("/").body(Body::empty()).map_err(|e| Error::refused(url, e))?;
-        let (status, answer) = Connection::open(access, url).await?.send(url, request, None).await?;
-        if status.is_success() { Ok(answer) } else { Err(status_error(status, answer).await) }
+        let (status, response) = Connection::open(access, url).await?.send(url, request, None).await?;
+        if status.is_success() { Ok(response) } else { Err(status_error(status, response).await) }
     }
 
-    /// Opens a websocket. `url` has its path in the server's API.
+    /// Opens a websocket at `url`.
     pub async fn websocket(&self, access: &ServerAccess, url: &Url) -> Result<Upgraded, Error> {
         let (mut sender, driver) = connect(access, url).await?;
         // The driver task ends once the connection is upgraded.
@@ -140,18 +144,18 @@ impl Fetcher {
             .header(SEC_WEBSOCKET_KEY, generate_key())
             .body(Body::empty())
             .map_err(|e| Error::refused(url, e))?;
-        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
-        let sent = sent.map_err(|_| Error::unreachable(url, "no answer in time"))?;
-        let response = sent.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
+        let send_result = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
+        let send_result = send_result.map_err(|_| Error::unreachable(url, "no answer in time"))?;
+        let response = send_result.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (head, body) = response.into_parts();
-            let answer = OpenResponse {
+            let open_response = OpenResponse {
                 url: url.clone(),
                 headers: head.headers,
                 body,
                 connection: Connection { sender, _driver },
             };
-            return Err(status_error(head.status, answer).await);
+            return Err(status_error(head.status, open_response).await);
         }
         hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
     }
@@ -168,14 +172,14 @@ impl Fetcher {
             let request = Request::builder().method(method.clone()).body(Body::empty());
             let mut request = request.map_err(|e| Error::refused(&current_url, e))?;
             request.headers_mut().extend(headers.clone());
-            let (status, answer) = self.send_without_redirects(access, &current_url, request).await?;
+            let (status, response) = self.send_without_redirects(access, &current_url, request).await?;
             if status.is_success() {
-                return Ok(answer);
+                return Ok(response);
             }
             if !matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308) {
-                return Err(status_error(status, answer).await);
+                return Err(status_error(status, response).await);
             }
-            let location = answer.headers.get(LOCATION).and_then(|v| v.to_str().ok());
+            let location = response.headers.get(LOCATION).and_then(|v| v.to_str().ok());
             current_url =
                 current_url
                     .resolve_redirect(location.ok_or_else(|| {
@@ -185,7 +189,7 @@ impl Fetcher {
         Err(Error::invalid_response(url, format!("more than {MAX_REDIRECTS} redirects")))
     }
 
-    /// Sends one request with its body, and returns the answer with any status. Does not follow redirects.
+    /// Sends one request with its body, and returns the response with any status. Does not follow redirects.
     pub async fn send_without_redirects(
         &self,
         access: &ServerAccess,
@@ -211,29 +215,29 @@ impl Connection {
         matches!(tokio::time::timeout(CONNECT_TIMEOUT, self.sender.ready()).await, Ok(Ok(())))
     }
 
-    /// Sends a request with the usual deadline.
+    /// Sends a request, with `RESPONSE_TIMEOUT` unless it is an upload.
     pub(super) async fn request(self, url: &Url, request: Request<Body>) -> Result<(StatusCode, OpenResponse), Error> {
         // No deadline for uploads: they take as long as the image needs.
-        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(RESPONSE_TIMEOUT);
-        self.send(url, request, deadline).await
+        let timeout = (!request.headers().contains_key(CONTENT_TYPE)).then_some(RESPONSE_TIMEOUT);
+        self.send(url, request, timeout).await
     }
 
     async fn send(
         mut self,
         url: &Url,
         mut request: Request<Body>,
-        deadline: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<(StatusCode, OpenResponse), Error> {
         *request.uri_mut() = url.path().parse().map_err(|_| Error::refused(url, "is not a path"))?;
         let host = HeaderValue::from_str(&url.authority()).map_err(|e| Error::refused(url, e))?;
         request.headers_mut().insert(HOST, host);
         request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
-        let sent = self.sender.send_request(request);
-        let response = match deadline {
-            None => sent.await,
-            Some(deadline) => {
-                let sent = tokio::time::timeout(deadline, sent).await;
-                sent.map_err(|_| Error::unreachable(url, "no answer in time"))?
+        let response_future = self.sender.send_request(request);
+        let response = match timeout {
+            None => response_future.await,
+            Some(timeout) => {
+                let result = tokio::time::timeout(timeout, response_future).await;
+                result.map_err(|_| Error::unreachable(url, "no answer in time"))?
             }
         };
         let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?.into_parts();
@@ -241,21 +245,21 @@ impl Connection {
     }
 }
 
-async fn resolve(url: &Url, limit: Duration) -> Result<Vec<SocketAddr>, Error> {
-    let found = tokio::time::timeout(limit, tokio::net::lookup_host((url.host(), url.port())))
+async fn resolve(url: &Url, timeout: Duration) -> Result<Vec<SocketAddr>, Error> {
+    let addresses = tokio::time::timeout(timeout, tokio::net::lookup_host((url.host(), url.port())))
         .await
         .map_err(|_| Error::unreachable(url, "name resolution timed out"))?
         .map_err(|e| Error::unreachable(url, e))?;
-    Ok(found.collect())
+    Ok(addresses.collect())
 }
 
-/// Resolves the name, checks its addresses, and connects to a checked address, never to the name again; only a proxy
-/// receives the name.
+/// Resolves the host name, checks its addresses, and connects to one of the checked addresses without resolving the
+/// name again. A proxy receives the name instead.
 async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>, Driver), Error> {
     let proxy = access.proxies.for_host(url.host());
-    let found = resolve(url, if proxy.is_some() { PROXIED_RESOLVE_TIMEOUT } else { CONNECT_TIMEOUT }).await;
-    // Only the proxy may know the name.
-    let addresses = if proxy.is_some() { found.unwrap_or_default() } else { found? };
+    let resolve_result = resolve(url, if proxy.is_some() { PROXIED_RESOLVE_TIMEOUT } else { CONNECT_TIMEOUT }).await;
+    // With a proxy, a failed resolution is no error: the name may be known only to the proxy.
+    let addresses = if proxy.is_some() { resolve_result.unwrap_or_default() } else { resolve_result? };
     // One refused address rules out the name: otherwise the server could choose which address is used.
     for address in &addresses {
         guard::check_address(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
@@ -263,44 +267,44 @@ async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>,
     }
     let name = ServerName::try_from(url.host().to_owned()).map_err(|e| Error::refused(url, e))?;
     if let Some(proxy) = proxy {
-        let opened = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT_TIMEOUT).await;
-        return opened.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
+        let connection = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT_TIMEOUT).await;
+        return connection.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
     }
     let mut last_error = Error::unreachable(url, "its name has no address");
     for address in addresses {
         match https::open(address, name.clone(), access.tls.clone(), CONNECT_TIMEOUT).await {
-            Ok(opened) => return Ok(opened),
+            Ok(connection) => return Ok(connection),
             Err(error) => last_error = Error::unreachable(url, basalt_runtime::chain(&error)),
         }
     }
     Err(last_error)
 }
 
-async fn status_error(status: StatusCode, answer: OpenResponse) -> Error {
-    let url = answer.url.clone();
+async fn status_error(status: StatusCode, response: OpenResponse) -> Error {
+    let url = response.url.clone();
     if status == StatusCode::NOT_FOUND {
         return Error::Missing(url.to_string());
     }
-    // API servers explain the error; the text of other servers is not repeated.
-    let message = answer.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
+    // Include the message of an LXD-style error response. The bodies of other servers are not shown.
+    let message = response.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
     let message =
         message.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
     Error::invalid_response(&url, format!("answered {status}{message}"))
 }
 
 async fn load_trusted_roots(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
-    let read = move || {
+    let build_config = move || {
         let mut roots = RootCertStore::empty();
-        let host = rustls_native_certs::load_native_certs();
-        for error in &host.errors {
+        let host_certificates = rustls_native_certs::load_native_certs();
+        for error in &host_certificates.errors {
             tracing::warn!(%error, "cannot load some of this host's CA certificates");
         }
-        roots.add_parsable_certificates(host.certs);
+        roots.add_parsable_certificates(host_certificates.certs);
         if let Some(file) = &ca_file {
-            let bad = |e: &dyn std::fmt::Display| Error::Host(format!("image_ca_file {}: {e}", file.display()));
-            let pem = basalt_runtime::fs::read_text(file).map_err(|e| bad(&e))?;
+            let file_error = |e: &dyn std::fmt::Display| Error::Host(format!("image_ca_file {}: {e}", file.display()));
+            let pem = basalt_runtime::fs::read_text(file).map_err(|e| file_error(&e))?;
             for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-                roots.add(certificate.map_err(|e| bad(&e))?).map_err(|e| bad(&e))?;
+                roots.add(certificate.map_err(|e| file_error(&e))?).map_err(|e| file_error(&e))?;
             }
         }
         if roots.is_empty() {
@@ -311,7 +315,7 @@ async fn load_trusted_roots(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig
             .map_err(|e| Error::Host(e.to_string()))?;
         Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
     };
-    spawn_blocking("read certificate authorities", read).await.map_err(|e| Error::Host(e.to_string()))?
+    spawn_blocking("read certificate authorities", build_config).await.map_err(|e| Error::Host(e.to_string()))?
 }
 
 impl OpenResponse {
@@ -349,21 +353,21 @@ impl OpenResponse {
     /// Returns the whole body, at most `limit` bytes.
     pub(super) async fn read_body(mut self, limit: usize) -> Result<Vec<u8>, Error> {
         let url = self.url.clone();
-        let read = tokio::time::timeout(BODY_TIMEOUT, self.read_to_end(limit)).await;
-        read.map_err(|_| Error::unreachable(&url, "the download timed out"))?
+        let read_result = tokio::time::timeout(BODY_TIMEOUT, self.read_to_end(limit)).await;
+        read_result.map_err(|_| Error::unreachable(&url, "the download timed out"))?
     }
 
-    /// Like `whole`, but only each chunk has a deadline.
+    /// Like `read_body`, but only each chunk has a deadline.
     pub(super) async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, Error> {
-        let announced = self.content_length().and_then(|length| usize::try_from(length).ok());
-        let mut all = Vec::with_capacity(announced.unwrap_or(0).min(limit));
+        let announced_length = self.content_length().and_then(|length| usize::try_from(length).ok());
+        let mut content = Vec::with_capacity(announced_length.unwrap_or(0).min(limit));
         while let Some(bytes) = self.chunk().await? {
-            if all.len() + bytes.len() > limit {
+            if content.len() + bytes.len() > limit {
                 return Err(Error::invalid_response(&self.url, format!("is larger than {limit} bytes")));
             }
-            all.extend_from_slice(&bytes);
+            content.extend_from_slice(&bytes);
         }
-        Ok(all)
+        Ok(content)
     }
 
     /// Parses the whole body as JSON, at most `limit` bytes.

@@ -1,6 +1,6 @@
-//! Addresses that may be contacted for images and copies. A user who may request one must not be able to make this host
-//! connect to itself, or to services that trust every host on their link (cloud metadata services).
-//! Tenants must not reach the operator's private networks either.
+//! Checks the addresses that may be contacted for images and copies, against server-side request forgery. A user must
+//! not be able to make this host connect to itself, or to services that trust every host on their link (cloud metadata
+//! services). Tenants must not reach the operator's private networks either.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,34 +14,38 @@ use crate::url::Url;
 /// Address of a cloud metadata service outside the link-local ranges.
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// Checks whether `address` may be connected to; `allowed` lists the operator's exceptions.
+/// Checks whether `address` may be connected to; `allowed_networks` lists the operator's exceptions.
 ///
 /// # Errors
 /// The address is refused. The text has the reason and the key that can allow it.
-pub(super) fn check_address(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
-    let what = match address {
+pub(super) fn check_address(address: IpAddr, allowed_networks: &[IpNet]) -> Result<(), String> {
+    let refused_kind = match address {
         IpAddr::V4(v4) => refused_kind_v4(v4),
         IpAddr::V6(v6) => refused_kind_v6(v6),
     };
-    match what {
-        Some(_) if allowed.iter().any(|net| net.contains(&address)) => Ok(()),
-        Some(what) => Err(format!("{address} is {what}; images.remote_allowed_addresses can allow it")),
+    match refused_kind {
+        Some(_) if allowed_networks.iter().any(|net| net.contains(&address)) => Ok(()),
+        Some(refused_kind) => Err(format!("{address} is {refused_kind}; images.remote_allowed_addresses can allow it")),
         None => Ok(()),
     }
 }
 
-/// Checks the server that a request names against the list of its project.
+/// Checks the server in `url` against the project's `restricted.images.servers`.
 pub(super) fn check_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
-    let Some(listed) = &policy.allowed_servers else { return Ok(()) };
+    let Some(allowed_servers) = &policy.allowed_servers else { return Ok(()) };
     if is_listed(url, policy) {
         return Ok(());
     }
-    let listed: Vec<&str> = listed.iter().map(String::as_str).collect();
+    let allowed_servers: Vec<&str> = allowed_servers.iter().map(String::as_str).collect();
     let remedy = remedy(RESTRICTED_IMAGES_SERVERS.name());
-    Err(format!("is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}, or {remedy}", listed.join(", ")))
+    Err(format!(
+        "is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}, or {remedy}",
+        allowed_servers.join(", ")
+    ))
 }
 
-/// Checks an address of the server in `url`. The refusal omits it: a tenant need not learn what internal names resolve to.
+/// Checks an address of the server in `url` against the project's policy. The error omits the address: a tenant need
+/// not learn what internal names resolve to.
 pub(super) fn check_address_for_project(url: &Url, address: IpAddr, policy: &ServerPolicy) -> Result<(), String> {
     if !policy.public_only || is_public(address) || is_listed(url, policy) {
         return Ok(());
@@ -50,9 +54,9 @@ pub(super) fn check_address_for_project(url: &Url, address: IpAddr, policy: &Ser
 }
 
 fn is_listed(url: &Url, policy: &ServerPolicy) -> bool {
-    let mut listed =
+    let mut allowed_servers =
         policy.allowed_servers.iter().flatten().filter_map(|server| Url::parse(&format!("https://{server}")).ok());
-    listed.any(|server| server.authority() == url.authority())
+    allowed_servers.any(|server| server.authority() == url.authority())
 }
 
 fn is_public(address: IpAddr) -> bool {
@@ -71,6 +75,7 @@ fn is_public(address: IpAddr) -> bool {
     }
 }
 
+/// Describes the kind of an IPv4 address if it is refused by default.
 fn refused_kind_v4(address: Ipv4Addr) -> Option<&'static str> {
     if address.is_loopback() {
         Some("a loopback address")
@@ -87,6 +92,7 @@ fn refused_kind_v4(address: Ipv4Addr) -> Option<&'static str> {
     }
 }
 
+/// Describes the kind of an IPv6 address if it is refused by default.
 fn refused_kind_v6(address: Ipv6Addr) -> Option<&'static str> {
     if address.is_loopback() {
         Some("a loopback address")
@@ -105,12 +111,12 @@ fn refused_kind_v6(address: Ipv6Addr) -> Option<&'static str> {
 
 /// Returns the IPv4 address that an IPv6 address represents: mapped, compatible, translated (NAT64) or 6to4.
 fn embedded_v4(address: Ipv6Addr) -> Option<Ipv4Addr> {
-    let s = address.segments();
-    let v4 = |a: u16, b: u16| Some(Ipv4Addr::from((u32::from(a) << 16) | u32::from(b)));
-    match s {
-        [0, 0, 0, 0, 0, 0 | 0xffff, a, b] | [0, 0, 0, 0, 0xffff, 0, a, b] => v4(a, b),
-        [0x64, 0xff9b, 0 | 1, _, _, _, a, b] => v4(a, b),
-        [0x2002, a, b, ..] => v4(a, b),
+    let segments = address.segments();
+    let join_segments = |high: u16, low: u16| Some(Ipv4Addr::from((u32::from(high) << 16) | u32::from(low)));
+    match segments {
+        [0, 0, 0, 0, 0, 0 | 0xffff, high, low] | [0, 0, 0, 0, 0xffff, 0, high, low] => join_segments(high, low),
+        [0x64, 0xff9b, 0 | 1, _, _, _, high, low] => join_segments(high, low),
+        [0x2002, high, low, ..] => join_segments(high, low),
         _ => None,
     }
 }

@@ -32,7 +32,7 @@ pub enum Error {
     Http(#[from] hyper::Error),
 }
 
-/// Connects to `address`, which must present a certificate for `name`. All handshakes together take at most `deadline`.
+/// Connects to `address`, which must present a certificate for `name`. All handshakes together take at most `timeout`.
 ///
 /// # Errors
 /// The server does not answer, or its certificate is not trusted.
@@ -40,23 +40,23 @@ pub async fn open(
     address: impl ToSocketAddrs,
     name: ServerName<'static>,
     tls: Arc<ClientConfig>,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<(SendRequest<Body>, Driver), Error> {
-    open_over(TcpStream::connect(address), name, tls, deadline).await
+    open_over(TcpStream::connect(address), name, tls, timeout).await
 }
 
-/// Like [`open`], over the connection that `connecting` makes.
+/// Like [`open`], over the TCP connection that `tcp_connect` yields.
 pub(crate) async fn open_over(
-    connecting: impl Future<Output = io::Result<TcpStream>>,
+    tcp_connect: impl Future<Output = io::Result<TcpStream>>,
     name: ServerName<'static>,
     tls: Arc<ClientConfig>,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<(SendRequest<Body>, Driver), Error> {
-    let connect = async {
-        let tcp = connecting.await?;
+    let handshakes = async {
+        let tcp = tcp_connect.await?;
         tcp.set_nodelay(true)?;
         let stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, tcp)).await?;
         Ok(http1::handshake(TokioIo::new(stream)).await?)
     };
-    tokio::time::timeout(deadline, connect).await.map_err(|_| Error::TimedOut)?
+    tokio::time::timeout(timeout, handshakes).await.map_err(|_| Error::TimedOut)?
 }

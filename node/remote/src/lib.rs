@@ -9,8 +9,8 @@
 //!
 //! **Invariants.** Only `https` is allowed. A name is resolved here, each of its addresses is checked ([`guard`]), and
 //! the connection uses exactly the checked address; only a proxy resolves the name again ([`proxy`]). A redirect is a
-//! new URL and is checked like one. The image rules read a file only after its hash, if known, has been verified; an
-//! image is stored only if its fingerprint is right.
+//! new URL and is checked in the same way. A file's content is validated only after its hash, if known, has been
+//! verified. An image is stored only if its fingerprint is right.
 //!
 //! **Failure.** Any failure drops the [`Import`](basalt_storage::image::Import), which deletes everything written so
 //! far. The same call may be repeated.
@@ -63,32 +63,34 @@ impl NodeRemotes {
         NodeRemotes { cluster, image_cache, fetcher: Fetcher::new(ca_file) }
     }
 
-    /// Returns access to a server that presents `certificate`; if that is empty, to one with a certificate of a trusted
-    /// authority.
+    /// Returns the connection settings for a server that presents exactly `certificate`. If `certificate` is empty, any
+    /// certificate of a trusted authority is accepted.
     pub async fn access(&self, certificate: &str, policy: &ServerPolicy) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
-        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        let allowed_networks = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
             tls: self.fetcher.tls_config(certificate).await?,
-            allowed,
+            allowed: allowed_networks,
             proxies: Proxies::from_config(&view.config),
             policy: policy.clone(),
         })
     }
 
-    /// Returns access to the server of an image, if the project may use it.
+    /// Returns the connection settings for the server of an image, if the project may use that server.
     async fn access_to(&self, image: &RemoteImage) -> Result<ServerAccess, Error> {
         let url = Url::parse(&image.source.server)?;
         guard::check_server(&url, &image.policy).map_err(|why| Error::refused(&url, why))?;
         self.access(&image.source.certificate, &image.policy).await
     }
 
-    /// Checks the host of a URL against the address rules, without connecting.
+    /// Checks that the host of a URL is an allowed address, without connecting.
     pub fn check_address(&self, url: &Url) -> Result<(), PortError> {
         let view = self.cluster.view();
-        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        let allowed_networks = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         match url.host().parse() {
-            Ok(address) => Ok(guard::check_address(address, &allowed).map_err(|why| Error::refused(url, why))?),
+            Ok(address) => {
+                Ok(guard::check_address(address, &allowed_networks).map_err(|why| Error::refused(url, why))?)
+            }
             // A host name: its addresses are checked when it is resolved.
             Err(_) => Ok(()),
         }
@@ -104,7 +106,7 @@ impl NodeRemotes {
 
     async fn find_offer(&self, image: &RemoteImage) -> Result<Offer, Error> {
         let access = self.access_to(image).await?;
-        let base = Url::parse(&image.source.server)?;
+        let base_url = Url::parse(&image.source.server)?;
         match image.source.protocol {
             Protocol::Simplestreams => {
                 let query = simplestreams::Query {
@@ -113,11 +115,11 @@ impl NodeRemotes {
                     architectures: &self.architectures(),
                     squashfs: basalt_storage::image::squashfs_readable(),
                 };
-                let products = simplestreams::fetch_products(&self.fetcher, &access, &base).await?;
-                simplestreams::find(&products, &base, &query)
+                let products = simplestreams::fetch_products(&self.fetcher, &access, &base_url).await?;
+                simplestreams::find(&products, &base_url, &query)
             }
-            Protocol::Lxd | Protocol::Incus => server::look_up(&self.fetcher, &access, &base, image).await,
-            Protocol::Direct => direct::look_up(&self.fetcher, &access, &base, image, &self.architectures()).await,
+            Protocol::Lxd | Protocol::Incus => server::look_up(&self.fetcher, &access, &base_url, image).await,
+            Protocol::Direct => direct::look_up(&self.fetcher, &access, &base_url, image, &self.architectures()).await,
         }
     }
 }
@@ -133,11 +135,11 @@ impl Remotes for NodeRemotes {
     }
 
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError> {
-        let base = Url::parse(server)?;
-        guard::check_server(&base, policy).map_err(|why| Error::refused(&base, why))?;
+        let base_url = Url::parse(server)?;
+        guard::check_server(&base_url, policy).map_err(|why| Error::refused(&base_url, why))?;
         let access = self.access("", policy).await?;
-        let products = simplestreams::fetch_products(&self.fetcher, &access, &base).await?;
-        Ok(simplestreams::list(&products, &base, &self.architectures(), basalt_storage::image::squashfs_readable()))
+        let products = simplestreams::fetch_products(&self.fetcher, &access, &base_url).await?;
+        Ok(simplestreams::list(&products, &base_url, &self.architectures(), basalt_storage::image::squashfs_readable()))
     }
 
     async fn pull(
@@ -171,20 +173,22 @@ impl Remotes for NodeRemotes {
     }
 }
 
-/// Returns the architectures of all members, by their kernel names. The first one decides when a name matches images
-/// for several: the configured one if a member has it, else that of this member.
-fn architectures(state: &ClusterState, me: NodeId) -> Vec<String> {
-    let of_members = || state.members.values().map(|member| member.announced.architecture.as_str());
-    let configured = cluster::IMAGES_DEFAULT_ARCHITECTURE.of(&state.config);
-    let configured = configured.filter(|image| of_members().any(|found| found == *image));
-    let mine = state.members.get(&me).map(|member| member.announced.architecture.as_str());
-    let mut all: Vec<String> = Vec::new();
-    for architecture in configured.into_iter().chain(mine).chain(of_members()) {
-        if !all.iter().any(|known| known == architecture) {
-            all.push(architecture.to_owned());
+/// Returns the architectures of all members, by their kernel names, in order of preference for an image name that
+/// matches several. `images.default_architecture` comes first if a member has it, followed by this member's
+/// architecture.
+fn architectures(state: &ClusterState, local_member: NodeId) -> Vec<String> {
+    let member_architectures = || state.members.values().map(|member| member.announced.architecture.as_str());
+    let default_architecture = cluster::IMAGES_DEFAULT_ARCHITECTURE.of(&state.config);
+    let default_architecture =
+        default_architecture.filter(|name| member_architectures().any(|architecture| architecture == *name));
+    let local_architecture = state.members.get(&local_member).map(|member| member.announced.architecture.as_str());
+    let mut ordered_architectures: Vec<String> = Vec::new();
+    for architecture in default_architecture.into_iter().chain(local_architecture).chain(member_architectures()) {
+        if !ordered_architectures.iter().any(|entry| entry == architecture) {
+            ordered_architectures.push(architecture.to_owned());
         }
     }
-    all
+    ordered_architectures
 }
 
 #[cfg(test)]

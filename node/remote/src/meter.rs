@@ -12,35 +12,45 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 #[expect(missing_debug_implementations, reason = "it holds a closure")]
 pub struct Meter<'a> {
     label: &'static str,
-    total: Option<u64>,
-    done: u64,
-    began: Instant,
+    total_bytes: Option<u64>,
+    transferred_bytes: u64,
+    started_at: Instant,
     last_reported_at: Option<Instant>,
     notify: ProgressCallback<'a>,
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(what: &'static str, total: Option<u64>, notify: ProgressCallback<'a>) -> Self {
+    pub fn new(label: &'static str, total_bytes: Option<u64>, notify: ProgressCallback<'a>) -> Self {
         Meter {
-            label: what,
-            total: total.filter(|t| *t > 0),
-            done: 0,
-            began: Instant::now(),
+            label,
+            total_bytes: total_bytes.filter(|t| *t > 0),
+            transferred_bytes: 0,
+            started_at: Instant::now(),
             last_reported_at: None,
             notify,
         }
     }
 
-    pub fn add(&mut self, bytes: usize) {
-        self.done += bytes as u64;
-        if self.last_reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+    pub fn add(&mut self, byte_count: usize) {
+        self.transferred_bytes += byte_count as u64;
+        if self.last_reported_at.is_none_or(|reported_at| reported_at.elapsed() >= REPORT_INTERVAL) {
             self.last_reported_at = Some(Instant::now());
-            (self.notify)(progress_text(self.label, self.done, self.total, self.began.elapsed()));
+            (self.notify)(progress_text(
+                self.label,
+                self.transferred_bytes,
+                self.total_bytes,
+                self.started_at.elapsed(),
+            ));
         }
     }
 
     /// Reports that the transfer is complete.
     pub(super) fn end(&self) {
-        (self.notify)(progress_text(self.label, self.done, self.total.map(|_| self.done), self.began.elapsed()));
+        (self.notify)(progress_text(
+            self.label,
+            self.transferred_bytes,
+            self.total_bytes.map(|_| self.transferred_bytes),
+            self.started_at.elapsed(),
+        ));
     }
 }

@@ -11,13 +11,14 @@ use crate::error::Error;
 use crate::fetch::{Connection, ServerAccess};
 use crate::url::Url;
 
-/// How long a connection may have been idle: firewalls drop idle ones without notice.
+/// Longest idle time after which a connection is still reused: firewalls drop idle connections without notice.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(15);
 
 /// Idle connections, at most as many as there were concurrent requests. Dropping the pool closes them.
 #[derive(Debug, Default)]
 pub struct ConnectionPool {
-    idle: Mutex<Vec<(Instant, Connection)>>,
+    /// Each connection with the time at which it became idle.
+    idle_connections: Mutex<Vec<(Instant, Connection)>>,
 }
 
 impl ConnectionPool {
@@ -32,25 +33,26 @@ impl ConnectionPool {
         request: Request<Body>,
         limit: usize,
     ) -> Result<(StatusCode, Bytes), Error> {
-        let connection = match self.take().await {
+        let connection = match self.take_idle_connection().await {
             Some(connection) => connection,
             None => Connection::open(access, url).await?,
         };
         // If one connection is broken, the others probably are, too.
-        let (status, mut answer) = connection.request(url, request).await.inspect_err(|_| self.idle.lock().clear())?;
-        let body = answer.read_to_end(limit).await?;
+        let (status, mut response) =
+            connection.request(url, request).await.inspect_err(|_| self.idle_connections.lock().clear())?;
+        let body = response.read_to_end(limit).await?;
         // After an error status, the server may not have read the whole request, and a new connection may reach a
         // healthier backend.
         if status.is_success() {
-            self.idle.lock().push((Instant::now(), answer.connection));
+            self.idle_connections.lock().push((Instant::now(), response.connection));
         }
         Ok((status, body.into()))
     }
 
-    async fn take(&self) -> Option<Connection> {
+    async fn take_idle_connection(&self) -> Option<Connection> {
         loop {
-            let (since, mut connection) = self.idle.lock().pop()?;
-            if since.elapsed() < MAX_IDLE_TIME && connection.is_ready().await {
+            let (idle_since, mut connection) = self.idle_connections.lock().pop()?;
+            if idle_since.elapsed() < MAX_IDLE_TIME && connection.is_ready().await {
                 return Some(connection);
             }
         }

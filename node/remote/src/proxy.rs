@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 
 use crate::url::Url;
 
-/// Longest answer of a proxy in bytes.
+/// Maximum size of a proxy's response in bytes.
 const MAX_RESPONSE_SIZE: usize = 16 * 1024;
 
 /// The proxy for image servers, if there is one.
@@ -26,22 +26,22 @@ const MAX_RESPONSE_SIZE: usize = 16 * 1024;
 pub struct Proxies {
     proxy: Option<Proxy>,
     /// Names, domains, addresses and networks that are reached directly.
-    ignored: Vec<String>,
+    ignored_hosts: Vec<String>,
 }
 
 impl Proxies {
     pub fn from_config(config: &BTreeMap<String, String>) -> Self {
-        let ignored = cluster::CORE_PROXY_IGNORE_HOSTS.of(config).unwrap_or_default();
-        let ignored = ignored.split(',').map(|host| host.trim().to_ascii_lowercase());
-        let ignored = ignored.filter(|host| !host.is_empty()).collect();
-        Proxies { proxy: cluster::CORE_PROXY_HTTPS.of(config), ignored }
+        let ignored_hosts = cluster::CORE_PROXY_IGNORE_HOSTS.of(config).unwrap_or_default();
+        let ignored_hosts = ignored_hosts.split(',').map(|host| host.trim().to_ascii_lowercase());
+        let ignored_hosts = ignored_hosts.filter(|host| !host.is_empty()).collect();
+        Proxies { proxy: cluster::CORE_PROXY_HTTPS.of(config), ignored_hosts }
     }
 
     /// The proxy for a host; `None` if the host is reached directly.
     pub(super) fn for_host(&self, host: &str) -> Option<&Proxy> {
         let address = host.parse::<IpAddr>().ok();
-        let local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
-        if local || self.ignored.iter().any(|ignored| matches_entry(host, address, ignored)) {
+        let is_local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
+        if is_local || self.ignored_hosts.iter().any(|entry| matches_entry(host, address, entry)) {
             return None;
         }
         self.proxy.as_ref()
@@ -50,14 +50,14 @@ impl Proxies {
 
 /// Whether a host matches an entry of `core.proxy_ignore_hosts`. As in `NO_PROXY`, a domain includes all its
 /// subdomains.
-fn matches_entry(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
-    if ignored == "*" || ignored == host {
+fn matches_entry(host: &str, address: Option<IpAddr>, entry: &str) -> bool {
+    if entry == "*" || entry == host {
         return true;
     }
     match address {
-        Some(address) => ignored.parse::<IpNet>().is_ok_and(|network| network.contains(&address)),
+        Some(address) => entry.parse::<IpNet>().is_ok_and(|network| network.contains(&address)),
         None => {
-            let domain = ignored.trim_start_matches('.');
+            let domain = entry.trim_start_matches('.');
             host == domain || host.strip_suffix(domain).is_some_and(|name| name.ends_with('.'))
         }
     }
@@ -70,17 +70,20 @@ pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let host = url.host();
     let port = url.port();
     let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let login = proxy.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
-    let login = login.unwrap_or_default();
-    stream.write_all(format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{login}\r\n").as_bytes()).await?;
-    let mut answer = Vec::new();
+    let authorization_header =
+        proxy.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
+    let authorization_header = authorization_header.unwrap_or_default();
+    stream
+        .write_all(format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{authorization_header}\r\n").as_bytes())
+        .await?;
+    let mut response = Vec::new();
     // The server sends nothing before the TLS handshake, so none of its bytes are consumed here.
-    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        if answer.len() > MAX_RESPONSE_SIZE || stream.read_buf(&mut answer).await? == 0 {
+    while !response.windows(4).any(|end| end == b"\r\n\r\n") {
+        if response.len() > MAX_RESPONSE_SIZE || stream.read_buf(&mut response).await? == 0 {
             return Err(io::Error::other("the proxy's response is not valid HTTP"));
         }
     }
-    let code = answer.split(u8::is_ascii_whitespace).nth(1).and_then(|code| StatusCode::from_bytes(code).ok());
+    let code = response.split(u8::is_ascii_whitespace).nth(1).and_then(|code| StatusCode::from_bytes(code).ok());
     match code {
         Some(code) if code.is_success() => Ok(stream),
         Some(code) => Err(io::Error::other(format!("the proxy answered {code}"))),
@@ -96,8 +99,11 @@ mod tests {
 
     #[test]
     fn hosts_that_do_not_need_the_proxy() {
-        let proxies = |ignored: &str| {
-            Proxies::from_config(&map(&[("core.proxy_https", "proxy:3128"), ("core.proxy_ignore_hosts", ignored)]))
+        let proxies = |ignored_hosts: &str| {
+            Proxies::from_config(&map(&[
+                ("core.proxy_https", "proxy:3128"),
+                ("core.proxy_ignore_hosts", ignored_hosts),
+            ]))
         };
         let some = proxies("example.org, .lab,192.0.2.0/24,2001:db8::1");
         for direct in

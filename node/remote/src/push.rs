@@ -33,47 +33,48 @@ pub(super) async fn send(
     target: &PushTarget,
     notify: ProgressCallback<'_>,
 ) -> Result<(), Error> {
-    let base = Url::parse(&target.server)?;
-    let url = base.join_below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
+    let base_url = Url::parse(&target.server)?;
+    let url = base_url.join_below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
     let mut request = build_request(image, files).await?;
-    let value = |text: &str| HeaderValue::from_str(text).map_err(|e| Error::refused(&url, e));
+    let header_value = |text: &str| HeaderValue::from_str(text).map_err(|e| Error::refused(&url, e));
     for prefix in ["x-lxd-", "x-incus-"] {
-        let mut set = |name: &str, text: &str| -> Result<(), Error> {
+        let mut set_header = |name: &str, text: &str| -> Result<(), Error> {
             let name = HeaderName::try_from(format!("{prefix}{name}")).map_err(|e| Error::refused(&url, e))?;
-            request.headers_mut().insert(name, value(text)?);
+            request.headers_mut().insert(name, header_value(text)?);
             Ok(())
         };
-        set("fingerprint", image.fingerprint.as_str())?;
-        set("secret", &target.secret)?;
-        set("filename", &image.filename)?;
-        set("type", image.kind.as_str())?;
+        set_header("fingerprint", image.fingerprint.as_str())?;
+        set_header("secret", &target.secret)?;
+        set_header("filename", &image.filename)?;
+        set_header("type", image.kind.as_str())?;
         if let Some(profiles) = &image.profiles {
             let names: Vec<String> =
                 profiles.iter().map(|name| format!("profile={}", percent_encode(name.as_str()))).collect();
-            set("profiles", &names.join("&"))?;
+            set_header("profiles", &names.join("&"))?;
         }
     }
-    notify(format!("Sending the image to {base}"));
-    let (status, answer) = fetcher.send_without_redirects(access, &url, request).await?;
-    let operation = read_operation(status, answer).await?;
+    notify(format!("Sending the image to {base_url}"));
+    let (status, response) = fetcher.send_without_redirects(access, &url, request).await?;
+    let operation = read_operation(status, response).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
     let secret = percent_encode(secret.unwrap_or(&target.secret));
-    let wait = base.join_below(&format!("1.0/operations/{}/wait?secret={secret}", percent_encode(&operation.id)))?;
-    let asked = async {
-        fetcher.get_without_deadline(access, &wait).await?.json::<Envelope<Operation>>(MAX_RESPONSE_SIZE).await
+    let wait_url =
+        base_url.join_below(&format!("1.0/operations/{}/wait?secret={secret}", percent_encode(&operation.id)))?;
+    let wait_request = async {
+        fetcher.get_without_deadline(access, &wait_url).await?.json::<Envelope<Operation>>(MAX_RESPONSE_SIZE).await
     };
-    let late = |_| Error::unreachable(&wait, "it did not confirm the image in time");
-    let ended = tokio::time::timeout(VERIFICATION_TIMEOUT, asked).await.map_err(late)??;
-    match ended.metadata {
+    let timeout_error = |_| Error::unreachable(&wait_url, "it did not confirm the image in time");
+    let envelope = tokio::time::timeout(VERIFICATION_TIMEOUT, wait_request).await.map_err(timeout_error)??;
+    match envelope.metadata {
         Some(operation) if operation.status_code == 200 => Ok(()),
-        Some(operation) => Err(Error::invalid_response(&base, operation.err)),
-        None => Err(Error::invalid_response(&base, ended.error)),
+        Some(operation) => Err(Error::invalid_response(&base_url, operation.err)),
+        None => Err(Error::invalid_response(&base_url, envelope.error)),
     }
 }
 
-async fn read_operation(status: StatusCode, answer: OpenResponse) -> Result<Operation, Error> {
-    let url = answer.url.clone();
-    let envelope: Envelope<Operation> = answer.json(MAX_RESPONSE_SIZE).await?;
+async fn read_operation(status: StatusCode, response: OpenResponse) -> Result<Operation, Error> {
+    let url = response.url.clone();
+    let envelope: Envelope<Operation> = response.json(MAX_RESPONSE_SIZE).await?;
     match envelope.metadata {
         Some(operation) if status == StatusCode::ACCEPTED => Ok(operation),
         Some(_) | None => Err(Error::invalid_response(&url, format!("answered {status}: {}", envelope.error))),
@@ -82,45 +83,52 @@ async fn read_operation(status: StatusCode, answer: OpenResponse) -> Result<Oper
 
 /// Builds the request, whose body streams from the files.
 async fn build_request(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error> {
-    let (meta, meta_size) = open(&files.metadata).await?;
+    let (metadata_stream, metadata_size) = open(&files.metadata).await?;
     let Some(rootfs) = &files.rootfs else {
-        let mut request = Request::post("/").body(Body::from_stream(meta)).map_err(|e| Error::Host(e.to_string()))?;
-        set_content_headers(request.headers_mut(), "application/octet-stream", meta_size)?;
+        let mut request =
+            Request::post("/").body(Body::from_stream(metadata_stream)).map_err(|e| Error::Host(e.to_string()))?;
+        set_content_headers(request.headers_mut(), "application/octet-stream", metadata_size)?;
         return Ok(request);
     };
-    let (root, root_size) = open(rootfs).await?;
+    let (rootfs_stream, rootfs_size) = open(rootfs).await?;
     let boundary = basalt_port::secret::random_secret();
     let name = match image.kind {
         Kind::Container => "rootfs",
         Kind::VirtualMachine => "rootfs.img",
     };
-    let part = |start: &str, name: &str| {
+    let part_header = |separator: &str, name: &str| {
         Bytes::from(format!(
-            "{start}--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\n\
+            "{separator}--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\n\
              Content-Type: application/octet-stream\r\n\r\n"
         ))
     };
-    let first = part("", "metadata");
-    let second = part("\r\n", name);
-    let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
-    let size = (first.len() + second.len() + end.len()) as u64 + meta_size + root_size;
-    let one = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
-    let body = one(first).chain(meta).chain(one(second)).chain(root).chain(one(end));
+    let metadata_header = part_header("", "metadata");
+    let rootfs_header = part_header("\r\n", name);
+    let closing_boundary = Bytes::from(format!("\r\n--{boundary}--\r\n"));
+    let size =
+        (metadata_header.len() + rootfs_header.len() + closing_boundary.len()) as u64 + metadata_size + rootfs_size;
+    let single_chunk = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
+    let body = single_chunk(metadata_header)
+        .chain(metadata_stream)
+        .chain(single_chunk(rootfs_header))
+        .chain(rootfs_stream)
+        .chain(single_chunk(closing_boundary));
     let mut request = Request::post("/").body(Body::from_stream(body)).map_err(|e| Error::Host(e.to_string()))?;
     set_content_headers(request.headers_mut(), &format!("multipart/form-data; boundary={boundary}"), size)?;
     Ok(request)
 }
 
-fn set_content_headers(headers: &mut HeaderMap, kind: &str, length: u64) -> Result<(), Error> {
-    let kind = HeaderValue::from_str(kind).map_err(|e| Error::Host(e.to_string()))?;
-    headers.insert(CONTENT_TYPE, kind);
+fn set_content_headers(headers: &mut HeaderMap, content_type: &str, length: u64) -> Result<(), Error> {
+    let content_type = HeaderValue::from_str(content_type).map_err(|e| Error::Host(e.to_string()))?;
+    headers.insert(CONTENT_TYPE, content_type);
     headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
     Ok(())
 }
 
+/// Returns the content of a file as a stream, and its size in bytes.
 async fn open(path: &std::path::Path) -> Result<(impl Stream<Item = std::io::Result<Bytes>> + use<>, u64), Error> {
-    let failed = |e: std::io::Error| Error::Host(format!("image file: {e}"));
-    let file = tokio::fs::File::open(path).await.map_err(failed)?;
-    let size = file.metadata().await.map_err(failed)?.len();
+    let file_error = |e: std::io::Error| Error::Host(format!("image file: {e}"));
+    let file = tokio::fs::File::open(path).await.map_err(file_error)?;
+    let size = file.metadata().await.map_err(file_error)?.len();
     Ok((ReaderStream::with_capacity(file, 256 << 10), size))
 }

@@ -27,14 +27,14 @@ impl Https for NodeRemotes {
         request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let exchange = async {
             let access = self.access("", &ServerPolicy::default()).await?;
-            let (status, mut answer) =
+            let (status, mut open_response) =
                 self.fetcher.send_without_redirects(&access, &url, request.map(Body::from)).await?;
-            let mut response = Response::new(answer.read_to_end(MAX_RESPONSE_SIZE).await?);
+            let mut response = Response::new(open_response.read_to_end(MAX_RESPONSE_SIZE).await?);
             *response.status_mut() = status;
-            *response.headers_mut() = answer.headers;
+            *response.headers_mut() = open_response.headers;
             Ok(response)
         };
-        let answered = tokio::time::timeout(TIMEOUT, exchange).await;
-        Ok(answered.unwrap_or_else(|_| Err(Error::unreachable(&url, "no answer in time")))?)
+        let result = tokio::time::timeout(TIMEOUT, exchange).await;
+        Ok(result.unwrap_or_else(|_| Err(Error::unreachable(&url, "no answer in time")))?)
     }
 }
