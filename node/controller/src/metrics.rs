@@ -85,7 +85,7 @@ impl NetworkMetrics {
 pub struct RepairMetrics {
     pub missing: IntCounter,
     pub altered: IntCounter,
-    /// Rows with a wrong reference to another row.
+    /// Rows with a missing or unwanted reference to another row.
     pub reference: IntCounter,
     /// Rows that should not exist.
     pub surplus: IntCounter,
