@@ -1,4 +1,4 @@
-//! Access control lists.
+//! Applies the commands that create, change, rename and remove network access control lists.
 
 use std::collections::BTreeMap;
 
@@ -85,10 +85,10 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     check(state, acl)?;
     // An ACL that an earlier release stored with a duplicate rule may keep it.
     if state.feature_level >= LEVEL_9
-        && let Some((rule, first)) = find_duplicate_rule(acl)
+        && let Some((duplicate_position, original_position)) = find_duplicate_rule(acl)
         && old_acl.is_none_or(|old_acl| find_duplicate_rule(old_acl).is_none())
     {
-        return Err(invalid(&rule, format!("is the same rule as {first}")));
+        return Err(invalid(&duplicate_position, format!("is the same rule as {original_position}")));
     }
     if let Some(field) = acl.ovn_only_field()
         && let Some(bridge) = state.find_bridge_with_acl(&id)
@@ -103,33 +103,38 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
 
 /// Returns the positions, such as `ingress[2]`, of the first duplicate rule and of the rule that it repeats.
 fn find_duplicate_rule(acl: &Acl) -> Option<(String, String)> {
-    let in_list = |list: &str, rules: &[Rule]| {
-        let mut seen = BTreeMap::new();
-        let (at, first) = rules.iter().enumerate().find_map(|(at, rule)| Some((at, seen.insert(rule, at)?)))?;
-        Some((format!("{list}[{at}]"), format!("{list}[{first}]")))
+    let find_in_list = |list_name: &str, rules: &[Rule]| {
+        let mut index_by_rule = BTreeMap::new();
+        let (index, original_index) =
+            rules.iter().enumerate().find_map(|(index, rule)| Some((index, index_by_rule.insert(rule, index)?)))?;
+        Some((format!("{list_name}[{index}]"), format!("{list_name}[{original_index}]")))
     };
-    in_list("ingress", &acl.ingress).or_else(|| in_list("egress", &acl.egress))
+    find_in_list("ingress", &acl.ingress).or_else(|| find_in_list("egress", &acl.egress))
 }
 
 /// Checks that every rule is valid, and that the objects that it names exist.
 fn check(state: &ClusterState, acl: &Acl) -> Outcome {
     state.check_has_own_networks(&acl.project, "network ACLs")?;
-    if let Err(wrong) = keys::validate(keys::acl::TABLE, &acl.config, state.feature_level)
-        && let Some(first) = wrong.into_iter().next()
+    if let Err(errors) = keys::validate(keys::acl::TABLE, &acl.config, state.feature_level)
+        && let Some(first_error) = errors.into_iter().next()
     {
-        return Err(invalid(&format!("config.{}", first.key), first.why));
+        return Err(invalid(&format!("config.{}", first_error.key), first_error.why));
     }
-    let rules = acl.ingress.iter().enumerate().map(|(at, rule)| (Direction::Ingress, at, rule));
-    let rules = rules.chain(acl.egress.iter().enumerate().map(|(at, rule)| (Direction::Egress, at, rule)));
-    for (direction, at, rule) in rules {
-        let list = match direction {
+    let rules = acl.ingress.iter().enumerate().map(|(index, rule)| (Direction::Ingress, index, rule));
+    let rules = rules.chain(acl.egress.iter().enumerate().map(|(index, rule)| (Direction::Egress, index, rule)));
+    for (direction, index, rule) in rules {
+        let list_name = match direction {
             Direction::Ingress => "ingress",
             Direction::Egress => "egress",
         };
-        let terms = parse_rule(rule, direction).map_err(|e| invalid(&format!("{list}[{at}].{}", e.key), e.why))?;
-        let sides = [("source", terms.sources), ("destination", terms.destinations)];
-        for (side, subject) in sides.into_iter().flat_map(|(side, all)| all.into_iter().map(move |s| (side, s))) {
-            check_subject_exists(state, acl, &subject).map_err(|why| invalid(&format!("{list}[{at}].{side}"), why))?;
+        let parsed_rule =
+            parse_rule(rule, direction).map_err(|e| invalid(&format!("{list_name}[{index}].{}", e.key), e.why))?;
+        let sides = [("source", parsed_rule.sources), ("destination", parsed_rule.destinations)];
+        for (side, subject) in
+            sides.into_iter().flat_map(|(side, subjects)| subjects.into_iter().map(move |s| (side, s)))
+        {
+            check_subject_exists(state, acl, &subject)
+                .map_err(|why| invalid(&format!("{list_name}[{index}].{side}"), why))?;
         }
     }
     Ok(())

@@ -1,5 +1,7 @@
-//! Addresses of interfaces. Those on logical networks and on bridges that span the cluster are stored next to the
-//! instances, and released with them.
+//! Assignment of IP addresses to the network interfaces of instances. Addresses on logical networks and on bridges that
+//! span the cluster are stored in the cluster state, and released together with their instance.
+//! \n A `Port` is an interface together with its network. A fixed address is one that the user configured;
+//! `Port::fixed` holds the fixed IPv4 and IPv6 addresses, in that order.
 
 pub(super) mod span;
 
@@ -18,6 +20,7 @@ use crate::network::port::{self, Port};
 use crate::network::{NicAddress, check, subnet};
 use crate::{ClusterState, InstanceId, InstanceName, NetworkKey, ProjectName, Rejected};
 
+/// Identifies a network interface: the instance's id and the device name.
 type InterfaceKey = (InstanceId, String);
 
 /// Updates the addresses of an instance to match its new interfaces: reserves addresses that users fixed, releases
@@ -41,7 +44,7 @@ pub(super) fn update_for_instance(state: &mut ClusterState, instance: &Instance)
             let holder = state.address_holders.get(&(address.network.clone(), ip));
             if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
                 check_free(state, &address.network, ip, &interface)
-                    .map_err(|taken| taken.into_refusal(instance, &field))?;
+                    .map_err(|conflict| conflict.into_refusal(instance, &field))?;
             }
             let duplicate = addresses
                 .iter()
@@ -86,13 +89,15 @@ fn address_field(port: &Port<'_>, ip: IpAddr) -> String {
 /// Returns the addresses of the interface after a change: the fixed ones, or else its current ones if they still fit.
 fn addresses_to_keep(port: &Port<'_>) -> NicAddress {
     let network = port.network;
-    let current = port.address.filter(|a| network.has_id(&a.network));
+    let current_address = port.address.filter(|a| network.has_id(&a.network));
     let subnet4 = if port.filter.no_ipv4 { None } else { network.subnet4() };
     let ipv4 = subnet4.and_then(|subnet| {
-        port.fixed.0.or_else(|| current?.ipv4.filter(|ip| subnet::is_usable4(network, subnet, *ip)))
+        port.fixed.0.or_else(|| current_address?.ipv4.filter(|ip| subnet::is_usable4(network, subnet, *ip)))
     });
     let ipv6 = network.subnet6().and_then(|subnet| {
-        port.fixed.1.or_else(|| current?.ipv6.filter(|ip| !network.spans_cluster() && subnet::is_usable6(subnet, *ip)))
+        port.fixed
+            .1
+            .or_else(|| current_address?.ipv6.filter(|ip| !network.spans_cluster() && subnet::is_usable6(subnet, *ip)))
     });
     NicAddress { network: network.id(), ipv4, ipv6 }
 }
@@ -101,17 +106,18 @@ fn addresses_to_keep(port: &Port<'_>) -> NicAddress {
 struct AddressConflict {
     ip: IpAddr,
     device: String,
-    /// `None` if the instance is gone, which the invariants exclude.
+    /// Project and name of the instance that has the address. `None` if the instance does not exist, which the
+    /// invariants rule out.
     instance: Option<(ProjectName, InstanceName)>,
 }
 
 impl AddressConflict {
-    /// Returns the refusal for `other`, which wanted the address. Users of one project must not learn the names of
-    /// instances in another.
-    fn into_refusal(self, other: &Instance, field: &str) -> Rejected {
+    /// Returns the refusal for `requester`, the instance that wanted the address. Users of one project must not learn
+    /// the names of instances in another.
+    fn into_refusal(self, requester: &Instance, field: &str) -> Rejected {
         let AddressConflict { ip, device, instance } = self;
         match instance {
-            Some((project, name)) if project == other.project => {
+            Some((project, name)) if project == requester.project => {
                 invalid(field, format!("{ip} is taken by device {device} of instance {name}"))
             }
             Some(_) | None => Rejected::Taken(format!("{field}: another interface on the network has {ip}")),
@@ -153,27 +159,28 @@ fn release_address(state: &mut ClusterState, holder: &InterfaceKey) {
 
 /// Releases all addresses of an instance.
 pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
-    let next = InstanceId(Uuid::from_u128(id.0.as_u128().saturating_add(1)));
-    let rows = state.addresses.range((id, String::new())..=(next, String::new()));
-    let held: Vec<InterfaceKey> = rows.map(|(holder, _)| holder.clone()).filter(|(of, _)| *of == id).collect();
-    for holder in held {
+    let next_id = InstanceId(Uuid::from_u128(id.0.as_u128().saturating_add(1)));
+    let rows = state.addresses.range((id, String::new())..=(next_id, String::new()));
+    let interfaces: Vec<InterfaceKey> =
+        rows.map(|(holder, _)| holder.clone()).filter(|(instance_id, _)| *instance_id == id).collect();
+    for holder in interfaces {
         release_address(state, &holder);
     }
 }
 
 /// Assigns the addresses that the network controller chose for interfaces.
-pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outcome {
+pub(super) fn allocate(state: &mut ClusterState, allocations: &[Allocation]) -> Outcome {
     let mut first_error = None;
-    let mut any_assigned = false;
+    let mut has_assigned_any = false;
     let mut last_assigned: BTreeMap<NetworkKey, Ipv4Addr> = BTreeMap::new();
-    for allocation in chosen {
+    for allocation in allocations {
         match validate_allocation(state, allocation) {
             Err(why) => first_error = first_error.or(Some(why)),
-            Ok((address, fixed)) => {
-                any_assigned = true;
+            Ok((address, is_fixed)) => {
+                has_assigned_any = true;
                 let holder = (allocation.instance, allocation.device.clone());
                 release_address(state, &holder);
-                if let (Some(ip), false) = (address.ipv4, fixed) {
+                if let (Some(ip), false) = (address.ipv4, is_fixed) {
                     last_assigned.insert(allocation.network.clone(), ip);
                 }
                 if address.ipv4.is_some() || address.ipv6.is_some() {
@@ -184,7 +191,7 @@ pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outco
     }
     store_addresses(state, Vec::new(), last_assigned);
     match first_error {
-        Some(why) if !any_assigned => Err(why),
+        Some(why) if !has_assigned_any => Err(why),
         Some(_) | None => Ok(()),
     }
 }
@@ -204,27 +211,28 @@ fn validate_allocation(state: &ClusterState, allocation: &Allocation) -> Result<
     };
     check_fits(port, allocation.ipv4, allocation.ipv6)?;
     let address = NicAddress { network: allocation.network.clone(), ipv4: allocation.ipv4, ipv6: allocation.ipv6 };
-    let own = (allocation.instance, allocation.device.clone());
+    let interface = (allocation.instance, allocation.device.clone());
     for ip in address.addresses() {
-        check_free(state, &allocation.network, ip, &own).map_err(|_| Rejected::Stale(format!("{ip} is taken")))?;
+        check_free(state, &allocation.network, ip, &interface)
+            .map_err(|_| Rejected::Stale(format!("{ip} is taken")))?;
     }
     Ok((address, port.fixed.0.is_some()))
 }
 
 /// Checks that the addresses are in the subnets of the network, and are the ones that the user fixed, if any.
 fn check_fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Outcome {
-    let stale = |ip: IpAddr| Rejected::Stale(format!("{ip} does not fit device {} any more", port.device));
+    let stale_error = |ip: IpAddr| Rejected::Stale(format!("{ip} does not fit device {} any more", port.device));
     let network = port.network;
     if let Some(ip) = ipv4 {
-        let good = network.subnet4().is_some_and(|subnet| subnet::is_usable4(network, subnet, ip));
-        if !good || port.fixed.0.is_some_and(|fixed| fixed != ip) {
-            return Err(stale(ip.into()));
+        let is_usable = network.subnet4().is_some_and(|subnet| subnet::is_usable4(network, subnet, ip));
+        if !is_usable || port.fixed.0.is_some_and(|fixed| fixed != ip) {
+            return Err(stale_error(ip.into()));
         }
     }
     if let Some(ip) = ipv6 {
-        let good = network.subnet6().is_some_and(|subnet| subnet::is_usable6(subnet, ip));
-        if !good || port.fixed.1.is_some_and(|fixed| fixed != ip) {
-            return Err(stale(ip.into()));
+        let is_usable = network.subnet6().is_some_and(|subnet| subnet::is_usable6(subnet, ip));
+        if !is_usable || port.fixed.1.is_some_and(|fixed| fixed != ip) {
+            return Err(stale_error(ip.into()));
         }
     }
     let lacks_fixed_address = (port.fixed.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
@@ -267,17 +275,17 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
     for ((id, device), address) in state.addresses.iter() {
         let instance = state.instances.get(id);
         let ports = instance.map(|i| port::addressed_ports_of(state, i)).unwrap_or_default();
-        let fits = ports.iter().any(|p| {
-            let v4 = p.network.subnet4();
-            let v6 = p.network.subnet6();
+        let is_valid = ports.iter().any(|p| {
+            let subnet4 = p.network.subnet4();
+            let subnet6 = p.network.subnet6();
             p.device == *device
                 && p.network.has_id(&address.network)
-                && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::is_usable4(p.network, net, ip)))
-                && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| subnet::is_usable6(net, ip)))
+                && address.ipv4.is_none_or(|ip| subnet4.is_some_and(|net| subnet::is_usable4(p.network, net, ip)))
+                && address.ipv6.is_none_or(|ip| subnet6.is_some_and(|net| subnet::is_usable6(net, ip)))
                 && p.fixed.0.is_none_or(|ip| address.ipv4 == Some(ip))
                 && p.fixed.1.is_none_or(|ip| address.ipv6 == Some(ip))
         });
-        if !fits {
+        if !is_valid {
             violations.push(format!("device {device} of {id} holds an address that it has no use for"));
         }
         for ip in address.addresses() {

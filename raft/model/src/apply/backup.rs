@@ -1,4 +1,5 @@
-//! Backups of instances and storage volumes.
+//! Applies the commands for backups of instances and storage volumes. A backup is a hidden snapshot on the volume's
+//! owner.
 
 use std::collections::BTreeSet;
 
@@ -61,6 +62,7 @@ impl Change for BackupCommand {
     }
 }
 
+/// Whether the backup reserves its name, so that no other backup of the volume can use it.
 fn holds_name(backup: &Backup) -> bool {
     backup.stage.holds_name()
 }
@@ -74,12 +76,14 @@ fn check_name_free(state: &ClusterState, volume: VolumeId, name: &BackupName) ->
 }
 
 fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
-    let BackupCommand::Create { volume, id, name, options, at, expires_at } = command else { return Ok(()) };
+    let BackupCommand::Create { volume, id, name, options, at: created_at, expires_at } = command else {
+        return Ok(());
+    };
     let volume = *volume;
     let id = *id;
-    if let Some(same) = state.backups.get(&(volume, id)) {
+    if let Some(existing_backup) = state.backups.get(&(volume, id)) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == *at { Ok(()) } else { Err(already_exists("backup id", id)) };
+        return if existing_backup.created_at == *created_at { Ok(()) } else { Err(already_exists("backup id", id)) };
     }
     if state.snapshot_tombstones.contains_key(&id) {
         return Err(Rejected::Stale(format!("backup {id} was created before, and is deleted")));
@@ -91,14 +95,17 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
             let (volume, id) = part.key();
             let name = BackupName::new(id.to_string()).map_err(|error| invalid("name", error.why))?;
             let options = Options { with_volumes: false, optimized: false, ..*options };
-            create(state, &BackupCommand::Create { volume, id, name, options, at: *at, expires_at: *expires_at })
+            create(
+                state,
+                &BackupCommand::Create { volume, id, name, options, at: *created_at, expires_at: *expires_at },
+            )
         })?;
     }
     let backup = Backup {
         id,
         volume,
         name: name.clone(),
-        created_at: *at,
+        created_at: *created_at,
         expires_at: *expires_at,
         options: *options,
         subject,
@@ -111,23 +118,23 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
 /// Returns the current configuration of the instance or custom volume, or refuses if it cannot be backed up now.
 fn capture_subject(state: &ClusterState, volume: VolumeId) -> Result<Subject, Rejected> {
     if !state.instances.contains_key(&InstanceId(volume.0)) {
-        let found = find_available_volume(state, volume)?;
-        return Ok(Subject::Volume { description: found.description, config: found.config });
+        let custom_volume = find_available_volume(state, volume)?;
+        return Ok(Subject::Volume { description: custom_volume.description, config: custom_volume.config });
     }
-    let found = find_active_instance(state, InstanceId(volume.0))?;
-    if !found.has_root_volume() {
-        return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
+    let instance = find_active_instance(state, InstanceId(volume.0))?;
+    if !instance.has_root_volume() {
+        return Err(Rejected::Busy(format!("instance {} has no root file system yet", instance.name)));
     }
-    match found.pending_restore() {
-        Some(_) => Err(Rejected::Busy(format!("instance {} is being restored", found.name))),
-        None => Ok(Subject::Instance(Box::new(found.spec))),
+    match instance.pending_restore() {
+        Some(_) => Err(Rejected::Busy(format!("instance {} is being restored", instance.name))),
+        None => Ok(Subject::Instance(Box::new(instance.spec))),
     }
 }
 
 fn rename(state: &mut ClusterState, key: Key, name: &BackupName) -> Outcome {
-    let found = state.backups.get(&key).filter(|backup| backup.is_ready());
-    let found = found.ok_or_else(|| not_found("backup", key.1))?;
-    if found.name != *name {
+    let ready_backup = state.backups.get(&key).filter(|backup| backup.is_ready());
+    let old_backup = ready_backup.ok_or_else(|| not_found("backup", key.1))?;
+    if old_backup.name != *name {
         check_name_free(state, key.0, name)?;
     }
     if let Some(backup) = state.backups.get_mut(&key) {
@@ -145,8 +152,8 @@ fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     Ok(())
 }
 
-/// Marks all backups of a volume for deletion, because it has moved or is about to be replaced, which does not preserve
-/// their snapshots. The owner removes any remaining data.
+/// Marks all backups of a volume for deletion. A move or a replacement of the volume does not preserve the snapshots
+/// that they consist of. The owner removes any remaining data.
 pub(super) fn delete_all(state: &mut ClusterState, volume: VolumeId) {
     for id in backup_ids(state, volume) {
         if let Some(backup) = state.backups.get_mut(&(volume, id)) {
@@ -155,12 +162,13 @@ pub(super) fn delete_all(state: &mut ClusterState, volume: VolumeId) {
     }
 }
 
-/// Drops the backup records and series of a deleted volume. Backups that are stored in backup targets remain.
+/// Drops the backup records of a deleted volume, and its series (its backup state for each backup target). Backups that
+/// are stored in backup targets remain.
 pub(super) fn remove_all_records(state: &mut ClusterState, volume: VolumeId) {
     for id in backup_ids(state, volume) {
         state.backups.remove(&(volume, id));
     }
-    state.series.retain(|(of, _), _| *of != volume);
+    state.series.retain(|(series_volume, _), _| *series_volume != volume);
 }
 
 fn backup_ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {

@@ -1,4 +1,5 @@
-//! Backup targets, and the backups in transit to them.
+//! Applies the commands for backup targets, and for the backups that are sent to them. A series tracks the backups of
+//! one volume to one target.
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
@@ -36,16 +37,17 @@ impl Change for BackupTargetCommand {
                 Ok(())
             }
             BackupTargetCommand::Verified { backup_target, verified, series } => {
-                let found =
+                let target =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(OBJECT_TYPE, backup_target))?;
-                found.verified = Some(verified.clone());
-                let known =
-                    state.series.iter().find(|((_, of), known)| of == backup_target && Some(known.id) == *series);
-                let key = known.map(|(key, _)| key.clone());
-                if let Some(known) = key.and_then(|key| state.series.get_mut(&key)) {
-                    known.trial = Some(verified.clone());
+                target.verified = Some(verified.clone());
+                let entry = state.series.iter().find(|((_, target_name), candidate)| {
+                    target_name == backup_target && Some(candidate.id) == *series
+                });
+                let key = entry.map(|(key, _)| key.clone());
+                if let Some(verified_series) = key.and_then(|key| state.series.get_mut(&key)) {
+                    verified_series.trial = Some(verified.clone());
                     if verified.failed.is_none() {
-                        known.verified_at = Some(verified.at);
+                        verified_series.verified_at = Some(verified.at);
                     }
                 }
                 Ok(())
@@ -97,7 +99,7 @@ fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -
         return Err(not_found("member", owner));
     }
     backup_target::check(backup_target, state.feature_level)
-        .map_err(|wrong| invalid(&format!("config.{}", wrong.key), wrong.why))?;
+        .map_err(|error| invalid(&format!("config.{}", error.key), error.why))?;
     let verified = old_target.and_then(|old_target| old_target.verified.clone());
     state
         .backup_targets
@@ -112,19 +114,19 @@ fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
     if let Some(user) = state.backup_target_users(name).into_iter().next() {
         return Err(Rejected::Busy(format!("{OBJECT_TYPE} {name} is used by {user}")));
     }
-    let running: Vec<(VolumeId, SnapshotId)> = state
+    let running_backups: Vec<(VolumeId, SnapshotId)> = state
         .series
         .iter()
-        .filter(|((_, of), _)| of == name)
-        .filter_map(|((v, _), s)| Some((*v, s.current?)))
+        .filter(|((_, target_name), _)| target_name == name)
+        .filter_map(|((volume, _), series)| Some((*volume, series.current?)))
         .collect();
-    running.into_iter().for_each(|key| request_snapshot_deletion(state, key));
-    state.series.retain(|(_, of), _| of != name);
+    running_backups.into_iter().for_each(|key| request_snapshot_deletion(state, key));
+    state.series.retain(|(_, target_name), _| target_name != name);
     state.backup_targets.remove(name);
     Ok(())
 }
 
-fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> Outcome {
+fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timestamp) -> Outcome {
     let (volume, backup_target) = &key;
     if !state.backup_targets.contains_key(backup_target) {
         return Err(not_found(OBJECT_TYPE, backup_target));
@@ -142,7 +144,8 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> O
     // The id makes the name unique.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
     let options = Options { alone: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
-    let create = BackupCommand::Create { volume: *volume, id, name, options, at, expires_at: Timestamp::NEVER };
+    let create =
+        BackupCommand::Create { volume: *volume, id, name, options, at: started_at, expires_at: Timestamp::NEVER };
     create.apply(state)?;
     let series = series.unwrap_or_else(|| Series::new(*volume));
     state.series.insert(key, Series { current: Some(id), ..series });
@@ -171,13 +174,13 @@ fn request_snapshot_deletion(state: &mut ClusterState, key: (VolumeId, SnapshotI
 
 /// Transfers the backup series of a volume to its replacement, so that later backups continue them.
 pub(super) fn transfer_series(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
-    let moved: Vec<(Key, Series)> = state
+    let moved_series: Vec<(Key, Series)> = state
         .series
         .iter()
-        .filter(|((of, _), _)| *of == from)
+        .filter(|((volume, _), _)| *volume == from)
         .map(|(key, series)| (key.clone(), series.clone()))
         .collect();
-    for (key, series) in moved {
+    for (key, series) in moved_series {
         state.series.remove(&key);
         if let Some(current) = series.current {
             request_snapshot_deletion(state, (from, current));

@@ -1,4 +1,4 @@
-//! The commands of a [`Rotation`].
+//! Applies the commands that replace the cluster's certificate authority; see [`Rotation`].
 
 use std::collections::BTreeMap;
 
@@ -21,8 +21,10 @@ pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &P
     let Some(rotation) = &mut state.secrets.rotation else {
         return Err(Rejected::Stale("the cluster's CA is not being replaced".into()));
     };
-    let is_late = |known: &Progress| known.fingerprint == progress.fingerprint && known.stage > progress.stage;
-    if !rotation.members.get(&id).is_some_and(is_late) {
+    let is_further_along = |recorded_progress: &Progress| {
+        recorded_progress.fingerprint == progress.fingerprint && recorded_progress.stage > progress.stage
+    };
+    if !rotation.members.get(&id).is_some_and(is_further_along) {
         rotation.members.insert(id, progress.clone());
     }
     if rotation.common_stage(state.members.keys()) == Some(Stage::Retired) {
@@ -55,11 +57,12 @@ impl ClusterState {
         }
     }
 
-    /// Whether a member presents this certificate. During a rotation, it has two.
+    /// Whether a member presents this certificate. During a rotation, a member has two certificates.
     pub fn is_certificate_of(&self, id: NodeId, fingerprint: &str) -> bool {
         let Some(member) = self.members.get(&id) else { return false };
-        let next = self.secrets.rotation.as_ref().and_then(|rotation| rotation.members.get(&id));
-        member.certificate.as_str() == fingerprint || next.is_some_and(|next| next.fingerprint.as_str() == fingerprint)
+        let progress = self.secrets.rotation.as_ref().and_then(|rotation| rotation.members.get(&id));
+        member.certificate.as_str() == fingerprint
+            || progress.is_some_and(|progress| progress.fingerprint.as_str() == fingerprint)
     }
 
     /// Returns the member that presents this certificate.

@@ -1,4 +1,4 @@
-//! The cluster as a whole.
+//! Applies cluster-wide commands: initialisation, server configuration, certificates and the feature level.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ impl Change for ClusterCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             ClusterCommand::Init(init) => initialise(state, init),
-            ClusterCommand::SetConfig { set, expect } => {
+            ClusterCommand::SetConfig { set: changes, expect } => {
                 check_generation("server configuration", *expect, state.config_generation)?;
-                check_northbound_kept(state, set)?;
-                for (key, value) in set {
+                check_northbound_kept(state, changes)?;
+                for (key, value) in changes {
                     match value {
                         Some(value) => state.config.insert(key.clone(), value.clone()),
                         None => state.config.remove(key),
@@ -46,8 +46,8 @@ impl Change for ClusterCommand {
                 super::ca_rotation::record_progress(state, *member, progress)
             }
             ClusterCommand::RaiseFeatureLevel { level } => {
-                let lagging = state.members.values().find(|m| m.announced.feature_level < *level);
-                match lagging {
+                let lagging_member = state.members.values().find(|m| m.announced.feature_level < *level);
+                match lagging_member {
                     Some(member) => Err(Rejected::Busy(format!(
                         "member {} only understands feature level {}",
                         member.name, member.announced.feature_level
@@ -83,8 +83,8 @@ impl Change for ClusterCommand {
 }
 
 /// Refuses to unset the northbound database while there are logical networks, because they are stored in it.
-fn check_northbound_kept(state: &ClusterState, set: &BTreeMap<String, Option<String>>) -> Outcome {
-    let is_unset = set.get(NORTHBOUND_KEY).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
+fn check_northbound_kept(state: &ClusterState, changes: &BTreeMap<String, Option<String>>) -> Outcome {
+    let is_unset = changes.get(NORTHBOUND_KEY).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
     match state.networks.values().find(|n| is_unset && n.kind == NetworkKind::Ovn) {
         Some(network) => Err(invalid(NORTHBOUND_KEY, format!("is needed by network {}", network.name))),
         None => Ok(()),

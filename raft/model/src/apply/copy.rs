@@ -18,29 +18,34 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
         return Err(Rejected::Busy(format!("instance {} {work}", source.name)));
     }
     let find_ready_snapshot = |id: &SnapshotId| {
-        let found = state.snapshots.get(&(source.id, *id)).filter(|s| s.is_ready());
-        found.ok_or_else(|| not_found("snapshot", id))
+        let snapshot = state.snapshots.get(&(source.id, *id)).filter(|s| s.is_ready());
+        snapshot.ok_or_else(|| not_found("snapshot", id))
     };
-    if let Some(point) = &copy.point {
-        find_ready_snapshot(point)?;
+    if let Some(source_snapshot) = &copy.point {
+        find_ready_snapshot(source_snapshot)?;
     }
-    let mut incoming: Vec<Snapshot> = Vec::new();
-    for (old, new) in &copy.snapshots {
-        let found = find_ready_snapshot(old)?;
-        if incoming.iter().any(|s| s.id == *new || s.name == found.name) {
-            return Err(invalid("source.snapshots", format!("{new} comes twice")));
+    let mut incoming_snapshots: Vec<Snapshot> = Vec::new();
+    for (source_id, target_id) in &copy.snapshots {
+        let snapshot = find_ready_snapshot(source_id)?;
+        if incoming_snapshots.iter().any(|s| s.id == *target_id || s.name == snapshot.name) {
+            return Err(invalid("source.snapshots", format!("{target_id} comes twice")));
         }
-        incoming.push(Snapshot { id: *new, volume: instance.id.into(), stage: Stage::Receiving, ..found.clone() });
+        incoming_snapshots.push(Snapshot {
+            id: *target_id,
+            volume: instance.id.into(),
+            stage: Stage::Receiving,
+            ..snapshot.clone()
+        });
     }
-    Ok(incoming)
+    Ok(incoming_snapshots)
 }
 
-/// Registers a new instance. If it is a copy, its source is protected from now on.
-pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming: Vec<Snapshot>) {
+/// Records the incoming snapshots of a new instance. If the instance is a copy, also protects its source from removal.
+pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming_snapshots: Vec<Snapshot>) {
     if let Origin::Copy(copy) = &new_instance.spec.origin {
         state.copies.insert(new_instance.id, copy.source);
     }
-    for snapshot in incoming {
+    for snapshot in incoming_snapshots {
         state.snapshots.insert((new_instance.id, snapshot.id), snapshot);
     }
 }

@@ -11,12 +11,16 @@ pub(super) fn check_not_being_copied(
     snapshot: Option<SnapshotId>,
 ) -> Outcome {
     let id = id.into();
-    let roots = state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
-        let target = state.instances.get(target)?;
-        Some((Volume::root(state, target), CopyOf::from(target.copy_source()?)))
-    });
-    let custom = state.copies_of(id).map(|(target, copy)| (Volume::custom(state, target), copy.clone()));
-    match roots.chain(custom).find(|(_, copy)| snapshot.is_none_or(|snapshot| copy.reads_snapshot(snapshot))) {
+    let root_copies =
+        state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
+            let target = state.instances.get(target)?;
+            Some((Volume::root(state, target), CopyOf::from(target.copy_source()?)))
+        });
+    let custom_copies = state.copies_of(id).map(|(target, copy)| (Volume::custom(state, target), copy.clone()));
+    match root_copies
+        .chain(custom_copies)
+        .find(|(_, copy)| snapshot.is_none_or(|snapshot| copy.reads_snapshot(snapshot)))
+    {
         Some((target, _)) => {
             Err(Rejected::Busy(format!("it is being copied to {target}: wait until that is done, or delete the copy")))
         }

@@ -13,9 +13,9 @@ use crate::{ClusterState, Epoch, Generation, Rejected, VolumeId};
 /// Whether an earlier attempt of the same command has already created the instance. The proposer retries when it does
 /// not know the outcome. Refuses if the id or the name is taken, or if the project does not exist.
 fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected> {
-    if let Some(same) = state.instances.get(&instance.id) {
+    if let Some(existing_instance) = state.instances.get(&instance.id) {
         // The instance may have been renamed since, so only fields that never change show that it is the same.
-        return if same.project == instance.project && same.created_at == instance.created_at {
+        return if existing_instance.project == instance.project && existing_instance.created_at == instance.created_at {
             Ok(true)
         } else {
             Err(already_exists("instance id", instance.id))
@@ -44,7 +44,7 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     if instance.spec.origin == Origin::External {
         return Err(invalid("source", "an instance from elsewhere is imported, not created"));
     }
-    let incoming = snapshots_to_copy(state, instance)?;
+    let incoming_snapshots = snapshots_to_copy(state, instance)?;
     match &instance.target {
         Target::Any => {}
         Target::Member(name) if state.members.values().any(|m| m.name == *name) => {}
@@ -52,7 +52,11 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
         Target::Group(name) if state.groups.contains_key(name) => {}
         Target::Group(name) => return Err(not_found("cluster group", name)),
     }
-    store_instance(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, incoming)
+    store_instance(
+        state,
+        Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() },
+        incoming_snapshots,
+    )
 }
 
 /// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
@@ -69,8 +73,8 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
             return Err(Rejected::Stale("an imported instance has a home, and its epoch is at least 1".into()));
         }
     }
-    let incoming = imported_snapshots(state, instance, snapshots)?;
-    store_instance(state, instance.clone(), incoming)?;
+    let incoming_snapshots = imported_snapshots(state, instance, snapshots)?;
+    store_instance(state, instance.clone(), incoming_snapshots)?;
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
@@ -88,7 +92,7 @@ pub(super) fn imported_snapshots(
 ) -> Result<Vec<Snapshot>, Rejected> {
     let mut ids = BTreeSet::new();
     let mut names = BTreeSet::new();
-    let mut incoming = Vec::new();
+    let mut incoming_snapshots = Vec::new();
     for snapshot in snapshots {
         if snapshot.instance() != instance.id || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another instance", snapshot.name)));
@@ -96,13 +100,13 @@ pub(super) fn imported_snapshots(
         if state.snapshot_tombstones.contains_key(&snapshot.id) {
             return Err(already_exists("snapshot id", snapshot.id));
         }
-        incoming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
+        incoming_snapshots.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
-    Ok(incoming)
+    Ok(incoming_snapshots)
 }
 
 /// Stores a new instance with its given placement, and the snapshots that arrive with its content.
-fn store_instance(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) -> Outcome {
+fn store_instance(state: &mut ClusterState, instance: Instance, incoming_snapshots: Vec<Snapshot>) -> Outcome {
     check_spec(state, &instance.project, &instance.spec)?;
     let new_instance = Instance {
         pending: PendingWork::default(),
@@ -117,7 +121,7 @@ fn store_instance(state: &mut ClusterState, instance: Instance, incoming: Vec<Sn
     };
     super::volume::check_usable(state, &new_instance, new_instance.run.intent == Intent::Running)?;
     super::address::update_for_instance(state, &new_instance)?;
-    super::copy::begin(state, &new_instance, incoming);
+    super::copy::begin(state, &new_instance, incoming_snapshots);
     if let Origin::Image(fingerprint) = &new_instance.spec.origin {
         super::image::record_use(state, &new_instance.project, fingerprint, new_instance.created_at);
     }

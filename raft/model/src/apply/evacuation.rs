@@ -1,4 +1,5 @@
-//! Steps of evacuations. The leader plans them; apply only checks that they match the state that they were planned for.
+//! Applies the steps of evacuations. The leader plans the steps; apply only checks that they match the state that they
+//! were planned for. An order is a user's request to evacuate or restore a member.
 
 use super::evacuation_mark::update_evacuation_mark;
 use super::lookup::{find_active_instance, find_instance_mut};
@@ -11,21 +12,26 @@ use crate::member::{Duty, PlannedMembers};
 use crate::{ClusterState, InstanceId, NodeId, Rejected, Timestamp};
 
 /// Records an order to evacuate or restore a member. It replaces any unfinished order.
-pub(super) fn set_order(state: &mut ClusterState, id: NodeId, order: Order, planned: &PlannedMembers) -> Outcome {
+pub(super) fn set_order(
+    state: &mut ClusterState,
+    id: NodeId,
+    order: Order,
+    planned_members: &PlannedMembers,
+) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
     member.duty = match order.task {
         Task::Evacuate(_) => Duty::Evacuated,
         Task::Restore => Duty::Active,
     };
     member.order = Some(order);
-    member.planned.clone_from(planned);
+    member.planned.clone_from(planned_members);
     Ok(())
 }
 
-/// Clears the completed order, which is identified by its time `at`.
-pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, at: Timestamp) -> Outcome {
+/// Clears the completed order, which is identified by its time `ordered_at`.
+pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, ordered_at: Timestamp) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
-    if member.order.is_some_and(|order| order.at == at) {
+    if member.order.is_some_and(|order| order.at == ordered_at) {
         member.order = None;
         member.planned.clear();
     }
@@ -41,9 +47,11 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     }
     // A former leader that does not know of a later order must not start an evacuation.
-    let is_current_order = |at: Timestamp| state.members.values().any(|m| m.order.is_some_and(|order| order.at == at));
-    let begins = step.to.as_ref().filter(|to| step.expect.as_ref().is_none_or(|before| before.order != to.order));
-    if begins.is_some_and(|to| !is_current_order(to.order)) {
+    let is_current_order =
+        |ordered_at: Timestamp| state.members.values().any(|m| m.order.is_some_and(|order| order.at == ordered_at));
+    let new_evacuation =
+        step.to.as_ref().filter(|next| step.expect.as_ref().is_none_or(|previous| previous.order != next.order));
+    if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.order)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
     // `set_run` can refuse, so it must precede all other changes.

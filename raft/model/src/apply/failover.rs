@@ -1,4 +1,7 @@
-//! Instances that other members take over from a lost one.
+//! Applies the commands of failover, in which another member takes over the instances of a lost member.
+//! \n A `Round` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
+//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is that of the data that a lost
+//! owner still holds.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +29,11 @@ impl Change for FailoverCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             FailoverCommand::Begin { round, lease_ms } => begin_round(state, *round, *lease_ms),
-            FailoverCommand::Guard { id, epoch, on } => {
-                find_at_epoch(state, *id, *epoch)?.pending.guarded = on.then_some(*epoch);
+            FailoverCommand::Guard { id, epoch, on: is_guarded } => {
+                find_at_epoch(state, *id, *epoch)?.pending.guarded = is_guarded.then_some(*epoch);
                 Ok(())
             }
-            FailoverCommand::Fence { node, at, planned } => fence(state, *node, *at, planned),
+            FailoverCommand::Fence { node, at, planned: planned_members } => fence(state, *node, *at, planned_members),
             FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, *id, *epoch, *to, *round),
             FailoverCommand::Complete { id, target_epoch, snapshots, at } => {
                 complete_takeover(state, *id, *target_epoch, snapshots, *at)
@@ -39,7 +42,8 @@ impl Change for FailoverCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        let is_planned = matches!(self, FailoverCommand::Fence { planned, .. } if !planned.is_empty());
+        let is_planned =
+            matches!(self, FailoverCommand::Fence { planned: planned_members, .. } if !planned_members.is_empty());
         if is_planned { LEVEL_11 } else { LEVEL_9 }
     }
 
@@ -56,18 +60,19 @@ impl Change for FailoverCommand {
 }
 
 fn begin_round(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
-    let before = &state.failover;
-    if round < before.round {
+    let current_failover = &state.failover;
+    if round < current_failover.round {
         return Err(Rejected::Stale("another leader decides about failover".into()));
     }
     // Leases that an earlier leader granted may still be running, so a new term cannot shorten the lease time.
-    let longest = if round.term > before.round.term { lease_ms.max(before.lease_ms) } else { lease_ms };
+    let longest_lease_ms =
+        if round.term > current_failover.round.term { lease_ms.max(current_failover.lease_ms) } else { lease_ms };
     state.failover.round = round;
-    state.failover.lease_ms = longest;
+    state.failover.lease_ms = longest_lease_ms;
     Ok(())
 }
 
-fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp, planned: &PlannedMembers) -> Outcome {
+fn fence(state: &mut ClusterState, node: NodeId, fenced_at: Timestamp, planned_members: &PlannedMembers) -> Outcome {
     let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
     if member.health == Health::Online {
         let name = &member.name;
@@ -75,59 +80,61 @@ fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp, planned: &Planne
             "member {name} is online: turn it off, and wait until it is shown as offline"
         )));
     }
-    state.failover.fenced.entry(node).or_insert(at);
+    state.failover.fenced.entry(node).or_insert(fenced_at);
     if let Some(member) = state.members.get_mut(&node) {
-        member.planned.clone_from(planned);
+        member.planned.clone_from(planned_members);
     }
     super::leftover::remove_deleted_on(state, node);
     Ok(())
 }
 
-fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId, round: Round) -> Outcome {
+fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: NodeId, round: Round) -> Outcome {
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
     // The leader proposes a takeover for each instance of a group, but the first one has already moved them all.
-    let group_move = state.instances.get(&id).filter(|found| !found.pending.moves_with.is_empty());
-    let group_move = group_move.and_then(|found| found.placement.moving_to(to));
-    if group_move.is_some_and(|moving| moving.epoch == epoch && moving.stage() == Some(LiveStage::Lost)) {
+    let group_move = state.instances.get(&id).filter(|lost_instance| !lost_instance.pending.moves_with.is_empty());
+    let group_move = group_move.and_then(|lost_instance| lost_instance.placement.moving_to(target));
+    if group_move
+        .is_some_and(|current_move| current_move.epoch == epoch && current_move.stage() == Some(LiveStage::Lost))
+    {
         return Ok(());
     }
-    let found = find_active_instance(state, id)?;
-    let owner = found.placement.owner().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
-    let from = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
-    let before = state.clone();
-    let group = before.group_of(&found);
+    let lost_instance = find_active_instance(state, id)?;
+    let owner = lost_instance.placement.owner().filter(|(_, owner_epoch)| *owner_epoch == epoch).map(|(node, _)| node);
+    let source = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", lost_instance.name)))?;
+    let old_state = state.clone();
+    let group = old_state.group_of(&lost_instance);
     for instance in &group.instances {
-        if !(instance.is_guarded() || state.is_fenced(from)) {
+        if !(instance.is_guarded() || state.is_fenced(source)) {
             return Err(Rejected::Busy(format!("instance {} may still run", instance.name)));
         }
-        check_takeover(state, &find_active_instance(state, instance.id)?, to)?;
+        check_takeover(state, &find_active_instance(state, instance.id)?, target)?;
     }
     if group.volumes.is_empty() {
-        check_volumes_on_target(state, &found, &takeover_plan(state, &found, to), &[], to)?;
+        check_volumes_on_target(state, &lost_instance, &takeover_plan(state, &lost_instance, target), &[], target)?;
     } else if let Some(why) = state.standby_copy_blocker(&group) {
         return Err(invalid("devices", why));
     }
     let live = Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) });
-    group_move::begin(state, &group, to, live, |instance| takeover_plan(&before, instance, to))?;
-    for paused in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
+    group_move::begin(state, &group, target, live, |instance| takeover_plan(&old_state, instance, target))?;
+    for paused_instance in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
         // The memory of the paused guest is lost, even if the takeover is aborted later.
-        find_instance_mut(state, paused.id)?.run.intent = Intent::Running;
+        find_instance_mut(state, paused_instance.id)?.run.intent = Intent::Running;
     }
     Ok(())
 }
 
-/// Checks that member `to` can take over the instance. Pending work on the instance's content and unfinished copies of
-/// it do not prevent that: only the lost owner could have completed them.
-fn check_takeover(state: &ClusterState, instance: &Instance, to: NodeId) -> Outcome {
+/// Checks that the member `target` can take over the instance. Pending work on the instance's content and unfinished
+/// copies of the instance do not prevent a takeover, because only the lost owner could have completed them.
+fn check_takeover(state: &ClusterState, instance: &Instance, target: NodeId) -> Outcome {
     let name = &instance.name;
-    if !state.takeover_candidates(instance).contains(&to) {
-        return Err(Rejected::Stale(format!("member {to} keeps no copy of instance {name}")));
+    if !state.takeover_candidates(instance).contains(&target) {
+        return Err(Rejected::Stale(format!("member {target} keeps no copy of instance {name}")));
     }
-    check_member_active(state, to)?;
-    if !state.is_online(to) {
-        return Err(Rejected::Stale(format!("member {to} is offline, too")));
+    check_member_active(state, target)?;
+    if !state.is_online(target) {
+        return Err(Rejected::Stale(format!("member {target} is offline, too")));
     }
     if !instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
@@ -137,10 +144,10 @@ fn check_takeover(state: &ClusterState, instance: &Instance, to: NodeId) -> Outc
 
 /// Returns the move plan of a takeover. Only the placement target changes: an instance that is pinned to a member is
 /// pinned to the new one, and an evacuated instance that returns to its original member gets its former target back.
-fn takeover_plan(state: &ClusterState, instance: &Instance, to: NodeId) -> MovePlan {
+fn takeover_plan(state: &ClusterState, instance: &Instance, new_owner: NodeId) -> MovePlan {
     let Instance { target, project, name, spec, pending, .. } = instance.clone();
-    let target = match (pending.evacuation, target, state.members.get(&to)) {
-        (Some(evacuation), ..) if evacuation.origin == to => evacuation.target,
+    let target = match (pending.evacuation, target, state.members.get(&new_owner)) {
+        (Some(evacuation), ..) if evacuation.origin == new_owner => evacuation.target,
         (_, Target::Member(_), Some(member)) => Target::Member(member.name.clone()),
         (_, target, _) => target,
     };
@@ -152,36 +159,37 @@ fn complete_takeover(
     id: InstanceId,
     target_epoch: Epoch,
     snapshots: &BTreeSet<SnapshotId>,
-    at: Timestamp,
+    completed_at: Timestamp,
 ) -> Outcome {
     let is_done = |i: &Instance| matches!(i.placement, Placement::On { epoch, .. } if epoch == target_epoch);
     if state.instances.get(&id).is_some_and(is_done) {
         return Ok(());
     }
-    let (found, current_move) = find_move(state, id, target_epoch)?;
+    let (moving_instance, current_move) = find_move(state, id, target_epoch)?;
     if current_move.stage() != Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} was not lost")));
     }
-    let before = state.clone();
-    transfer_ownership(state, id, target_epoch, at)?;
+    let old_state = state.clone();
+    transfer_ownership(state, id, target_epoch, completed_at)?;
     if !state.instances.get(&id).is_some_and(is_done) {
         // An object that the instance needs no longer exists, so the move was aborted.
         return Ok(());
     }
-    let group = before.moving_group(&found);
-    // A shared volume loses no data. Its job may or may not have completed, so the new holder repeats it.
-    for volume in group.volumes.iter().filter(|volume| !before.is_shared_volume(volume.id)) {
+    let group = old_state.moving_group(&moving_instance);
+    // A shared volume loses no data. A restore or refresh of it may or may not have completed, so the new owner repeats
+    // that job.
+    for volume in group.volumes.iter().filter(|volume| !old_state.is_shared_volume(volume.id)) {
         let mut epochs = state.abandoned_volumes.get(&volume.id).cloned().unwrap_or_default();
         record_abandoned(&mut epochs, [volume.epoch]);
         state.abandoned_volumes.insert(volume.id, epochs);
         attached_move::continue_from_copy(state, volume, snapshots, FAILOVER_REASON);
     }
     let mut moves = group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
-    moves.try_for_each(|(instance, moving)| continue_from_copy(state, instance, moving, snapshots))
+    moves.try_for_each(|(instance, instance_move)| continue_from_copy(state, instance, instance_move, snapshots))
 }
 
-fn record_abandoned(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item = Epoch>) {
-    epochs.extend(lost);
+fn record_abandoned(epochs: &mut BTreeSet<Epoch>, lost_epochs: impl IntoIterator<Item = Epoch>) {
+    epochs.extend(lost_epochs);
     while epochs.len() > MAX_ABANDONED_EPOCHS {
         epochs.pop_first();
     }

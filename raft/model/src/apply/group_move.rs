@@ -9,22 +9,23 @@ use crate::instance::{Instance, Live, Move, MovePlan, Placement};
 use crate::volume::InstanceGroup;
 use crate::{ClusterState, NodeId};
 
-/// Begins the move. The caller has checked that each instance can leave, and its `plan` changes no device.
+/// Begins the move. The caller has checked that each instance can leave its member. `plan_move` must not change
+/// devices.
 pub(super) fn begin(
     state: &mut ClusterState,
     group: &InstanceGroup<'_>,
-    to: NodeId,
+    target: NodeId,
     live: Option<Live>,
-    plan: impl Fn(&Instance) -> MovePlan,
+    plan_move: impl Fn(&Instance) -> MovePlan,
 ) -> Outcome {
-    if let Some(why) = group.volumes.iter().find_map(|volume| state.name_conflict(to, volume)) {
+    if let Some(why) = group.volumes.iter().find_map(|volume| state.name_conflict(target, volume)) {
         return Err(invalid("devices", why));
     }
     let epochs = group.volumes.iter().map(|volume| state.latest_epoch_of(volume));
-    let latest = group.instances.iter().map(|instance| instance.latest_epoch()).chain(epochs).max();
-    let target_epoch = latest.unwrap_or_default().next();
+    let latest_epoch = group.instances.iter().map(|instance| instance.latest_epoch()).chain(epochs).max();
+    let target_epoch = latest_epoch.unwrap_or_default().next();
     for old_instance in &group.instances {
-        let Some((from, epoch)) = old_instance.placement.owner() else { continue };
+        let Some((source, epoch)) = old_instance.placement.owner() else { continue };
         // The last of the instances that use a volume transfers it.
         for volume in state.volumes_of(old_instance).iter().map(|volume| volume.id).collect::<Vec<_>>() {
             state.volume_moves.insert(volume, (old_instance.id, target_epoch));
@@ -34,16 +35,17 @@ pub(super) fn begin(
         instance.pending.move_failed = None;
         instance.pending.moves_with =
             group.instances.iter().map(|i| i.id).filter(|id| *id != old_instance.id).collect();
-        let moving = Move { from, epoch, to: Some(to), target_epoch, plan: plan(old_instance), live };
-        instance.placement = Placement::Moving(Box::new(moving));
+        let new_move =
+            Move { from: source, epoch, to: Some(target), target_epoch, plan: plan_move(old_instance), live };
+        instance.placement = Placement::Moving(Box::new(new_move));
     }
     Ok(())
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-    let route = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
+    let route_of = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
     for instance in state.instances.values() {
-        let has_same_route = |other: &Instance| route(other).is_some() && route(other) == route(instance);
+        let has_same_route = |other: &Instance| route_of(other).is_some() && route_of(other) == route_of(instance);
         if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(has_same_route)) {
             violations.push(format!("instance {} moves without the rest of its group", instance.name));
         }

@@ -1,4 +1,4 @@
-//! Certificates and tokens.
+//! Applies the commands for trusted certificates, and for join and trust tokens.
 
 use super::{Outcome, already_exists, not_found};
 use crate::access::{IdentityId, Method};
@@ -20,18 +20,19 @@ impl Change for IdentityCommand {
                     Err(not_found("token", id))
                 }
             }
-            IdentityCommand::RedeemTrust { token, secret_hash, certificate, at } => {
-                let existing = find_valid_token(state, *token, secret_hash, *at)?;
-                let Grant::Trust { name, kind, restricted, projects } = existing.grant.clone() else {
+            IdentityCommand::RedeemTrust { token, secret_hash, certificate, at: now } => {
+                let existing_record = find_valid_token(state, *token, secret_hash, *now)?;
+                let Grant::Trust { name, kind, restricted, projects } = existing_record.grant.clone() else {
                     return Err(Rejected::Token("it grants membership, not client trust".into()));
                 };
                 if state.certificates.contains_key(&certificate.fingerprint) {
                     return Err(already_exists("certificate", &certificate.fingerprint));
                 }
-                let trusted = Certificate { name, kind, restricted, projects, ..certificate.as_ref().clone() };
+                let trusted_certificate =
+                    Certificate { name, kind, restricted, projects, ..certificate.as_ref().clone() };
                 state.tokens.remove(token);
-                state.access.replace_certificate(token, &trusted.fingerprint);
-                state.certificates.insert(trusted.fingerprint.clone(), trusted);
+                state.access.replace_certificate(token, &trusted_certificate.fingerprint);
+                state.certificates.insert(trusted_certificate.fingerprint.clone(), trusted_certificate);
                 Ok(())
             }
             IdentityCommand::AddCertificate(certificate) => {
@@ -56,32 +57,35 @@ impl Change for IdentityCommand {
                     Err(not_found("certificate", fingerprint))
                 }
             }
-            IdentityCommand::DropExpired { at } => {
-                for token in state.tokens.values().filter(|token| token.has_expired(*at)) {
+            IdentityCommand::DropExpired { at: now } => {
+                for token in state.tokens.values().filter(|token| token.has_expired(*now)) {
                     state.access.remove_identity(&IdentityId::new(Method::Tls, token.id));
                 }
-                state.tokens.retain(|_, token| !token.has_expired(*at));
+                state.tokens.retain(|_, token| !token.has_expired(*now));
                 Ok(())
             }
             IdentityCommand::LimitTokens { expires_at } => {
-                let unlimited = state.tokens.values().filter(|token| token.expires_at == Timestamp::NEVER);
-                let limited: Vec<Token> =
-                    unlimited.map(|token| Token { expires_at: *expires_at, ..token.clone() }).collect();
-                for token in limited {
+                let unlimited_tokens = state.tokens.values().filter(|token| token.expires_at == Timestamp::NEVER);
+                let limited_tokens: Vec<Token> =
+                    unlimited_tokens.map(|token| Token { expires_at: *expires_at, ..token.clone() }).collect();
+                for token in limited_tokens {
                     state.tokens.insert(token.id, token);
                 }
                 Ok(())
             }
             IdentityCommand::ReplaceCertificate { old, new, certificate } => {
-                let existing = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
+                let existing_record = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
                     return Err(already_exists("certificate", new));
                 }
-                let renewed =
-                    Certificate { fingerprint: new.clone(), certificate: certificate.clone(), ..existing.clone() };
+                let renewed_certificate = Certificate {
+                    fingerprint: new.clone(),
+                    certificate: certificate.clone(),
+                    ..existing_record.clone()
+                };
                 state.certificates.remove(old);
                 state.access.replace_certificate(old, new);
-                state.certificates.insert(new.clone(), renewed);
+                state.certificates.insert(new.clone(), renewed_certificate);
                 Ok(())
             }
         }
@@ -113,13 +117,13 @@ fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
         return Err(already_exists("token", token.id));
     }
     if let Grant::Join(name) = &token.grant {
-        // A member that was admitted but never heard from does not reserve its name: the joiner that redeems the token
+        // A member that was admitted but has never responded does not reserve its name: the host that redeems the token
         // replaces it.
         if state.members.values().any(|m| m.name == *name && !m.awaited) {
             return Err(already_exists("member", name));
         }
         // A newer token for the same name replaces the older one: only one joiner can have the name.
-        state.tokens.retain(|_, existing| existing.grant != token.grant);
+        state.tokens.retain(|_, other_token| other_token.grant != token.grant);
     }
     state.tokens.insert(token.id, token.clone());
     Ok(())
@@ -131,14 +135,14 @@ pub(super) fn find_valid_token<'a>(
     state: &'a ClusterState,
     id: TokenId,
     secret_hash: &Fingerprint,
-    at: Timestamp,
+    now: Timestamp,
 ) -> Result<&'a Token, Rejected> {
     let token = state
         .tokens
         .get(&id)
         .filter(|t| t.secret_hash == *secret_hash)
         .ok_or_else(|| Rejected::Token("it is unknown, was used already, or belongs to another cluster".into()))?;
-    if token.has_expired(at) { Err(Rejected::Token("it has expired".into())) } else { Ok(token) }
+    if token.has_expired(now) { Err(Rejected::Token("it has expired".into())) } else { Ok(token) }
 }
 
 #[cfg(test)]

@@ -16,10 +16,10 @@ use crate::{ClusterState, NetworkKey, Rejected};
 /// share of a subnet.
 const MAX_INTERFACES: usize = 32;
 
-/// Refuses new addresses for an instance that has too many interfaces on such bridges.
+/// Refuses new addresses for an instance that has too many interfaces on bridges that span the cluster.
 pub(super) fn check_interface_count(ports: &[port::Port<'_>]) -> Outcome {
-    let assigned = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
-    if assigned().count() > MAX_INTERFACES && assigned().any(|port| port.address.is_none()) {
+    let ports_with_ipv4 = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
+    if ports_with_ipv4().count() > MAX_INTERFACES && ports_with_ipv4().any(|port| port.address.is_none()) {
         let why = format!("at most {MAX_INTERFACES} interfaces can be on bridges that span the cluster");
         return Err(invalid("devices", why));
     }
@@ -31,8 +31,10 @@ fn interfaces_without_ipv4<'a>(
     ports: &[port::Port<'_>],
     interfaces: &'a mut [(InterfaceKey, NicAddress)],
 ) -> Vec<&'a mut (InterfaceKey, NicAddress)> {
-    let all = interfaces.iter_mut().zip(ports);
-    all.filter_map(|(one, port)| (one.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(one)).collect()
+    let pairs = interfaces.iter_mut().zip(ports);
+    pairs
+        .filter_map(|(interface, port)| (interface.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(interface))
+        .collect()
 }
 
 /// Assigns an IPv4 address to each interface that is on a spanning bridge and needs one. Returns the last address
@@ -42,7 +44,7 @@ pub(super) fn assign_missing(
     ports: &[port::Port<'_>],
     interfaces: &mut [(InterfaceKey, NicAddress)],
 ) -> Result<BTreeMap<NetworkKey, Ipv4Addr>, Rejected> {
-    let reserved: BTreeSet<(NetworkKey, Ipv4Addr)> =
+    let reserved_addresses: BTreeSet<(NetworkKey, Ipv4Addr)> =
         interfaces.iter().filter_map(|(_, address)| Some((address.network.clone(), address.ipv4?))).collect();
     let mut searches: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
     let mut last_assigned = BTreeMap::new();
@@ -50,8 +52,9 @@ pub(super) fn assign_missing(
         let network = state.networks.get(&address.network).filter(|network| network.assigns_ipv4());
         let Some((network, subnet)) = network.zip(network.and_then(Network::subnet4)) else { continue };
         let search = searches.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet));
-        let found = std::iter::from_fn(|| search.take(state)).find(|ip| !reserved.contains(&(network.id(), *ip)));
-        let ip = found.ok_or_else(|| exhausted_error(network))?;
+        let free_ip =
+            std::iter::from_fn(|| search.take(state)).find(|ip| !reserved_addresses.contains(&(network.id(), *ip)));
+        let ip = free_ip.ok_or_else(|| exhausted_error(network))?;
         address.ipv4 = Some(ip);
         last_assigned.insert(network.id(), ip);
     }
@@ -66,44 +69,47 @@ fn exhausted_error(network: &Network) -> Rejected {
 }
 
 /// Reassigns all addresses on a bridge that was added, changed or removed. An interface gets its fixed address; failing
-/// that, its current or `leased` address if that is valid and free; failing that, a new address. After an error, the
-/// caller must discard the state.
+/// that, its current address or its address in `leases`, if that is valid and free; failing that, a new address. After
+/// an error, the caller must discard the state.
 pub(in crate::apply) fn reassign_addresses(
     state: &mut ClusterState,
     id: &NetworkKey,
-    leased: &[Allocation],
+    leases: &[Allocation],
 ) -> Outcome {
-    let held = state.addresses.iter().filter(|(_, address)| address.network == *id);
-    let held: Vec<(InterfaceKey, Option<Ipv4Addr>)> =
-        held.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
-    for (holder, _) in &held {
+    let entries = state.addresses.iter().filter(|(_, address)| address.network == *id);
+    let current_addresses: Vec<(InterfaceKey, Option<Ipv4Addr>)> =
+        entries.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
+    for (holder, _) in &current_addresses {
         release_address(state, holder);
     }
     let Some(network) = state.networks.get(id).filter(|network| network.spans_cluster()) else { return Ok(()) };
-    let leased = leased.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
-    let old_addresses: BTreeMap<InterfaceKey, Option<Ipv4Addr>> = leased.chain(held).collect();
+    let leased_addresses = leases.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
+    let old_addresses: BTreeMap<InterfaceKey, Option<Ipv4Addr>> = leased_addresses.chain(current_addresses).collect();
     let ports = state.instances.values().flat_map(|instance| port::addressed_ports_of(state, instance));
     let mut ports: Vec<_> = ports.filter(|port| port.network.is_same_network(network)).collect();
     // If two members have leased the same address, a running guest has priority, and then the older instance.
     ports.sort_by_key(|port| (!port.instance.may_run(), port.instance.created_at));
-    let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
+    let mut used_addresses: BTreeSet<IpAddr> = BTreeSet::new();
     let mut interfaces = Vec::new();
     for port in &ports {
         let address = NicAddress { network: id.clone(), ipv4: port.fixed.0, ipv6: port.fixed.1 };
-        if let Some(ip) = address.addresses().find(|ip| !taken.insert(*ip)) {
+        if let Some(ip) = address.addresses().find(|ip| !used_addresses.insert(*ip)) {
             let why =
                 format!("two interfaces have the fixed address {ip}: change that of instance {}", port.instance.name);
             return Err(invalid(bridge::BRIDGE_SCOPE.name(), why));
         }
         interfaces.push(((port.instance.id, port.device.clone()), address));
     }
-    let fits = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, *ip));
+    let is_usable = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, *ip));
     for (holder, address) in interfaces_without_ipv4(&ports, &mut interfaces) {
-        address.ipv4 =
-            old_addresses.get(&*holder).copied().flatten().filter(|ip| fits(ip) && taken.insert((*ip).into()));
+        address.ipv4 = old_addresses
+            .get(&*holder)
+            .copied()
+            .flatten()
+            .filter(|ip| is_usable(ip) && used_addresses.insert((*ip).into()));
     }
-    let given = assign_missing(state, &ports, &mut interfaces)?;
-    store_addresses(state, interfaces, given);
+    let last_assigned = assign_missing(state, &ports, &mut interfaces)?;
+    store_addresses(state, interfaces, last_assigned);
     Ok(())
 }
 
@@ -111,10 +117,12 @@ pub(in crate::apply) fn reassign_addresses(
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
-            let on = device.nic().filter(|one| {
-                state.network_of_nic(&instance.project, one).is_some_and(|on| on.is_same_network(network))
+            let interface = device.nic().filter(|nic| {
+                state
+                    .network_of_nic(&instance.project, nic)
+                    .is_some_and(|nic_network| nic_network.is_same_network(network))
             });
-            if on.is_some_and(|one| !one.fixes_ipv4() && (one.filter.ipv4 || one.managed.has_acls())) {
+            if interface.is_some_and(|nic| !nic.fixes_ipv4() && (nic.filter.ipv4 || nic.managed.has_acls())) {
                 let instance = &instance.name;
                 let key = nic::IPV4_ADDRESS.name();
                 let why =
