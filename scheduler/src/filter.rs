@@ -13,7 +13,8 @@ use crate::Request;
 use crate::capacity::Candidate;
 use crate::size::bytes;
 
-/// Reason why a member cannot take a request: the first one found, from the most obvious to the most specific.
+/// Reason why a member cannot take a request. The checks run from the most obvious to the most specific, and the first
+/// failure is the reason. Sizes are in bytes. `has` is what the member has, and `wants` is what the request needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Reason {
     #[error("not the target")]
@@ -28,8 +29,8 @@ pub enum Reason {
     ClosedToProject,
     #[error("offline")]
     Offline,
-    /// Not yet offline for the health controller, but an instance placed there would have to wait for the member to
-    /// return.
+    /// The member has missed heartbeats. The health controller has not marked it offline yet, but an instance placed
+    /// there would have to wait for the member to return.
     #[error("silent for {secs} s")]
     Silent { secs: u64 },
     #[error("evacuated")]
@@ -88,7 +89,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether the reason may be gone in a few seconds: the member has just joined, or has just missed heartbeats.
+    /// Whether the reason is transient and may be gone in a few seconds: the member has just joined, or has just missed
+    /// heartbeats.
     pub fn passing(&self) -> bool {
         match self {
             Reason::Silent { .. } | Reason::PoolPending(_) => true,
@@ -124,7 +126,7 @@ impl Reason {
     }
 }
 
-/// A member whose load is older than this is not chosen: it has missed heartbeats.
+/// A member whose last load report is older than this has missed heartbeats, and is not chosen.
 pub(crate) const MAX_LOAD_AGE: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// Checks whether the member can take `request`.
@@ -141,8 +143,8 @@ pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Re
     check_engine(candidate.member, request)?;
     request.pool.as_ref().map_or(Ok(()), |name| check_pool(view, candidate, name, request.disk.unwrap_or(0)))?;
     check_volumes(view, candidate, request)?;
-    if let Some(missing) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
-        return Err(Reason::NoNetwork(missing.name.clone()));
+    if let Some(missing_network) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
+        return Err(Reason::NoNetwork(missing_network.name.clone()));
     }
     check_cpu(candidate.member, request)?;
     check_huge_pages(candidate, request)?;
@@ -168,7 +170,7 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
         Duty::Active => {}
         Duty::Evacuated => return Err(Reason::Evacuated),
     }
-    // Treat an unknown value as the strictest one: the operator meant to keep something away.
+    // Treat an unknown value as the strictest one: the operator meant to restrict placement on this member.
     match (keys::member::SCHEDULER_INSTANCE.text(&member.config), &request.target) {
         (None | Some("all"), _) | (Some(_), Target::Member(_)) | (Some("group"), Target::Group(_)) => Ok(()),
         (Some("group"), Target::Any) => Err(Reason::GroupOnly),
@@ -177,14 +179,15 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
 }
 
 fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
-    let has = &member.announced.architecture;
-    if !request.architecture.is_empty() && *has != request.architecture {
-        return Err(Reason::Architecture { has: has.clone(), wants: request.architecture.clone() });
+    let member_architecture = &member.announced.architecture;
+    if !request.architecture.is_empty() && *member_architecture != request.architecture {
+        return Err(Reason::Architecture { has: member_architecture.clone(), wants: request.architecture.clone() });
     }
     if request.is_microvm {
         return member.announced.drivers.get(Engine::Vmm.as_str()).map(drop).ok_or(Reason::NoMicro);
     }
-    let engine = member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
+    let engine_version =
+        member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
     if !request.may_restart {
         check_vm_can_resume(member, request)?;
     }
@@ -192,8 +195,8 @@ fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
         return Err(Reason::NotNested);
     }
     match &request.machine_type {
-        Some(wants) if is_newer(wants, engine) => {
-            Err(Reason::MachineType { has: engine.clone(), wants: wants.clone() })
+        Some(machine_type) if needs_newer_qemu(machine_type, engine_version) => {
+            Err(Reason::MachineType { has: engine_version.clone(), wants: machine_type.clone() })
         }
         Some(_) | None => Ok(()),
     }
@@ -207,23 +210,31 @@ pub(crate) fn check_vm_can_resume(member: &Member, request: &Request) -> Result<
         (Some(_) | None, _) => {}
     }
     let cpus = request.cpu_model.as_ref().zip(member.announced.cpu.as_ref());
-    cpus.and_then(|(own, host)| own.incompatibility_with(host)).map_or(Ok(()), |why| Err(Reason::CpuModel(why)))
+    cpus.and_then(|(guest_cpu, host_cpu)| guest_cpu.incompatibility_with(host_cpu))
+        .map_or(Ok(()), |reason| Err(Reason::CpuModel(reason)))
 }
 
-/// Whether a machine type such as `pc-q35-9.1` came with a later QEMU than this one.
-fn is_newer(machine_type: &str, qemu: &str) -> bool {
-    let version = |text: &str| {
+/// Whether a machine type such as `pc-q35-9.1` was introduced after `qemu_version`.
+fn needs_newer_qemu(machine_type: &str, qemu_version: &str) -> bool {
+    let parse_version = |text: &str| {
         let mut numbers = text.split('.').map(|number| number.parse::<u32>().ok());
         Some((numbers.next()??, numbers.next()??))
     };
-    let wants = machine_type.rsplit_once('-').and_then(|(_, text)| version(text));
-    wants.zip(version(qemu)).is_some_and(|(wants, has)| wants > has)
+    let required_version = machine_type.rsplit_once('-').and_then(|(_, text)| parse_version(text));
+    required_version
+        .zip(parse_version(qemu_version))
+        .is_some_and(|(required_version, installed_version)| required_version > installed_version)
 }
 
-fn check_pool(view: &ClusterState, candidate: &Candidate<'_>, name: &PoolName, needed: u64) -> Result<(), Reason> {
+fn check_pool(
+    view: &ClusterState,
+    candidate: &Candidate<'_>,
+    name: &PoolName,
+    needed_bytes: u64,
+) -> Result<(), Reason> {
     let Some(pool) = view.pools.get(name) else { return Err(Reason::NoPool(name.clone())) };
-    let total = match pool.status.get(&candidate.member.id) {
-        Some(PoolStatus::Ready { total }) => *total,
+    let total_bytes = match pool.status.get(&candidate.member.id) {
+        Some(PoolStatus::Ready { total: total_bytes }) => *total_bytes,
         Some(PoolStatus::Failed { reason }) => {
             return Err(Reason::PoolNotReady { pool: name.clone(), why: reason.clone() });
         }
@@ -233,30 +244,33 @@ fn check_pool(view: &ClusterState, candidate: &Candidate<'_>, name: &PoolName, n
         // The space is the same from every member, and a move needs none. The pool refuses new volumes when it is full.
         return Ok(());
     }
-    let uncommitted = total.saturating_sub(candidate.disk.get(name).copied().unwrap_or(0));
-    let live = candidate.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
-    let live = live.map(|free| free.saturating_sub(candidate.batch_disk.get(name).copied().unwrap_or(0)));
-    let free = live.map_or(uncommitted, |live| live.min(uncommitted));
-    if needed > free || live == Some(0) {
-        Err(Reason::Disk { pool: name.clone(), free, total, needed })
+    let uncommitted_bytes = total_bytes.saturating_sub(candidate.disk.get(name).copied().unwrap_or(0));
+    let measured_free = candidate.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
+    let measured_free =
+        measured_free.map(|free_bytes| free_bytes.saturating_sub(candidate.batch_disk.get(name).copied().unwrap_or(0)));
+    let free_bytes = measured_free.map_or(uncommitted_bytes, |measured_free| measured_free.min(uncommitted_bytes));
+    if needed_bytes > free_bytes || measured_free == Some(0) {
+        Err(Reason::Disk { pool: name.clone(), free: free_bytes, total: total_bytes, needed: needed_bytes })
     } else {
         Ok(())
     }
 }
 
-/// Checks that the member has all volumes of the instance, or can take them: it cannot use those of others.
+/// Checks that each storage volume of the instance is on the member, or can move there. An instance cannot use a volume
+/// of another member.
 fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
     let member = candidate.member;
     for (pool, name) in &request.volumes {
-        let mut named = view.volumes_named(pool, &request.project, name);
+        let mut matching_volumes = view.volumes_named(pool, &request.project, name);
         if let Some(volume) =
-            named.find(|volume| request.moving_volumes.contains(&volume.id) && volume.owner != member.id)
+            matching_volumes.find(|volume| request.moving_volumes.contains(&volume.id) && volume.owner != member.id)
         {
             check_volume_can_move(view, candidate, volume)?;
             continue;
         }
-        let follows = |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
-        if let Some(volume) = view.volumes_named(pool, &request.project, name).find(follows) {
+        let can_change_owner =
+            |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
+        if let Some(volume) = view.volumes_named(pool, &request.project, name).find(can_change_owner) {
             check_volume_can_move(view, candidate, volume)?;
             continue;
         }
@@ -265,32 +279,35 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
         if let Some(owner) = request.owner.filter(|owner| owners.contains(owner)) {
             owners = vec![owner];
         }
-        let Some(first) = owners.first() else { return Err(Reason::NoVolume(name.clone())) };
+        let Some(first_owner) = owners.first() else { return Err(Reason::NoVolume(name.clone())) };
         if !owners.contains(&member.id) {
-            let owner = view.members.get(first).ok_or_else(|| Reason::NoVolume(name.clone()))?;
+            let owner = view.members.get(first_owner).ok_or_else(|| Reason::NoVolume(name.clone()))?;
             return Err(Reason::VolumeElsewhere { volume: name.clone(), owner: owner.name.clone() });
         }
     }
     Ok(())
 }
 
-/// Checks that a volume can move to the member. Only its owner knows its usage, which the move itself queries.
+/// Checks that a volume can move to the member. Its space is not checked here: only the volume's owner knows its usage,
+/// and the move queries it.
 fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume: &CustomVolume) -> Result<(), Reason> {
     if view.has_volume_of_same_name(candidate.member.id, volume) {
         return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
     }
-    let refused = |why| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(why) };
-    check_pool(view, candidate, &volume.pool, 0).map_err(refused)
+    let wrap_reason = |reason| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(reason) };
+    check_pool(view, candidate, &volume.pool, 0).map_err(wrap_reason)
 }
 
 fn check_cpu(member: &Member, request: &Request) -> Result<(), Reason> {
-    let has = member.announced.cpus;
+    let cpu_count = member.announced.cpus;
     match &request.cpu {
         None => Ok(()),
-        Some(Cpu::Count(needed)) if *needed > has => Err(Reason::Cpus { has, needed: *needed }),
+        Some(Cpu::Count(needed_cpus)) if *needed_cpus > cpu_count => {
+            Err(Reason::Cpus { has: cpu_count, needed: *needed_cpus })
+        }
         Some(Cpu::Count(_)) => Ok(()),
-        Some(Cpu::Set(set)) => match set.iter().find(|cpu| **cpu >= has) {
-            Some(cpu) => Err(Reason::NoSuchCpu { cpu: *cpu, has }),
+        Some(Cpu::Set(set)) => match set.iter().find(|cpu| **cpu >= cpu_count) {
+            Some(cpu) => Err(Reason::NoSuchCpu { cpu: *cpu, has: cpu_count }),
             None => Ok(()),
         },
     }
@@ -310,13 +327,18 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
 }
 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
-    let needed = candidate.memory_of(request.memory);
-    let total = candidate.overcommitted(candidate.member.announced.memory);
-    let uncommitted = total.saturating_sub(candidate.memory);
+    let needed_bytes = candidate.memory_of(request.memory);
+    let total_bytes = candidate.overcommitted(candidate.member.announced.memory);
+    let uncommitted_bytes = total_bytes.saturating_sub(candidate.memory);
     // The measured load includes memory that is committed but not used yet, so the lower of both figures counts.
-    let available = |load: &Load| candidate.overcommitted(load.memory_available).saturating_sub(candidate.batch_memory);
+    let available_bytes =
+        |load: &Load| candidate.overcommitted(load.memory_available).saturating_sub(candidate.batch_memory);
     // The kernel does not count huge pages as available.
-    let live = if request.huge_pages { None } else { candidate.load.as_ref().map(available) };
-    let free = live.map_or(uncommitted, |live| live.min(uncommitted));
-    if needed > free { Err(Reason::Memory { free, total, needed }) } else { Ok(()) }
+    let measured_free = if request.huge_pages { None } else { candidate.load.as_ref().map(available_bytes) };
+    let free_bytes = measured_free.map_or(uncommitted_bytes, |measured_free| measured_free.min(uncommitted_bytes));
+    if needed_bytes > free_bytes {
+        Err(Reason::Memory { free: free_bytes, total: total_bytes, needed: needed_bytes })
+    } else {
+        Ok(())
+    }
 }

@@ -6,29 +6,29 @@ use crate::capacity::ClusterCapacity;
 use crate::score::Score;
 use crate::{Request, filter};
 
-/// Commits all `requests` on the member with the lowest `rank` that has capacity for them. A member without a rank is
-/// not a candidate. The error has the reason of each candidate.
+/// Commits all `requests` on the member with the lowest rank that has capacity for them. A member for which
+/// `rank_member` returns `None` is not a candidate. The error lists why each candidate cannot take the requests.
 pub(crate) fn allocate(
     capacity: &mut ClusterCapacity<'_>,
     requests: &[Request],
-    rank: impl Fn(NodeId) -> Option<u64>,
+    rank_member: impl Fn(NodeId) -> Option<u64>,
 ) -> Result<NodeId, Vec<String>> {
-    let mut eligible = Vec::new();
+    let mut eligible_members = Vec::new();
     let mut reasons = Vec::new();
-    for (at, candidate) in capacity.candidates.iter().enumerate() {
-        let Some((rank, first)) = rank(candidate.member.id).zip(requests.first()) else { continue };
-        let mut trial = capacity.clone();
-        let allocated = requests.iter().try_for_each(|request| {
-            let fits = filter::check(trial.view, &trial.candidates[at], request);
-            trial.allocate(at, request);
-            fits.map_err(|reason| format!("{}, for {}: {reason}", candidate.member.name, request.name))
+    for (index, candidate) in capacity.candidates.iter().enumerate() {
+        let Some((rank, first_request)) = rank_member(candidate.member.id).zip(requests.first()) else { continue };
+        let mut trial_capacity = capacity.clone();
+        let trial_result = requests.iter().try_for_each(|request| {
+            let check_result = filter::check(trial_capacity.view, &trial_capacity.candidates[index], request);
+            trial_capacity.allocate(index, request);
+            check_result.map_err(|reason| format!("{}, for {}: {reason}", candidate.member.name, request.name))
         });
-        match allocated {
-            Ok(()) => eligible.push((rank, Score::of(capacity, candidate, first), at)),
+        match trial_result {
+            Ok(()) => eligible_members.push((rank, Score::of(capacity, candidate, first_request), index)),
             Err(reason) => reasons.push(reason),
         }
     }
-    let (.., at) = eligible.into_iter().min().ok_or(reasons)?;
-    requests.iter().for_each(|request| capacity.allocate(at, request));
-    Ok(capacity.candidates[at].member.id)
+    let (.., index) = eligible_members.into_iter().min().ok_or(reasons)?;
+    requests.iter().for_each(|request| capacity.allocate(index, request));
+    Ok(capacity.candidates[index].member.id)
 }

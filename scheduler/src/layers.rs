@@ -1,5 +1,5 @@
-//! An instance's configuration merged over that of its profiles, read without copying: sums over fifty thousand
-//! instances cannot afford to build an expanded map for each.
+//! Reads an instance's effective configuration without copying it. The layers are the instance's own configuration and,
+//! below it, those of its profiles. Building an expanded map for each of fifty thousand instances would be too slow.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use basalt_model::instance::{Devices, Instance};
 use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, ProfileName, ProjectName};
 
-/// All profiles by borrowed key: each project's own, and those of the default project that it uses.
+/// The profiles that each project can use, by project and name: its own, or those of the default project.
 pub(crate) struct Profiles<'a>(BTreeMap<(&'a ProjectName, &'a ProfileName), Layer<'a>>);
 
 /// A profile with its root disks, which are parsed only once for all instances.
@@ -20,23 +20,24 @@ struct Layer<'a> {
 
 impl<'a> Profiles<'a> {
     pub(crate) fn of(view: &'a ClusterState) -> Self {
-        let layer = |profile: &'a Profile| Layer { profile, roots: roots(&profile.devices).collect() };
-        let mut known: BTreeMap<_, _> = view.profiles.values().map(|p| ((&p.project, &p.name), layer(p))).collect();
-        let own = |project: &ProjectName| view.profile_project(project) == *project;
-        for project in view.projects.keys().filter(|project| !own(project)) {
-            let shared = view.profiles.values().filter(|p| p.project.is_default());
-            known.extend(shared.map(|p| ((project, &p.name), layer(p))));
+        let to_layer = |profile: &'a Profile| Layer { profile, roots: roots(&profile.devices).collect() };
+        let mut layers: BTreeMap<_, _> = view.profiles.values().map(|p| ((&p.project, &p.name), to_layer(p))).collect();
+        let has_own_profiles = |project: &ProjectName| view.profile_project(project) == *project;
+        for project in view.projects.keys().filter(|project| !has_own_profiles(project)) {
+            let default_profiles = view.profiles.values().filter(|p| p.project.is_default());
+            layers.extend(default_profiles.map(|p| ((project, &p.name), to_layer(p))));
         }
-        Profiles(known)
+        Profiles(layers)
     }
 
     pub(crate) fn layers<'b>(&'b self, instance: &'b Instance) -> Layers<'b> {
-        let wanted = instance.spec.profiles.iter().rev();
-        let profiles = wanted.filter_map(|name| self.0.get(&(&instance.project, name))).collect();
+        let profile_names = instance.spec.profiles.iter().rev();
+        let profiles = profile_names.filter_map(|name| self.0.get(&(&instance.project, name))).collect();
         Layers { instance, own_roots: roots(&instance.spec.devices).collect(), profiles }
     }
 }
 
+/// Returns the root disks among `devices`, with their device names.
 fn roots(devices: &Devices) -> impl Iterator<Item = (&str, Root)> {
     let roots = devices.iter().filter(|(_, p)| p.get("path").is_some_and(|path| path == "/"));
     roots.filter_map(|(name, p)| Some((name.as_str(), device::parse(p).ok()?.root()?.clone())))
@@ -53,33 +54,32 @@ pub(crate) struct Layers<'a> {
 impl<'a> Layers<'a> {
     /// Returns the value in effect for `key`. An empty value means "unset" and hides those of lower layers.
     pub(crate) fn value(&self, key: &str) -> Option<&'a str> {
-        let own = self.instance.spec.config.get(key);
-        let found = own.or_else(|| self.profiles.iter().find_map(|layer| layer.profile.config.get(key)))?;
-        (!found.is_empty()).then_some(found.as_str())
+        let instance_value = self.instance.spec.config.get(key);
+        let value = instance_value.or_else(|| self.profiles.iter().find_map(|layer| layer.profile.config.get(key)))?;
+        (!value.is_empty()).then_some(value.as_str())
     }
 
-    /// Returns the devices that no higher layer hides, with their properties.
+    /// Returns the name and the configuration of each device that no higher layer hides.
     pub(crate) fn devices(&self) -> impl Iterator<Item = (&'a str, &'a BTreeMap<String, String>)> {
-        let own: &'a Devices = &self.instance.spec.devices;
-        let below = self.profiles.iter().enumerate().flat_map(move |(at, layer)| {
-            layer.profile.devices.iter().filter(move |(name, _)| !self.is_overridden(at, name))
+        let own_devices: &'a Devices = &self.instance.spec.devices;
+        let profile_devices = self.profiles.iter().enumerate().flat_map(move |(index, layer)| {
+            layer.profile.devices.iter().filter(move |(name, _)| !self.is_overridden(index, name))
         });
-        own.iter().chain(below).map(|(name, properties)| (name.as_str(), properties))
+        own_devices.iter().chain(profile_devices).map(|(name, device_config)| (name.as_str(), device_config))
     }
 
-    /// Whether a device of the profile at `at` is hidden by one of the same name.
-    fn is_overridden(&self, at: usize, name: &str) -> bool {
-        let above = self.profiles[..at].iter().any(|layer| layer.profile.devices.contains_key(name));
-        above || self.instance.spec.devices.contains_key(name)
+    /// Whether a device of the profile at `profile_index` is hidden by a device of the same name in a higher layer.
+    fn is_overridden(&self, profile_index: usize, name: &str) -> bool {
+        let is_in_higher_profile =
+            self.profiles[..profile_index].iter().any(|layer| layer.profile.devices.contains_key(name));
+        is_in_higher_profile || self.instance.spec.devices.contains_key(name)
     }
 
-    /// Returns the root disk: the first by device name, as everywhere else.
+    /// Returns the root disk. If there are several, the first by device name counts, as in the rest of the code.
     pub(crate) fn root(&self) -> Option<&Root> {
-        let below = self
-            .profiles
-            .iter()
-            .enumerate()
-            .flat_map(move |(at, layer)| layer.roots.iter().filter(move |(name, _)| !self.is_overridden(at, name)));
-        self.own_roots.iter().chain(below).min_by_key(|(name, _)| *name).map(|(_, root)| root)
+        let profile_roots = self.profiles.iter().enumerate().flat_map(move |(index, layer)| {
+            layer.roots.iter().filter(move |(name, _)| !self.is_overridden(index, name))
+        });
+        self.own_roots.iter().chain(profile_roots).min_by_key(|(name, _)| *name).map(|(_, root)| root)
     }
 }

@@ -22,17 +22,17 @@ pub struct Ledger {
 impl Ledger {
     /// Returns the sums of `view`.
     pub(crate) fn update(&mut self, view: &ClusterState) -> &Sums {
-        let seen = std::mem::replace(&mut self.last_state, view.clone());
-        let changed = match view.instances.changed_since(&seen.instances) {
-            Some(changed) if have_same_inputs(&seen, view) => changed,
+        let previous_state = std::mem::replace(&mut self.last_state, view.clone());
+        let changed_ids = match view.instances.changed_since(&previous_state.instances) {
+            Some(changed_ids) if have_same_inputs(&previous_state, view) => changed_ids,
             Some(_) | None => {
                 self.sums = Sums::of(view, |_, _| true);
                 return &self.sums;
             }
         };
         let profiles = Profiles::of(view);
-        for (state, sign) in [(&seen, -1), (view, 1)] {
-            for instance in changed.iter().filter_map(|id| state.instances.get(id)) {
+        for (state, sign) in [(&previous_state, -1), (view, 1)] {
+            for instance in changed_ids.iter().filter_map(|id| state.instances.get(id)) {
                 self.sums.add_instance(view, &profiles, instance, sign, true);
             }
         }
@@ -42,26 +42,31 @@ impl Ledger {
 
 /// Whether an unchanged instance needs the same resources in both states, so that the sums can be updated
 /// incrementally.
-fn have_same_inputs(one: &ClusterState, other: &ClusterState) -> bool {
-    fn sizes(state: &ClusterState) -> impl Iterator<Item = (NodeId, u64)> {
+fn have_same_inputs(old_state: &ClusterState, new_state: &ClusterState) -> bool {
+    fn memory_sizes(state: &ClusterState) -> impl Iterator<Item = (NodeId, u64)> {
         state.members.values().map(|member| (member.id, member.announced.memory))
     }
-    sizes(one).eq(sizes(other)) && one.projects == other.projects && one.profiles == other.profiles
+    memory_sizes(old_state).eq(memory_sizes(new_state))
+        && old_state.projects == new_state.projects
+        && old_state.profiles == new_state.profiles
 }
 
 /// Sums by member.
 #[derive(Debug, Default)]
 pub(crate) struct Sums(BTreeMap<NodeId, Committed>);
 
-/// The sums of one member. They are `i128`, so that they never saturate, and every addition can be undone.
+/// The sums of one member, with sizes in bytes. They are `i128`, so that they never saturate, and every addition can be
+/// undone.
 #[derive(Debug, Default)]
 pub(crate) struct Committed {
     pub(crate) instances: i128,
     pub(crate) memory: i128,
     pub(crate) huge_pages: i128,
+    /// Number of instances without a memory limit.
     pub(crate) unlimited: i128,
     pub(crate) disk: BTreeMap<PoolName, i128>,
-    /// Number of instances by project and stem of their names.
+    /// Number of instances in each family. A family is the instances of a project whose names have the same stem, such
+    /// as `web-1` and `web-2`.
     families: BTreeMap<ProjectName, BTreeMap<String, i128>>,
 }
 
@@ -72,12 +77,18 @@ impl Committed {
 }
 
 impl Sums {
-    /// Sums up all instances. Families are only counted if they are `wanted`.
-    pub(crate) fn of(view: &ClusterState, wanted: impl Fn(&ProjectName, &str) -> bool) -> Self {
+    /// Sums up all instances. A family is counted only if `counts_family` returns true for its project and name stem.
+    pub(crate) fn of(view: &ClusterState, counts_family: impl Fn(&ProjectName, &str) -> bool) -> Self {
         let mut sums = Sums::default();
         let profiles = Profiles::of(view);
         for instance in view.instances.values() {
-            sums.add_instance(view, &profiles, instance, 1, wanted(&instance.project, name_stem(&instance.name)));
+            sums.add_instance(
+                view,
+                &profiles,
+                instance,
+                1,
+                counts_family(&instance.project, name_stem(&instance.name)),
+            );
         }
         sums
     }
@@ -97,31 +108,31 @@ impl Sums {
     ) {
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
-        let to = instance.placement.moving().and_then(|m| m.to);
+        let move_target = instance.placement.moving().and_then(|m| m.to);
         let owner = instance.placement.owner().map(|(node, _)| node);
-        for node in owner.into_iter().chain(to.filter(|to| owner != Some(*to))) {
+        for node in owner.into_iter().chain(move_target.filter(|move_target| owner != Some(*move_target))) {
             let Some(member) = view.members.get(&node) else { continue };
-            let committed = self.0.entry(node).or_default();
+            let member_sums = self.0.entry(node).or_default();
             // An instance that is being deleted frees its memory immediately, but its disk only once it is gone.
             if let Some(Root { pool, size: Some(size) }) = layers.root() {
-                add(&mut committed.disk, pool, sign * i128::from(*size));
+                add(&mut member_sums.disk, pool, sign * i128::from(*size));
             }
             if instance.run.intent == Intent::Deleted {
                 continue;
             }
-            committed.instances += sign;
+            member_sums.instances += sign;
             match with_retained(memory(instance.spec.kind, &layers), instance) {
-                Some(wanted) => {
-                    let bytes = sign * i128::from(wanted.on_host(member.announced.memory));
-                    committed.memory += bytes;
+                Some(limit) => {
+                    let bytes = sign * i128::from(limit.on_host(member.announced.memory));
+                    member_sums.memory += bytes;
                     if is_enabled_for_vm(instance.spec.kind, &layers, &LIMITS_MEMORY_HUGEPAGES) {
-                        committed.huge_pages += bytes;
+                        member_sums.huge_pages += bytes;
                     }
                 }
-                None => committed.unlimited += sign,
+                None => member_sums.unlimited += sign,
             }
             if count_family {
-                add(committed.families.entry(instance.project.clone()).or_default(), name_stem(&instance.name), sign);
+                add(member_sums.families.entry(instance.project.clone()).or_default(), name_stem(&instance.name), sign);
             }
         }
     }

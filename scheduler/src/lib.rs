@@ -1,5 +1,4 @@
-//! Placement of instances: pure functions of a view of the cluster, of the heartbeats that the leader receives from
-//! members, and of a request.
+//! Placement of instances, as pure functions of the cluster's state, of the members' heartbeats, and of a request.
 //!
 //! ```text
 //!   instance --request--> Request --+
@@ -15,11 +14,11 @@
 //! call, not once per request, or kept between calls in a [`Ledger`]; within a batch, each placement takes the earlier
 //! ones into account.
 //!
-//! **Failure.** Refusals are the only failures. The view may be old: apply checks again, and after a lost race the
-//! caller must plan again.
+//! **Failure.** Refusals are the only failures. The view may be outdated, so the state machine checks each decision
+//! again when it applies the command. If that check fails, the caller must plan again.
 //!
-//! **Out of scope.** Who proposes the decision, when, and what happens after a refusal (see the node's placement
-//! controller).
+//! **Out of scope.** Who proposes the decision, when, and what happens after a refusal (see the placement controller in
+//! `node/controller`).
 
 pub mod backup_due;
 pub mod calendar;

@@ -13,7 +13,8 @@ use crate::ledger::{Ledger, Sums};
 use crate::request::Request;
 use crate::score::Score;
 
-/// Number of refusing members that an explanation names. It is stored with each instance.
+/// Maximum number of unsuitable members that an explanation names. The explanation is stored with each instance, so it
+/// must be short.
 const MAX_LISTED_MEMBERS: usize = 5;
 
 /// No member can take the instance. Lists every member with its reason, in order of id.
@@ -25,7 +26,7 @@ pub struct Unplaceable {
 }
 
 impl Unplaceable {
-    /// Whether a reason may be gone in a few seconds, so that the proposer may wait.
+    /// Whether one of the reasons is transient, so that the caller may wait a few seconds and try again.
     pub fn passing(&self) -> bool {
         self.reasons.iter().any(|(_, reason)| reason.passing())
     }
@@ -35,7 +36,7 @@ impl Unplaceable {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
     pub node: NodeId,
-    /// Why it is better than the others, and why some of these cannot take the request.
+    /// Why this member is better than the others, and why some of the others cannot take the request.
     pub why: String,
 }
 
@@ -48,7 +49,8 @@ pub enum Decision {
         /// As in [`Choice`].
         why: String,
     },
-    /// `passing`: a reason may be gone in a few seconds, so the proposer may wait a little.
+    /// No member can take the instance. `passing` says that a reason is transient, so that the caller may wait a few
+    /// seconds and try again.
     Refuse { id: InstanceId, reason: String, passing: bool },
 }
 
@@ -58,7 +60,7 @@ pub enum Decision {
 /// Every member, with the reason why it cannot take the request.
 pub fn place(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<NodeId, Unplaceable> {
     let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
-    choose(&capacity, request).map(|at| capacity.candidates[at].member.id)
+    choose(&capacity, request).map(|index| capacity.candidates[index].member.id)
 }
 
 /// Checks whether a member can take `request`.
@@ -75,7 +77,7 @@ pub fn check_member(
     }
 }
 
-/// Like [`place`], and says why it is that member.
+/// Like [`place`], and explains why the member was chosen.
 pub fn explained_choice(
     view: &ClusterState,
     liveness: &dyn Liveness,
@@ -101,9 +103,10 @@ pub fn initial_choice(
 
 /// The best candidate for a request, and the data that explains the choice.
 struct Ranking {
+    /// Index of the best candidate.
     best: usize,
     score: Score,
-    /// Score of the second best.
+    /// Score of the second-best candidate.
     runner_up: Option<Score>,
     /// Members that cannot take the request.
     refusals: Vec<(MemberName, Reason)>,
@@ -112,43 +115,43 @@ struct Ranking {
 impl Ranking {
     /// Checks each candidate only once: in a large cluster, the checks take most of the time of a placement.
     fn of(capacity: &ClusterCapacity<'_>, request: &Request) -> Result<Self, Unplaceable> {
-        let mut first = None::<(Score, usize)>;
-        let mut next = None::<Score>;
+        let mut leading_candidate = None::<(Score, usize)>;
+        let mut runner_up = None::<Score>;
         let mut refusals = Vec::new();
-        for (at, candidate) in capacity.candidates.iter().enumerate() {
+        for (index, candidate) in capacity.candidates.iter().enumerate() {
             if let Err(reason) = filter::check(capacity.view, candidate, request) {
                 refusals.push((candidate.member.name.clone(), reason));
                 continue;
             }
             let score = Score::of(capacity, candidate, request);
-            if first.is_none_or(|(best, _)| score < best) {
-                next = first.replace((score, at)).map(|(former, _)| former);
-            } else if next.is_none_or(|next| score < next) {
-                next = Some(score);
+            if leading_candidate.is_none_or(|(best, _)| score < best) {
+                runner_up = leading_candidate.replace((score, index)).map(|(previous_best, _)| previous_best);
+            } else if runner_up.is_none_or(|runner_up| score < runner_up) {
+                runner_up = Some(score);
             }
         }
-        match first {
-            Some((score, best)) => Ok(Ranking { best, score, runner_up: next, refusals }),
+        match leading_candidate {
+            Some((score, best)) => Ok(Ranking { best, score, runner_up, refusals }),
             None => Err(Unplaceable { name: request.name.clone(), reasons: refusals }),
         }
     }
 
     /// Explains why the best candidate was chosen.
     fn explain(self, request: &Request) -> String {
-        let merit = match (&request.target, self.runner_up) {
+        let advantage = match (&request.target, self.runner_up) {
             (Target::Member(_), _) => "it is the target",
-            (Target::Any | Target::Group(_), Some(next)) => self.score.advantage_over(&next),
+            (Target::Any | Target::Group(_), Some(runner_up)) => self.score.advantage_over(&runner_up),
             (Target::Any | Target::Group(_), None) => "no other member can take it",
         };
-        let mut others = self.refusals;
-        others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::AlreadyThere));
-        match others.len() {
-            0 => merit.to_owned(),
-            1..=MAX_LISTED_MEMBERS => format!("{merit} ({})", format_reasons(&others)),
-            all => format!(
-                "{merit} ({}; {} more cannot take it)",
-                format_reasons(&others[..MAX_LISTED_MEMBERS]),
-                all - MAX_LISTED_MEMBERS
+        let mut refusals = self.refusals;
+        refusals.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::AlreadyThere));
+        match refusals.len() {
+            0 => advantage.to_owned(),
+            1..=MAX_LISTED_MEMBERS => format!("{advantage} ({})", format_reasons(&refusals)),
+            refusal_count => format!(
+                "{advantage} ({}; {} more cannot take it)",
+                format_reasons(&refusals[..MAX_LISTED_MEMBERS]),
+                refusal_count - MAX_LISTED_MEMBERS
             ),
         }
     }
@@ -165,9 +168,9 @@ pub fn next_placements_with(
     ledger: &mut Ledger,
     view: &ClusterState,
     liveness: &dyn Liveness,
-    max: usize,
+    max_count: usize,
 ) -> Vec<Decision> {
-    let mut waiting: Vec<&Instance> = view
+    let mut unplaced_instances: Vec<&Instance> = view
         .instances
         .unsettled()
         .filter(|i| match &i.placement {
@@ -175,17 +178,17 @@ pub fn next_placements_with(
             Placement::On { .. } | Placement::Moving(_) => false,
         })
         .collect();
-    if waiting.is_empty() {
+    if unplaced_instances.is_empty() {
         return Vec::new();
     }
-    waiting.sort_by_key(|i| (i.created_at, i.id));
-    waiting.truncate(max);
+    unplaced_instances.sort_by_key(|i| (i.created_at, i.id));
+    unplaced_instances.truncate(max_count);
     let profiles = Profiles::of(view);
-    let request = |i: &&Instance| Request {
+    let make_request = |i: &&Instance| Request {
         preferred_member: preferred_member(view, i),
         ..Request::from_layers(view, i, &profiles.layers(i))
     };
-    let requests: Vec<Request> = waiting.iter().map(request).collect();
+    let requests: Vec<Request> = unplaced_instances.iter().map(make_request).collect();
     let mut capacity = ClusterCapacity::from_sums(view, liveness, &requests, ledger.update(view));
     let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&capacity, request) {
         Ok(ranking) => {
@@ -200,20 +203,21 @@ pub fn next_placements_with(
             Decision::Refuse { id: instance.id, passing: unplaceable.passing(), reason: unplaceable.to_string() }
         }
     };
-    waiting.iter().zip(&requests).map(decide).collect()
+    unplaced_instances.iter().zip(&requests).map(decide).collect()
 }
 
-/// Returns the owner of a new instance if it does not depend on other instances, even those placed concurrently: only
-/// one member is eligible, and no memory or disk space has to be reserved.
+/// Returns the owner of a new instance if the choice does not depend on other instances, even those placed
+/// concurrently: only one member is eligible, and no memory or disk space has to be reserved.
 pub fn only_eligible_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
     let request = Request::of(view, instance);
     if request.memory.is_some() || request.disk.is_some() {
         return None;
     }
     let capacity = ClusterCapacity::from_sums(view, liveness, &[], &Sums::default());
-    let mut eligible = capacity.candidates.iter().filter(|candidate| filter::check(view, candidate, &request).is_ok());
-    let candidate = eligible.next()?;
-    if eligible.next().is_some() {
+    let mut eligible_members =
+        capacity.candidates.iter().filter(|candidate| filter::check(view, candidate, &request).is_ok());
+    let candidate = eligible_members.next()?;
+    if eligible_members.next().is_some() {
         return None;
     }
     // If the member's load is unknown, it may have missed heartbeats, or its pool may be full.
@@ -243,18 +247,18 @@ pub fn next_owner(
 pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request> {
     let migration = instance.placement.moving().filter(|m| m.to.is_none())?;
     let plan = &migration.plan;
-    let planned = Instance {
+    let planned_instance = Instance {
         project: plan.project.clone(),
         name: plan.name.clone(),
         spec: plan.spec.clone(),
         target: plan.target.clone(),
         ..instance.clone()
     };
-    let named = matches!(plan.target, Target::Member(_));
-    // Much less has to be sent to a member that keeps a copy.
-    let near = view.standbys_of(instance.id).find(|node| view.is_online(*node));
-    let not = if named { None } else { Some(migration.from) };
-    let request = Request { preferred_member: near, excluded_member: not, ..Request::of(view, &planned) }
+    let names_member = matches!(plan.target, Target::Member(_));
+    // Much less data has to be sent to a member that keeps a standby copy.
+    let standby_member = view.standbys_of(instance.id).find(|node| view.is_online(*node));
+    let excluded_member = if names_member { None } else { Some(migration.from) };
+    let request = Request { preferred_member: standby_member, excluded_member, ..Request::of(view, &planned_instance) }
         .with_volumes(&view.volumes_moving_with(instance.id));
     Some(match migration.live {
         Some(live) => request.for_live_migration(view, instance, live.may_restart),

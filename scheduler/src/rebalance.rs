@@ -1,12 +1,13 @@
-//! Plans moves of running guests away from members with much used memory or busy CPUs.
+//! Plans moves of running guests away from members with high memory or CPU usage.
 //!
-//! Members are compared by their share: how much of their memory or of their CPUs is used, whichever is more. The cache of ZFS
-//! does not count, nor does what keeps CPUs busy besides guests, such as a backup: no move changes either of them, and the
-//! next plan would move the guests back.
+//! Members are compared by their share: the used fraction of their memory or of their CPUs, whichever is higher. The
+//! ZFS cache does not count, nor does CPU load that does not come from guests, such as a backup. No move changes either
+//! of them, and the next plan would move the guests back.
 //!
-//! **Invariants.** After a step, the shares of both members are between those that they had before. So no step increases the
-//! difference between the fullest and the emptiest member. Each guest moves at most once, so every plan ends. A step
-//! passes the filters of a placement, and brings no instance closer to others of its family.
+//! **Invariants.** After a step, the shares of source and target lie between their two previous shares. So no step
+//! increases the difference between the fullest and the emptiest member. Each guest moves at most once, so every plan
+//! ends. A step passes the filters of a placement, and does not concentrate a family (instances with similar names,
+//! such as `web-1` and `web-2`) in one failure domain.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +32,9 @@ const MAX_STEPS: usize = 50;
 /// What a running guest uses of its member.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Usage {
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: u64,
-    /// Number of CPUs that it keeps busy, such as 1.5.
+    /// Number of busy CPUs, such as 1.5.
     pub cpus: f64,
 }
 
@@ -49,7 +50,7 @@ pub struct Step {
 /// migrated live, and whose `usage` is known, are moved.
 pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<InstanceId, Usage>) -> Vec<Step> {
     let profiles = Profiles::of(view);
-    let guest = |instance: &Instance| {
+    let movable_guest = |instance: &Instance| {
         let usage = *usage.get(&instance.id)?;
         if !is_movable(view, instance) {
             return None;
@@ -60,22 +61,22 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
         let request = request.for_live_migration(view, instance, false);
-        let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
-        let can_leave = view.volume_move_blocker(instance, &carried, None).is_none();
-        can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&carried) })
+        let moving_volumes = view.volumes_to_move(instance, &instance.project, &instance.spec);
+        let can_leave = view.volume_move_blocker(instance, &moving_volumes, None).is_none();
+        can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&moving_volumes) })
     };
-    let guests: Vec<Guest> = view.instances.values().filter_map(guest).collect();
+    let guests: Vec<Guest> = view.instances.values().filter_map(movable_guest).collect();
     let requests: Vec<Request> = guests.iter().map(|guest| guest.request.clone()).collect();
     let capacity = ClusterCapacity::new(view, liveness, &requests);
-    let mut busy: BTreeMap<NodeId, f64> = BTreeMap::new();
+    let mut busy_cpus: BTreeMap<NodeId, f64> = BTreeMap::new();
     for (id, usage) in usage {
         if let Some((owner, _)) = view.instances.get(id).and_then(|instance| instance.placement.owner()) {
-            *busy.entry(owner).or_default() += usage.cpus;
+            *busy_cpus.entry(owner).or_default() += usage.cpus;
         }
     }
-    let cpus = |candidate: &Candidate<'_>| busy.get(&candidate.member.id).copied().unwrap_or_default();
+    let busy_cpus_of = |candidate: &Candidate<'_>| busy_cpus.get(&candidate.member.id).copied().unwrap_or_default();
     let utilisations =
-        capacity.candidates.iter().map(|candidate| Utilisation::of(candidate, cpus(candidate))).collect();
+        capacity.candidates.iter().map(|candidate| Utilisation::of(candidate, busy_cpus_of(candidate))).collect();
     let mut plan = Plan { capacity, utilisations, guests };
     std::iter::from_fn(|| plan.next_step()).take(MAX_STEPS).collect()
 }
@@ -83,9 +84,9 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
 /// Whether the guest can be migrated live, is not being moved or evacuated, and `cluster.evacuate` lets it move.
 fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
     let key = keys::instance::CLUSTER_EVACUATE;
-    let stays = || {
-        let way = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
-        matches!(way, "stop" | "force-stop")
+    let is_set_to_stop = || {
+        let evacuate_setting = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
+        matches!(evacuate_setting, "stop" | "force-stop")
     };
     instance.can_move_live()
         && stays_running(view, instance)
@@ -93,7 +94,7 @@ fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
         && instance.pending.evacuation.is_none()
         && view.bound_device(&instance.project, &instance.spec).is_none()
         && view.volume_live_migration_blocker(instance, &instance.project, &instance.spec).is_none()
-        && !stays()
+        && !is_set_to_stop()
 }
 
 struct Guest {
@@ -111,15 +112,15 @@ struct Utilisation {
 }
 
 impl Utilisation {
-    /// Returns `None` for a member that is offline or evacuated, or whose load is unknown. `busy` is the number of CPUs
-    /// that its guests use.
-    fn of(candidate: &Candidate<'_>, busy: f64) -> Option<Self> {
+    /// Returns `None` for a member that is offline or evacuated, or whose load is unknown. `busy_cpus` is the number of
+    /// CPUs that its guests use.
+    fn of(candidate: &Candidate<'_>, busy_cpus: f64) -> Option<Self> {
         let member = candidate.member;
-        let is_open = member.duty == Duty::Active && member.health == Health::Online;
-        let load = candidate.load.as_ref().filter(|load| is_open && load.age <= filter::MAX_LOAD_AGE)?;
+        let accepts_instances = member.duty == Duty::Active && member.health == Health::Online;
+        let load = candidate.load.as_ref().filter(|load| accepts_instances && load.age <= filter::MAX_LOAD_AGE)?;
         let total = Usage { memory: member.announced.memory.max(1), cpus: f64::from(member.announced.cpus.max(1)) };
-        let free = load.memory_available.saturating_add(load.memory_cached);
-        let used = Usage { memory: total.memory.saturating_sub(free), cpus: load.load1.min(busy) };
+        let free_memory = load.memory_available.saturating_add(load.memory_cached);
+        let used = Usage { memory: total.memory.saturating_sub(free_memory), cpus: load.load1.min(busy_cpus) };
         Some(Utilisation { used, total })
     }
 
@@ -147,18 +148,19 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Takes the step that relieves one of the fullest members the most, and returns it; `None` if the members are even, or
-    /// nothing can be moved.
+    /// Adds the move that relieves one of the fullest members the most to the plan, and returns it. Returns `None` if
+    /// the members are balanced, or nothing can be moved.
     fn next_step(&mut self) -> Option<Step> {
-        let known = self.utilisations.iter().enumerate().filter_map(|(at, utilisation)| Some((at, (*utilisation)?)));
-        let mut candidates: Vec<(usize, Utilisation)> = known.collect();
+        let known_utilisations =
+            self.utilisations.iter().enumerate().filter_map(|(index, utilisation)| Some((index, (*utilisation)?)));
+        let mut candidates: Vec<(usize, Utilisation)> = known_utilisations.collect();
         candidates.sort_by(|(_, one), (_, other)| other.share().total_cmp(&one.share()));
-        let emptiest = candidates.last()?.1.share();
-        let mut full =
-            candidates.iter().take_while(|(_, utilisation)| utilisation.share() - emptiest > BALANCE_TOLERANCE);
-        let (from, guest, to) =
-            full.find_map(|&(from, utilisation)| self.best_move_from(from, utilisation, &candidates))?;
-        let Guest { id, owner, usage, request } = self.guests.remove(guest);
+        let lowest_share = candidates.last()?.1.share();
+        let mut overloaded_members =
+            candidates.iter().take_while(|(_, utilisation)| utilisation.share() - lowest_share > BALANCE_TOLERANCE);
+        let (from, guest_index, to) =
+            overloaded_members.find_map(|&(from, utilisation)| self.best_move_from(from, utilisation, &candidates))?;
+        let Guest { id, owner, usage, request } = self.guests.remove(guest_index);
         self.utilisations[from] = self.utilisations[from].map(|utilisation| utilisation.without_guest(usage));
         self.utilisations[to] = self.utilisations[to].map(|utilisation| utilisation.with_guest(usage));
         self.capacity.remove_from_family(from, &request);
@@ -166,35 +168,43 @@ impl Plan<'_> {
         Some(Step { id, from: owner, to: self.capacity.candidates[to].member.id })
     }
 
-    /// Returns the best move away from a member, as the indexes of the source, the guest and the target.
+    /// Returns the best move away from the member at index `from`, as the indexes of the source, the guest and the
+    /// target. `candidates` has the index and utilisation of each possible target.
     fn best_move_from(
         &self,
         from: usize,
-        full: Utilisation,
+        source_utilisation: Utilisation,
         candidates: &[(usize, Utilisation)],
     ) -> Option<(usize, usize, usize)> {
         let owner = self.capacity.candidates[from].member.id;
-        let mut best: Option<(f64, usize, usize)> = None;
-        for (guest, Guest { usage, request, .. }) in self.guests.iter().enumerate().filter(|(_, g)| g.owner == owner) {
-            let left = full.without_guest(*usage).share();
+        // The higher of the two shares after the move, and the indexes of the guest and the target.
+        let mut best_move: Option<(f64, usize, usize)> = None;
+        for (guest_index, Guest { usage, request, .. }) in
+            self.guests.iter().enumerate().filter(|(_, g)| g.owner == owner)
+        {
+            let source_share = source_utilisation.without_guest(*usage).share();
             for (to, utilisation) in candidates {
-                let after = left.max(utilisation.with_guest(*usage).share());
-                let evens = left > utilisation.share() && after < full.share() - MIN_RELIEF;
-                if evens && best.is_none_or(|(least, ..)| after < least) && self.can_move(request, from, *to) {
-                    best = Some((after, guest, *to));
+                let peak_share = source_share.max(utilisation.with_guest(*usage).share());
+                let improves_balance =
+                    source_share > utilisation.share() && peak_share < source_utilisation.share() - MIN_RELIEF;
+                if improves_balance
+                    && best_move.is_none_or(|(best_peak, ..)| peak_share < best_peak)
+                    && self.can_move(request, from, *to)
+                {
+                    best_move = Some((peak_share, guest_index, *to));
                 }
             }
         }
-        best.map(|(_, guest, to)| (from, guest, to))
+        best_move.map(|(_, guest_index, to)| (from, guest_index, to))
     }
 
-    /// Whether the member at index `to` can take an instance, without bringing it closer to others of its family.
+    /// Whether the member at index `to` can take an instance without concentrating its family in one failure domain.
     fn can_move(&self, request: &Request, from: usize, to: usize) -> bool {
-        let old = self.capacity.candidates[from].domain;
-        let new = self.capacity.candidates[to].domain;
-        let siblings = |domain: usize| self.capacity.domains[domain].siblings(request);
+        let old_domain = self.capacity.candidates[from].domain;
+        let new_domain = self.capacity.candidates[to].domain;
+        let count_siblings = |domain: usize| self.capacity.domains[domain].siblings(request);
         // The old domain counts the instance itself.
-        let is_apart = old == new || siblings(new) < siblings(old);
-        is_apart && filter::check(self.capacity.view, &self.capacity.candidates[to], request).is_ok()
+        let keeps_spread = old_domain == new_domain || count_siblings(new_domain) < count_siblings(old_domain);
+        keeps_spread && filter::check(self.capacity.view, &self.capacity.candidates[to], request).is_ok()
     }
 }

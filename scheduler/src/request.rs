@@ -24,7 +24,7 @@ pub struct Request {
     /// Architecture as named by the kernel; empty for any.
     pub architecture: String,
     pub target: Target,
-    /// The only groups whose members the project may use; `None` for all.
+    /// The only cluster groups whose members the project may use; `None` for all.
     pub groups: Option<BTreeSet<GroupName>>,
     /// Pool of the root disk.
     pub pool: Option<PoolName>,
@@ -41,11 +41,11 @@ pub struct Request {
     pub huge_pages: bool,
     /// Whether a virtual machine needs nested virtualisation.
     pub nested: bool,
-    /// Whether it is a microVM.
+    /// Whether the instance is a microVM.
     pub is_microvm: bool,
     /// `limits.cpu`.
     pub cpu: Option<Cpu>,
-    /// Machine type that a virtual machine keeps.
+    /// QEMU machine type that the virtual machine keeps across restarts.
     pub machine_type: Option<String>,
     /// Whether a VM is emulated. Only set for live migration, which needs a target that runs it the same way.
     pub emulated: Option<bool>,
@@ -54,7 +54,8 @@ pub struct Request {
     /// Whether `emulated` and `cpu_model` are only preferences, because the VM is restarted on a target that does not
     /// match.
     pub may_restart: bool,
-    /// The current owner of the instance. If it has a volume of a requested name, those of other members are ignored.
+    /// The current owner of the instance. If that member has a volume of a requested name, volumes of the same name on
+    /// other members are ignored.
     pub owner: Option<NodeId>,
     /// The member that is preferred over all others that fit.
     pub preferred_member: Option<NodeId>,
@@ -63,7 +64,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Builds the request from an instance and its profiles. Values that do not parse are ignored (apply refuses them).
+    /// Builds the request from an instance and its profiles. Values that do not parse are ignored, because the state
+    /// machine refuses them.
     pub fn of(view: &ClusterState, instance: &Instance) -> Request {
         Self::from_layers(view, instance, &Profiles::of(view).layers(instance))
     }
@@ -101,13 +103,13 @@ impl Request {
         }
     }
 
-    /// Adds what a VM needs of a target to keep running.
+    /// Adds the requirements that a target must meet for the guest to keep running.
     pub(crate) fn for_live_migration(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
         let memory = with_retained(self.memory, instance);
         if self.kind != Kind::VirtualMachine || self.is_microvm {
             return Request { memory, ..self };
         }
-        let owner = instance.placement.moving().map(|moving| moving.from).or(self.owner);
+        let owner = instance.placement.moving().map(|instance_move| instance_move.from).or(self.owner);
         let emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
         let cpu_model = CpuModel::from_volatile_key(&instance.spec.config);
         Request { emulated, cpu_model, may_restart, memory, ..self }
@@ -118,7 +120,8 @@ impl Request {
         Request { moving_volumes: volumes.iter().map(|volume| volume.id).collect(), ..self }
     }
 
-    /// Returns the part of the name that siblings share: `web` for `web-1` and `web2`.
+    /// Returns the name without its trailing number: `web` for `web-1` and `web2`. Instances with the same stem are
+    /// spread over failure domains.
     pub(crate) fn name_stem(&self) -> &str {
         name_stem(&self.name)
     }
@@ -126,11 +129,11 @@ impl Request {
 
 /// Returns the memory that an instance may use. A virtual machine always has a size.
 pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
-    let usual = match kind {
+    let default_memory = match kind {
         Kind::Container => None,
         Kind::VirtualMachine => Some(Memory::Bytes(DEFAULT_VM_MEMORY)),
     };
-    instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(usual)
+    instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(default_memory)
 }
 
 /// Returns the memory that the guest can occupy: a running VM keeps the size that it had before its `limit` was lowered.
@@ -147,10 +150,10 @@ pub(crate) fn is_enabled_for_vm(kind: Kind, layers: &Layers<'_>, key: &Key<bool>
 }
 
 /// Returns the machine type that a VM keeps, unless it will get new hardware for this `hardware.version`.
-fn machine_type(config: &Config, version: Option<&str>) -> Option<String> {
-    let kept = instance::VOLATILE_VM_DEFINITION.text(config)?;
-    let machine_type = kept.split(' ').next()?;
-    (kept == instance::vm_definition(machine_type, version)).then(|| machine_type.to_owned())
+fn machine_type(config: &Config, hardware_version: Option<&str>) -> Option<String> {
+    let stored_definition = instance::VOLATILE_VM_DEFINITION.text(config)?;
+    let machine_type = stored_definition.split(' ').next()?;
+    (stored_definition == instance::vm_definition(machine_type, hardware_version)).then(|| machine_type.to_owned())
 }
 
 pub(crate) fn name_stem(name: &InstanceName) -> &str {

@@ -1,4 +1,4 @@
-//! Checks whether enough memory is in reserve for failover: for each member, whether the others have capacity for its
+//! Checks whether there is enough spare memory for failover: for each member, whether the others have capacity for its
 //! instances if it is lost.
 //!
 //! Committed memory counts, not the current usage: otherwise a warning would come and go with the load.
@@ -25,44 +25,45 @@ impl Liveness for NoLoad {
 /// Returns the members whose loss would leave instances down due to insufficient memory elsewhere, with those
 /// instances. Only instances with automatic failover count, and only one member is lost at a time.
 pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
-    let is_covered = |instance: &&Instance| match instance.placement {
+    let needs_failover_memory = |instance: &&Instance| match instance.placement {
         Placement::On { node, .. } => {
-            let is_to_run = matches!(instance.run.intent, Intent::Running | Intent::Frozen);
-            instance.is_guarded() && is_to_run && view.is_online(node)
+            let should_run = matches!(instance.run.intent, Intent::Running | Intent::Frozen);
+            instance.is_guarded() && should_run && view.is_online(node)
         }
         Placement::Unplaced { .. } | Placement::Moving(_) => false,
     };
-    let covered: Vec<&Instance> = view.instances.values().filter(is_covered).collect();
-    if covered.is_empty() {
+    let failover_instances: Vec<&Instance> = view.instances.values().filter(needs_failover_memory).collect();
+    if failover_instances.is_empty() {
         return BTreeMap::new();
     }
-    let (ids, requests) = takeover_requests(view, &covered);
-    let all = ClusterCapacity::new(view, &NoLoad, &requests);
-    let mut owners: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
+    let (ids, requests) = takeover_requests(view, &failover_instances);
+    let initial_capacity = ClusterCapacity::new(view, &NoLoad, &requests);
+    let mut requests_by_owner: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
     for (id, request) in ids.into_iter().zip(requests) {
         if let Some(owner) = request.owner {
-            owners.entry(owner).or_default().push((id, request));
+            requests_by_owner.entry(owner).or_default().push((id, request));
         }
     }
-    let short = owners.into_iter().map(|(owner, lost)| {
-        let mut capacity = all.clone();
-        let stays =
+    let shortages = requests_by_owner.into_iter().map(|(owner, lost_instances)| {
+        let mut capacity = initial_capacity.clone();
+        let id_if_stranded =
             |(id, request): (InstanceId, Request)| lacks_failover_memory(&mut capacity, id, &request).then_some(id);
-        (owner, lost.into_iter().filter_map(stays).collect::<Vec<_>>())
+        (owner, lost_instances.into_iter().filter_map(id_if_stranded).collect::<Vec<_>>())
     });
-    short.filter(|(_, instances)| !instances.is_empty()).collect()
+    shortages.filter(|(_, instances)| !instances.is_empty()).collect()
 }
 
-/// Simulates the failover of an instance. Returns whether it fails because a possible successor lacks the memory.
+/// Simulates the failover of an instance. Returns whether it fails because a member that could take it over lacks the
+/// memory.
 fn lacks_failover_memory(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
     let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.takeover_candidates(instance));
-    let kept: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|keeper| (keeper, 0)).collect();
-    if choose_successor(capacity, request, &kept).is_ok() {
+    let copy_ages: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|node| (node, 0)).collect();
+    if choose_successor(capacity, request, &copy_ages).is_ok() {
         return false;
     }
-    let mut keepers =
-        capacity.candidates.iter().filter(|candidate| kept.iter().any(|(keeper, _)| *keeper == candidate.member.id));
-    keepers.any(|candidate| {
+    let mut copy_holders =
+        capacity.candidates.iter().filter(|candidate| copy_ages.iter().any(|(node, _)| *node == candidate.member.id));
+    copy_holders.any(|candidate| {
         matches!(
             filter::check(capacity.view, candidate, request),
             Err(Reason::Memory { .. } | Reason::HugePages { .. })

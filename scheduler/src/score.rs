@@ -6,7 +6,7 @@ use basalt_model::instance::Kind;
 use crate::capacity::{Candidate, ClusterCapacity};
 use crate::{Request, filter};
 
-/// Bytes assumed for an instance without `limits.memory` when members are compared; never when they are filtered.
+/// Bytes assumed for an instance without `limits.memory`. Used only to rank members, never to exclude them.
 const ASSUMED_MEMORY: u64 = 256 << 20;
 
 /// Rank of a member: the lowest is the best. Fields are compared in order.
@@ -18,8 +18,8 @@ pub struct Score {
     pub is_not_preferred: bool,
     /// Whether the request is for a virtual machine, which would be emulated.
     pub is_emulated: bool,
-    /// Instances of the same family (`web-1`, `web-2`) in the failure domain, per thousand of its open members; 0 if
-    /// there is only one domain.
+    /// Instances of the same family (`web-1`, `web-2`) in the failure domain, times 1000, divided by the number of its
+    /// members that accept instances; 0 if there is only one domain.
     pub siblings: u64,
     /// CPU load in coarse steps. A heartbeat is too old and too noisy to show small differences, and a finer scale
     /// would send a whole burst of requests to one member.
@@ -36,39 +36,41 @@ impl Score {
         let domain = &capacity.domains[candidate.domain];
         let siblings =
             if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open_members.max(1) } else { 0 };
-        let unlimited = candidate.unlimited_instances + u64::from(request.memory.is_none());
-        let committed = u128::from(candidate.memory)
+        let unlimited_count = candidate.unlimited_instances + u64::from(request.memory.is_none());
+        let committed_bytes = u128::from(candidate.memory)
             + u128::from(candidate.memory_of(request.memory))
-            + u128::from(unlimited) * u128::from(ASSUMED_MEMORY);
-        let memory = candidate.overcommitted(candidate.member.announced.memory);
-        let per_million = committed * 1_000_000 / u128::from(memory.max(1));
+            + u128::from(unlimited_count) * u128::from(ASSUMED_MEMORY);
+        let commit_limit = candidate.overcommitted(candidate.member.announced.memory);
+        let millionths = committed_bytes * 1_000_000 / u128::from(commit_limit.max(1));
         Score {
             needs_restart: filter::check_vm_can_resume(candidate.member, request).is_err(),
-            is_not_preferred: request.preferred_member.is_some_and(|near| near != candidate.member.id),
+            is_not_preferred: request
+                .preferred_member
+                .is_some_and(|preferred_member| preferred_member != candidate.member.id),
             is_emulated: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates,
             siblings,
             load_step: load_step(candidate),
-            memory: u64::try_from(per_million).unwrap_or(u64::MAX),
+            memory: u64::try_from(millionths).unwrap_or(u64::MAX),
             instances: candidate.instances,
             node: candidate.member.id,
         }
     }
 
-    /// Explains in which way this score is better than `next`, the second best.
-    pub(crate) fn advantage_over(&self, next: &Score) -> &'static str {
-        if self.needs_restart != next.needs_restart {
+    /// Explains in which way this score is better than the second-best one.
+    pub(crate) fn advantage_over(&self, runner_up: &Score) -> &'static str {
+        if self.needs_restart != runner_up.needs_restart {
             "the VM can keep running there"
-        } else if self.is_not_preferred != next.is_not_preferred {
+        } else if self.is_not_preferred != runner_up.is_not_preferred {
             "it already has the data"
-        } else if self.is_emulated != next.is_emulated {
+        } else if self.is_emulated != runner_up.is_emulated {
             "it has KVM"
-        } else if self.siblings != next.siblings {
+        } else if self.siblings != runner_up.siblings {
             "it is separate from instances with similar names"
-        } else if self.load_step != next.load_step {
+        } else if self.load_step != runner_up.load_step {
             "its CPUs are less busy"
-        } else if self.memory != next.memory {
+        } else if self.memory != runner_up.memory {
             "it has committed less of its memory"
-        } else if self.instances != next.instances {
+        } else if self.instances != runner_up.instances {
             "it has fewer instances"
         } else {
             "it is as good as any"
@@ -78,10 +80,10 @@ impl Score {
 
 fn load_step(candidate: &Candidate<'_>) -> u8 {
     let Some(load) = &candidate.load else { return 0 };
-    let each = load.load1 / f64::from(candidate.member.announced.cpus.max(1));
-    match each {
-        each if each < 0.75 => 0,
-        each if each < 1.5 => 1,
+    let load_per_cpu = load.load1 / f64::from(candidate.member.announced.cpus.max(1));
+    match load_per_cpu {
+        load_per_cpu if load_per_cpu < 0.75 => 0,
+        load_per_cpu if load_per_cpu < 1.5 => 1,
         _ => 2,
     }
 }

@@ -1,15 +1,15 @@
 //! Formats sizes for refusal messages.
 
-/// Formats a size in the largest unit that leaves a whole part, with one decimal if it is not exact.
+/// Formats a size in the largest unit of which it has at least one, with one decimal unless that is zero.
 pub(crate) fn bytes(size: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     for (unit, shift) in UNITS {
-        let whole = size >> shift;
-        if whole > 0 {
-            let tenths = ((size - (whole << shift)) >> (shift - 10)) * 10 / 1024;
+        let whole_units = size >> shift;
+        if whole_units > 0 {
+            let tenths = ((size - (whole_units << shift)) >> (shift - 10)) * 10 / 1024;
             return match tenths {
-                0 => format!("{whole} {unit}"),
-                tenths => format!("{whole}.{tenths} {unit}"),
+                0 => format!("{whole_units} {unit}"),
+                tenths => format!("{whole_units}.{tenths} {unit}"),
             };
         }
     }

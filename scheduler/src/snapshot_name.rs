@@ -1,5 +1,5 @@
 //! Default snapshot names (`snapshots.pattern`) and expiry (`snapshots.expiry`), from the configuration of the instance
-//! or the storage volume. Used by requests and by the node's schedule.
+//! or the storage volume. Used for requested and for scheduled snapshots.
 //!
 //! `%d` becomes the number after the highest one in use. `{{ creation_date }}` becomes the time in UTC, and
 //! `{{ creation_date|date:'2006-01-02_15-04-05' }}` the time in that layout (Go's reference time).
@@ -16,48 +16,49 @@ use crate::calendar;
 ///
 /// # Errors
 /// `snapshots.pattern` is not understood or produces an invalid name; the text says why.
-pub fn name(volume: Volume<'_>, at: Timestamp) -> Result<SnapshotName, String> {
+pub fn name(volume: Volume<'_>, taken_at: Timestamp) -> Result<SnapshotName, String> {
     let pattern = instance::SNAPSHOTS_PATTERN.of(&volume.config());
-    let taken = volume.state.snapshots_of_any(volume.id).filter(|snapshot| snapshot.holds_name());
-    let taken: Vec<String> = taken.map(|snapshot| snapshot.name.to_string()).collect();
-    SnapshotName::new(next_free_name(&pattern, at, &taken)?).map_err(|e| e.to_string())
+    let used_names = volume.state.snapshots_of_any(volume.id).filter(|snapshot| snapshot.holds_name());
+    let used_names: Vec<String> = used_names.map(|snapshot| snapshot.name.to_string()).collect();
+    SnapshotName::new(next_free_name(&pattern, taken_at, &used_names)?).map_err(|e| e.to_string())
 }
 
-/// Returns when a snapshot taken at `at` expires.
+/// Returns when a snapshot expires.
 ///
 /// # Errors
 /// `snapshots.expiry` is not understood; the text says why.
-pub fn expiry(volume: Volume<'_>, at: Timestamp) -> Result<Timestamp, String> {
+pub fn expiry(volume: Volume<'_>, taken_at: Timestamp) -> Result<Timestamp, String> {
     match instance::SNAPSHOTS_EXPIRY.text(&volume.config()) {
         None => Ok(Timestamp::NEVER),
-        Some(text) => Ok(calendar::add_span(at, &parse_span(text)?)),
+        Some(text) => Ok(calendar::add_span(taken_at, &parse_span(text)?)),
     }
 }
 
-/// Returns the next name by `pattern` that is not in `taken`.
-fn next_free_name(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String> {
-    let mut name = fill_dates(pattern, |layout| format_date(layout, at))?;
+/// Returns the next name that follows `pattern` and is not in `used_names`.
+fn next_free_name(pattern: &str, taken_at: Timestamp, used_names: &[String]) -> Result<String, String> {
+    let mut name = fill_dates(pattern, |layout| format_date(layout, taken_at))?;
     if !name.contains("%d") {
-        if !taken.contains(&name) {
+        if !used_names.contains(&name) {
             return Ok(name);
         }
         name.push_str("-%d");
     }
-    let (before, after) = name.split_once("%d").unwrap_or((&name, ""));
-    let number = |held: &String| held.strip_circumfix(before, after)?.parse::<u64>().ok();
-    let next = taken.iter().filter_map(number).max().map_or(0, |highest| highest.saturating_add(1));
-    Ok(format!("{before}{next}{after}"))
+    let (prefix, suffix) = name.split_once("%d").unwrap_or((&name, ""));
+    let parse_number = |used_name: &String| used_name.strip_circumfix(prefix, suffix)?.parse::<u64>().ok();
+    let next_number = used_names.iter().filter_map(parse_number).max().map_or(0, |highest| highest.saturating_add(1));
+    Ok(format!("{prefix}{next_number}{suffix}"))
 }
 
-fn format_date(layout: &str, at: Timestamp) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+fn format_date(layout: &str, timestamp: Timestamp) -> String {
+    let time =
+        OffsetDateTime::from_unix_timestamp_nanos(i128::from(timestamp.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let month = time.month().to_string();
     let weekday = time.weekday().to_string();
-    let hour = (time.hour() + 11) % 12 + 1;
-    let half = if time.hour() < 12 { "AM" } else { "PM" };
-    let numbers = [u8::from(time.month()), time.day(), hour, time.minute(), time.second()];
-    // The first that matches counts.
-    let mut parts = vec![
+    let hour_12 = (time.hour() + 11) % 12 + 1;
+    let am_pm = if time.hour() < 12 { "AM" } else { "PM" };
+    let numbers = [u8::from(time.month()), time.day(), hour_12, time.minute(), time.second()];
+    // The tokens of Go's time layouts, with their values. The first token that matches is used.
+    let mut replacements = vec![
         ("2006", format!("{:04}", time.year())),
         ("06", format!("{:02}", time.year() % 100)),
         ("002", format!("{:03}", time.ordinal())),
@@ -66,25 +67,25 @@ fn format_date(layout: &str, at: Timestamp) -> String {
         ("Jan", month[..3].to_owned()),
         ("Monday", weekday.clone()),
         ("Mon", weekday[..3].to_owned()),
-        ("PM", half.to_owned()),
-        ("pm", half.to_lowercase()),
+        ("PM", am_pm.to_owned()),
+        ("pm", am_pm.to_lowercase()),
         ("MST", "UTC".to_owned()),
         ("Z0700", "Z".to_owned()),
     ];
     for (token, number) in ["01", "02", "03", "04", "05"].into_iter().zip(numbers) {
-        parts.extend([(token, format!("{number:02}")), (&token[1..], number.to_string())]);
+        replacements.extend([(token, format!("{number:02}")), (&token[1..], number.to_string())]);
     }
     let mut text = String::new();
     let mut rest = layout;
-    while let Some(first) = rest.chars().next() {
-        match parts.iter().find(|(token, _)| rest.starts_with(token)) {
+    while let Some(character) = rest.chars().next() {
+        match replacements.iter().find(|(token, _)| rest.starts_with(token)) {
             Some((token, value)) => {
                 text.push_str(value);
                 rest = &rest[token.len()..];
             }
             None => {
-                text.push(first);
-                rest = &rest[first.len_utf8()..];
+                text.push(character);
+                rest = &rest[character.len_utf8()..];
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Which scheduled snapshots of instances and storage volumes are due: `snapshots.schedule`.
+//! Determines which scheduled snapshots (`snapshots.schedule`) of instances and storage volumes are due.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -14,23 +14,26 @@ use sha2::{Digest, Sha256};
 use crate::calendar::{self, MINUTE_MICROS};
 use crate::snapshot_name;
 
-/// Returns the snapshots to take in the minute that begins at `at`, each with its volume.
-pub fn due_snapshots(view: &StateView, at: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
-    let minute = at.0 / MINUTE_MICROS;
+/// Returns the commands for the snapshots to take in the minute that begins at `now`, each with its volume. The volumes
+/// in `postponed` are still due from an earlier minute.
+pub fn due_snapshots(view: &StateView, now: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
+    let minute = now.0 / MINUTE_MICROS;
     let is_due = |id: VolumeId, schedule: &Schedule| {
         postponed.contains(&id) || calendar::last_due(schedule, minute..=minute).is_some()
     };
-    let due = view.ready_volumes().filter(|volume| {
+    let due_volumes = view.ready_volumes().filter(|volume| {
         schedule(*volume).is_some_and(|schedule| is_due(volume.id, &schedule))
             && is_active(*volume)
             && volume.owner().is_some_and(|(owner, _)| view.is_online(owner))
     });
-    due.filter_map(|volume| Some((volume.id, create_command(volume, at)?))).collect()
+    due_volumes.filter_map(|volume| Some((volume.id, create_command(volume, now)?))).collect()
 }
 
-/// Whether the schedule applies now. By default, that of a stopped instance does not.
+/// Whether a volume's schedule currently applies. By default, the schedule of a stopped instance does not.
 pub fn is_active(volume: Volume<'_>) -> bool {
-    volume.instance().is_none_or(|found| found.runs() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config()))
+    volume
+        .instance()
+        .is_none_or(|root_owner| root_owner.runs() || instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&volume.config()))
 }
 
 /// Returns the schedule of a volume, if its project allows snapshots.
@@ -39,8 +42,8 @@ fn schedule(volume: Volume<'_>) -> Option<Schedule> {
     are_allowed(volume.state, volume.project()).then_some(schedule)
 }
 
-/// Whether a project allows scheduled snapshots. A restricted one does not by default: its users can set the schedule, and
-/// snapshots are unlimited without `limits.snapshots`.
+/// Whether a project allows scheduled snapshots. By default, a restricted project does not, because its users can set
+/// the schedule, and snapshots are unlimited without `limits.snapshots`.
 pub fn are_allowed(view: &ClusterState, project: &ProjectName) -> bool {
     let project = view.projects.get(project);
     project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
@@ -51,20 +54,22 @@ pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
     quota::remaining(view, project, &Resource::Snapshots) == Some(0)
 }
 
-/// Returns the snapshot that the schedule requires at each start of the instance. Its owner takes it.
-pub fn startup_snapshot(view: &StateView, instance: &Instance, at: Timestamp) -> Option<Command> {
+/// Returns the command for the snapshot that the schedule requires at each start of the instance. The instance's owner
+/// proposes it.
+pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
-    let last = instance.current_report().filter(|report| report.made)?.at;
-    // The owner reports every start. A snapshot since then has the same files: the start failed and is being retried.
-    let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > last);
-    let wanted = has_run && schedule(root).is_some_and(|schedule| schedule.at_start);
-    (wanted && !is_at_limit(view, &instance.project)).then(|| create_command(root, at)).flatten()
+    let reported_at = instance.current_report().filter(|report| report.made)?.at;
+    // The owner reports every start. If there is a snapshot since the last report, a failed start is being retried, and
+    // the files have not changed.
+    let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > reported_at);
+    let is_required = has_run && schedule(root).is_some_and(|schedule| schedule.at_start);
+    (is_required && !is_at_limit(view, &instance.project)).then(|| create_command(root, now)).flatten()
 }
 
-fn create_command(volume: Volume<'_>, at: Timestamp) -> Option<Command> {
-    match (snapshot_name::name(volume, at), snapshot_name::expiry(volume, at)) {
+fn create_command(volume: Volume<'_>, now: Timestamp) -> Option<Command> {
+    match (snapshot_name::name(volume, now), snapshot_name::expiry(volume, now)) {
         (Ok(name), Ok(expires_at)) => {
-            Some(volume.take_snapshot_command(snapshot_id(volume.id, at), name, at, expires_at))
+            Some(volume.take_snapshot_command(snapshot_id(volume.id, now), name, now, expires_at))
         }
         (Err(why), _) | (_, Err(why)) => {
             tracing::warn!(of = %volume, why, "scheduled snapshot skipped: bad name pattern or expiry");
@@ -74,11 +79,11 @@ fn create_command(volume: Volume<'_>, at: Timestamp) -> Option<Command> {
 }
 
 /// Returns the id of an object's scheduled snapshot: a version 7 UUID, so it begins with the time.
-pub fn snapshot_id(of: impl Display, at: Timestamp) -> SnapshotId {
-    let digest = Sha256::digest(format!("{of}/{}", at.0));
+pub fn snapshot_id(object: impl Display, taken_at: Timestamp) -> SnapshotId {
+    let digest = Sha256::digest(format!("{object}/{}", taken_at.0));
     let mut random = [0u8; 10];
     random.copy_from_slice(&digest[..10]);
-    SnapshotId(uuid::Builder::from_unix_timestamp_millis(at.0 / 1000, &random).into_uuid())
+    SnapshotId(uuid::Builder::from_unix_timestamp_millis(taken_at.0 / 1000, &random).into_uuid())
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
-//! Chooses the members that keep standby copies: as many as `replication.targets` says, in other failure domains than the
-//! instance if there are any.
+//! Chooses the members that keep standby copies. Each instance gets as many as `replication.targets` says, if possible
+//! outside its own failure domain.
 //!
 //! A copy stays on its member as long as possible, because a new one needs a full transfer. A copy on an offline member
 //! is replaced after a while, if another member can take it.
 //!
-//! Instances that share storage volumes get the same members, because only one that has all of them can take over.
+//! Instances that share storage volumes get the same members, because only a member with copies of all of them can take
+//! over.
 //!
-//! While an instance's owner is offline, its copies are left unchanged: no new one could be created, and each may be
-//! the last.
+//! While an instance's owner is offline, its copies are left unchanged: no new copy could be created, and any of them
+//! may be the last one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,37 +31,38 @@ const OFFLINE_TIMEOUT_SECONDS: u64 = 600;
 pub struct Standbys {
     pub id: InstanceId,
     pub nodes: BTreeSet<NodeId>,
-    /// Why there are fewer than its configuration asks for.
+    /// Why there are fewer members than the instance's configuration asks for.
     pub refused: Option<String>,
 }
 
 /// Returns the instances whose copies are not where they should be, or that have too few.
 pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) -> Vec<Standbys> {
     let profiles = Profiles::of(view);
-    let wanted = |instance: &Instance| {
+    let owner_and_copy_count = |instance: &Instance| {
         let Placement::On { node, .. } = instance.placement else { return None };
         if !view.is_online(node) {
             return None;
         }
-        let targets = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
+        let copy_count = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
         // A copy would be in the same storage as the original.
-        let targets = if targets > 0 && view.is_shared_volume(instance.id) { 0 } else { targets };
-        let is_affected = targets > 0 || view.standbys.contains_key(&instance.id);
-        (is_affected && instance.has_root_volume() && instance.run.intent != Intent::Deleted).then_some((node, targets))
+        let copy_count = if copy_count > 0 && view.is_shared_volume(instance.id) { 0 } else { copy_count };
+        let is_affected = copy_count > 0 || view.standbys.contains_key(&instance.id);
+        (is_affected && instance.has_root_volume() && instance.run.intent != Intent::Deleted)
+            .then_some((node, copy_count))
     };
-    let mut all: Vec<_> = view.instances.values().filter_map(|i| Some((i, wanted(i)?))).collect();
-    if all.is_empty() {
+    let mut instances: Vec<_> = view.instances.values().filter_map(|i| Some((i, owner_and_copy_count(i)?))).collect();
+    if instances.is_empty() {
         return Vec::new();
     }
-    let mut copies: BTreeMap<NodeId, u64> = BTreeMap::new();
+    let mut copies_by_member: BTreeMap<NodeId, u64> = BTreeMap::new();
     for node in view.standbys.values().flatten() {
-        *copies.entry(*node).or_default() += 1;
+        *copies_by_member.entry(*node).or_default() += 1;
     }
-    let mut planner = Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copies, now };
-    // Instances with copies come first, so that one that joins a group gets the same members.
-    all.sort_by_key(|(instance, _)| !view.standbys.contains_key(&instance.id));
-    let mut groups: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
-    let plans = all.into_iter().map(|(instance, (owner, targets))| {
+    let mut planner = Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copies: copies_by_member, now };
+    // Instances with copies come first, so that an instance that joins a group gets the group's members.
+    instances.sort_by_key(|(instance, _)| !view.standbys.contains_key(&instance.id));
+    let mut members_by_group: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
+    let plans = instances.into_iter().map(|(instance, (owner, copy_count))| {
         let group = view.group_of(instance);
         let mut request = Request {
             target: target_elsewhere(&instance.target),
@@ -73,10 +75,10 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
             // Volumes that are not copied with the instance do not restrict where its copy is kept.
             request.volumes.clear();
         }
-        let shared = groups.entry(group.first().id).or_default();
-        let plan = planner.plan(instance.id, owner, targets, &request.with_volumes(&group.volumes), shared);
-        if shared.is_empty() {
-            shared.extend(&plan.nodes);
+        let group_members = members_by_group.entry(group.first().id).or_default();
+        let plan = planner.plan(instance.id, owner, copy_count, &request.with_volumes(&group.volumes), group_members);
+        if group_members.is_empty() {
+            group_members.extend(&plan.nodes);
         }
         plan
     });
@@ -91,35 +93,39 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Prefers the `shared` members, which keep copies of others in the group.
+    /// Chooses `copy_count` members for an instance. Prefers `group_members`, which keep copies of other instances of
+    /// its group.
     fn plan(
         &mut self,
         id: InstanceId,
         owner: NodeId,
-        targets: usize,
+        copy_count: usize,
         request: &Request,
-        shared: &[NodeId],
+        group_members: &[NodeId],
     ) -> Standbys {
-        let (mut available, lost): (Vec<_>, Vec<_>) =
+        let (mut available_members, lost_members): (Vec<_>, Vec<_>) =
             self.capacity.view.standbys_of(id).partition(|node| self.is_available(*node));
-        for candidate in self.capacity.candidates.iter().filter(|candidate| shared.contains(&candidate.member.id)) {
-            if !available.contains(&candidate.member.id)
+        for candidate in
+            self.capacity.candidates.iter().filter(|candidate| group_members.contains(&candidate.member.id))
+        {
+            if !available_members.contains(&candidate.member.id)
                 && filter::check(self.capacity.view, candidate, request).is_ok()
             {
-                available.push(candidate.member.id);
+                available_members.push(candidate.member.id);
             }
         }
-        available.sort_by_key(|node| (!shared.contains(node), self.domain(*node) == self.domain(owner), *node));
-        let mut nodes: BTreeSet<NodeId> = available.into_iter().take(targets).collect();
-        while nodes.len() < targets {
+        available_members
+            .sort_by_key(|node| (!group_members.contains(node), self.domain(*node) == self.domain(owner), *node));
+        let mut nodes: BTreeSet<NodeId> = available_members.into_iter().take(copy_count).collect();
+        while nodes.len() < copy_count {
             let Some(node) = self.best_member(owner, &nodes, request) else { break };
             *self.copies.entry(node).or_default() += 1;
             nodes.insert(node);
         }
-        let refused = (nodes.len() < targets).then(|| self.refusal(&nodes, request));
-        let missing = targets - nodes.len();
-        nodes.extend(lost.into_iter().take(missing));
-        Standbys { id, nodes, refused }
+        let refusal = (nodes.len() < copy_count).then(|| self.refusal(&nodes, request));
+        let missing_count = copy_count - nodes.len();
+        nodes.extend(lost_members.into_iter().take(missing_count));
+        Standbys { id, nodes, refused: refusal }
     }
 
     fn is_available(&self, node: NodeId) -> bool {
@@ -134,21 +140,24 @@ impl Planner<'_> {
     }
 
     /// Returns the best member for another copy: in a failure domain of its own, and with few other copies.
-    fn best_member(&self, owner: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
-        let used: BTreeSet<_> = nodes.iter().chain([&owner]).filter_map(|node| self.domain(*node)).collect();
+    fn best_member(&self, owner: NodeId, chosen_members: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
+        let used_domains: BTreeSet<_> =
+            chosen_members.iter().chain([&owner]).filter_map(|node| self.domain(*node)).collect();
         let fits = |candidate: &&Candidate<'_>| {
-            !nodes.contains(&candidate.member.id) && filter::check(self.capacity.view, candidate, request).is_ok()
+            !chosen_members.contains(&candidate.member.id)
+                && filter::check(self.capacity.view, candidate, request).is_ok()
         };
         let rank = |candidate: &&Candidate<'_>| {
             let node = candidate.member.id;
-            (used.contains(&candidate.domain), self.copies.get(&node).copied().unwrap_or(0), node)
+            (used_domains.contains(&candidate.domain), self.copies.get(&node).copied().unwrap_or(0), node)
         };
         self.capacity.candidates.iter().filter(fits).min_by_key(rank).map(|candidate| candidate.member.id)
     }
 
-    fn refusal(&self, nodes: &BTreeSet<NodeId>, request: &Request) -> String {
-        let others = self.capacity.candidates.iter().filter(|candidate| !nodes.contains(&candidate.member.id));
-        let reasons = others.filter_map(|candidate| {
+    fn refusal(&self, chosen_members: &BTreeSet<NodeId>, request: &Request) -> String {
+        let other_candidates =
+            self.capacity.candidates.iter().filter(|candidate| !chosen_members.contains(&candidate.member.id));
+        let reasons = other_candidates.filter_map(|candidate| {
             let reason = filter::check(self.capacity.view, candidate, request).err()?;
             Some((candidate.member.name.clone(), reason))
         });

@@ -1,5 +1,5 @@
-//! Chooses the members that take over the instances of a lost member: those with a copy and capacity, newest copies
-//! first.
+//! Chooses the successors of a lost member: the members that take over its instances. A successor needs a copy of the
+//! instance and capacity for it. Newer copies are preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,38 +21,41 @@ const AGE_STEP_SECONDS: u64 = 30;
 
 /// Returns the `copies` argument of [`choose_successors`] for instances on shared storage: every possible successor,
 /// with age 0.
-pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-    let shared =
-        lost.iter().filter(|lost| view.has_only_shared_volumes(lost)).flat_map(|lost| view.group_of(lost).instances);
-    let copies = |instance| view.takeover_candidates(instance).into_iter().map(|node| (node, 0)).collect();
-    shared.map(|instance| (instance.id, copies(instance))).collect()
+pub fn shared_copies(view: &ClusterState, lost_instances: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+    let shared_instances = lost_instances
+        .iter()
+        .filter(|instance| view.has_only_shared_volumes(instance))
+        .flat_map(|instance| view.group_of(instance).instances);
+    let copies_of = |instance| view.takeover_candidates(instance).into_iter().map(|node| (node, 0)).collect();
+    shared_instances.map(|instance| (instance.id, copies_of(instance))).collect()
 }
 
-/// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first,
-/// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds. The member
-/// of a confirmed plan is preferred.
+/// Returns a member for each instance, or why there is none. Instances with a higher `boot.autostart.priority` get
+/// capacity first. `copies` lists the members that keep copies, with the copies' ages in seconds. If an operator has
+/// confirmed a plan, the planned member is preferred.
 pub fn choose_successors(
     view: &ClusterState,
     liveness: &dyn Liveness,
-    lost: &[&Instance],
+    lost_instances: &[&Instance],
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Vec<(InstanceId, Result<NodeId, String>)> {
-    let (ids, requests) = takeover_requests(view, lost);
+    let (ids, requests) = takeover_requests(view, lost_instances);
     let mut capacity = ClusterCapacity::new(view, liveness, &requests);
-    let mut groups = BTreeMap::new();
+    let mut group_successors = BTreeMap::new();
     let choose = |(id, request): (InstanceId, Request)| {
         let group = view.instances.get(&id).map(|instance| view.group_of(instance));
-        if let Some(why) = group.as_ref().and_then(|group| view.standby_copy_blocker(group)) {
-            return (id, Err(why));
+        if let Some(reason) = group.as_ref().and_then(|group| view.standby_copy_blocker(group)) {
+            return (id, Err(reason));
         }
         if let Some(group) = group.filter(InstanceGroup::has_several_instances) {
-            let chosen =
-                groups.entry(group.first().id).or_insert_with(|| choose_group_successor(&mut capacity, &group, copies));
-            return (id, chosen.clone());
+            let successor = group_successors
+                .entry(group.first().id)
+                .or_insert_with(|| choose_group_successor(&mut capacity, &group, copies));
+            return (id, successor.clone());
         }
         let copy_ages = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
-        let planned = view.instances.get(&id).and_then(|instance| view.planned_member(instance));
-        if let Some(copy) = copy_ages.iter().find(|(keeper, _)| Some(*keeper) == planned)
+        let planned_member = view.instances.get(&id).and_then(|instance| view.planned_member(instance));
+        if let Some(copy) = copy_ages.iter().find(|(copy_holder, _)| Some(*copy_holder) == planned_member)
             && let Ok(node) = choose_successor(&mut capacity, &request, &[*copy])
         {
             return (id, Ok(node));
@@ -68,25 +71,26 @@ fn choose_group_successor(
     group: &InstanceGroup<'_>,
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Result<NodeId, String> {
-    let age = |node: NodeId| {
+    let oldest_copy_age = |node: NodeId| {
         group.instances.iter().try_fold(0, |oldest: u64, instance| {
-            let (_, age) = copies.get(&instance.id)?.iter().find(|(keeper, _)| *keeper == node)?;
+            let (_, age) = copies.get(&instance.id)?.iter().find(|(copy_holder, _)| *copy_holder == node)?;
             Some(oldest.max(age / AGE_STEP_SECONDS))
         })
     };
     let (_, requests) = takeover_requests(capacity.view, &group.instances);
-    let planned = capacity.view.planned_member(group.first());
-    let rank = |node: NodeId| age(node).map(|age| if Some(node) == planned { 0 } else { age + 1 });
+    let planned_member = capacity.view.planned_member(group.first());
+    let rank = |node: NodeId| oldest_copy_age(node).map(|age| if Some(node) == planned_member { 0 } else { age + 1 });
     group::allocate(capacity, &requests, rank).map_err(|reasons| match reasons.is_empty() {
         true => "no member that is online has copies of all instances that share its storage volumes".to_owned(),
         false => reasons.join("; "),
     })
 }
 
-/// Returns what the instances need, in the order in which they are taken over.
-pub(crate) fn takeover_requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<InstanceId>, Vec<Request>) {
+/// Returns the ids and the placement requests of the instances, both in the order in which the instances are taken
+/// over.
+pub(crate) fn takeover_requests(view: &ClusterState, lost_instances: &[&Instance]) -> (Vec<InstanceId>, Vec<Request>) {
     let profiles = Profiles::of(view);
-    let request = |instance: &&Instance| {
+    let prioritised_request = |instance: &&Instance| {
         let layers = profiles.layers(instance);
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
@@ -96,37 +100,40 @@ pub(crate) fn takeover_requests(view: &ClusterState, lost: &[&Instance]) -> (Vec
             disk: None,
             ..Request::from_layers(view, instance, &layers)
         };
-        let copied = view.volumes_of(instance);
-        (Reverse(priority), instance.id, request.with_volumes(&copied))
+        let copied_volumes = view.volumes_of(instance);
+        (Reverse(priority), instance.id, request.with_volumes(&copied_volumes))
     };
-    let mut requests: Vec<_> = lost.iter().map(request).collect();
+    let mut requests: Vec<_> = lost_instances.iter().map(prioritised_request).collect();
     requests.sort_by_key(|(priority, id, _)| (*priority, *id));
     requests.into_iter().map(|(_, id, request)| (id, request)).unzip()
 }
 
-/// Returns the member that takes over, or why there is none. `copy_ages` has the members with copies, and how old these
-/// are.
+/// Returns the member that takes over, or why there is none. `copy_ages` lists the members that keep copies, with the
+/// copies' ages in seconds.
 pub(crate) fn choose_successor(
     capacity: &mut ClusterCapacity<'_>,
     request: &Request,
     copy_ages: &[(NodeId, u64)],
 ) -> Result<NodeId, String> {
-    let age =
-        |node: NodeId| copy_ages.iter().find(|(keeper, _)| *keeper == node).map(|(_, age)| *age / AGE_STEP_SECONDS);
-    let candidates =
-        (0..capacity.candidates.len()).filter_map(|at| Some((at, age(capacity.candidates[at].member.id)?)));
-    let fits = candidates.filter(|(at, _)| filter::check(capacity.view, &capacity.candidates[*at], request).is_ok());
-    let best = fits.min_by_key(|(at, age)| (*age, Score::of(capacity, &capacity.candidates[*at], request)));
-    let Some((at, _)) = best else { return Err(refusal(capacity, request, copy_ages)) };
-    capacity.allocate(at, request);
-    Ok(capacity.candidates[at].member.id)
+    let copy_age_on = |node: NodeId| {
+        copy_ages.iter().find(|(copy_holder, _)| *copy_holder == node).map(|(_, age)| *age / AGE_STEP_SECONDS)
+    };
+    let candidates = (0..capacity.candidates.len())
+        .filter_map(|index| Some((index, copy_age_on(capacity.candidates[index].member.id)?)));
+    let eligible_candidates =
+        candidates.filter(|(index, _)| filter::check(capacity.view, &capacity.candidates[*index], request).is_ok());
+    let best_candidate = eligible_candidates
+        .min_by_key(|(index, age)| (*age, Score::of(capacity, &capacity.candidates[*index], request)));
+    let Some((index, _)) = best_candidate else { return Err(refusal(capacity, request, copy_ages)) };
+    capacity.allocate(index, request);
+    Ok(capacity.candidates[index].member.id)
 }
 
 fn refusal(capacity: &ClusterCapacity<'_>, request: &Request, copy_ages: &[(NodeId, u64)]) -> String {
     let reasons = capacity
         .candidates
         .iter()
-        .filter(|candidate| copy_ages.iter().any(|(keeper, _)| *keeper == candidate.member.id));
+        .filter(|candidate| copy_ages.iter().any(|(copy_holder, _)| *copy_holder == candidate.member.id));
     let reasons = reasons.filter_map(|candidate| {
         let reason = filter::check(capacity.view, candidate, request).err()?;
         Some(format!("{}: {reason}", candidate.member.name))
