@@ -34,15 +34,15 @@ use sockets::Sockets;
 
 /// How long a finished operation stays visible.
 const RETENTION: Duration = Duration::from_secs(10);
-/// Number of final events kept for members that were disconnected.
+/// Number of final events (those that report the end of an operation) kept for members that were disconnected.
 const MAX_FINAL_EVENTS: usize = 1024;
 
-/// Returns a new operation id for member `owner`.
-pub fn new_id(owner: NodeId) -> Uuid {
+/// Returns a new id for an operation that runs on `member`.
+pub fn new_id(member: NodeId) -> Uuid {
     let mut bytes = [0u8; 16];
     rand::rng().fill_bytes(&mut bytes);
     // 48 bits are enough for a member number: numbers count up from 1 and never get that high.
-    bytes[..6].copy_from_slice(&owner.0.to_be_bytes()[2..]);
+    bytes[..6].copy_from_slice(&member.0.to_be_bytes()[2..]);
     Uuid::new_v8(bytes)
 }
 
@@ -66,11 +66,11 @@ pub struct OperationSpec {
     pub resources: Vec<(&'static str, String)>,
     pub metadata: Map<String, Value>,
     pub may_cancel: bool,
-    /// Lets untrusted callers that know it wait for the end.
+    /// A secret that lets an untrusted caller wait for the end of the operation.
     pub wait_secret: Option<String>,
     /// Only caller that may attach streams; `None` if knowing a stream's secret is enough.
     pub stream_owner: Option<Requestor>,
-    /// Caller that started it, and that may follow and cancel it whatever its role.
+    /// The caller that started the operation. It may follow and cancel the operation whatever its role.
     pub requestor: Option<Requestor>,
 }
 
@@ -121,40 +121,42 @@ impl Operations {
         E: Display,
     {
         let handle = self.register(spec);
-        // Boxed, so that its space is freed when it ends, and not with the task.
+        // The future is boxed so that its memory is freed when it completes, and not when the task ends after
+        // `RETENTION`.
         let work = Box::pin(run(handle.clone()));
         // Metadata that `run` sets immediately, such as the secrets of its streams, is part of the response.
         let mut response = handle.current_state();
-        let private = std::mem::take(&mut *handle.entry.private_metadata.lock());
-        if !private.is_empty() {
-            response.metadata.get_or_insert_default().extend(private);
+        let private_metadata = std::mem::take(&mut *handle.entry.private_metadata.lock());
+        if !private_metadata.is_empty() {
+            response.metadata.get_or_insert_default().extend(private_metadata);
         }
-        let known = self.entries.clone();
-        let endings = self.final_events.clone();
+        let entries = self.entries.clone();
+        let final_events = self.final_events.clone();
         self.spawner.spawn("operation", async move {
             handle.update_state(|op| set_status(op, Status::Running));
-            let cancel = handle.entry.cancel.clone();
-            let guarded = std::panic::AssertUnwindSafe(work).catch_unwind();
+            let cancel_token = handle.entry.cancel.clone();
+            let unwind_safe_work = std::panic::AssertUnwindSafe(work).catch_unwind();
             let outcome = tokio::select! {
-                () = cancel.cancelled() => None,
-                outcome = guarded => Some(match outcome {
+                () = cancel_token.cancelled() => None,
+                outcome = unwind_safe_work => Some(match outcome {
                     Ok(result) => result.map_err(|error| error.to_string()),
                     Err(_) => Err("the operation crashed".to_owned()),
                 }),
             };
             {
-                // Locked while the event is published: a listener that subscribes too late for the event finds it here.
-                let mut endings = endings.lock();
+                // The list stays locked while the event is published, so a listener that subscribes too late for the
+                // event finds it in the list.
+                let mut final_events = final_events.lock();
                 handle.finish(outcome);
-                endings.extend(handle.build_event(&handle.current_state()));
-                while endings.len() > MAX_FINAL_EVENTS {
-                    endings.pop_front();
+                final_events.extend(handle.build_event(&handle.current_state()));
+                while final_events.len() > MAX_FINAL_EVENTS {
+                    final_events.pop_front();
                 }
             }
             let id = handle.entry.id;
             drop(handle);
             tokio::time::sleep(RETENTION).await;
-            known.lock().remove(&id);
+            entries.lock().remove(&id);
         });
         response
     }
@@ -224,7 +226,7 @@ impl OperationHandle {
         self.entry.project.as_ref()
     }
 
-    /// Returns the only caller that may attach streams, if there is such a rule.
+    /// Returns the only caller that may attach streams, or `None` if knowing a stream's secret is enough.
     pub fn stream_owner(&self) -> Option<&Requestor> {
         self.entry.stream_owner.as_ref()
     }
@@ -237,8 +239,8 @@ impl OperationHandle {
     /// Waits until the operation has finished, and returns its final state.
     pub async fn wait_until_done(&self) -> Operation {
         let mut state = self.entry.state.subscribe();
-        let ended = state.wait_for(Operation::is_final).await.map(|op| op.clone());
-        ended.unwrap_or_else(|_| self.current_state())
+        let final_state = state.wait_for(Operation::is_final).await.map(|op| op.clone());
+        final_state.unwrap_or_else(|_| self.current_state())
     }
 
     /// Sets a progress text. Keys must end in `_progress` and values must be text: clients show only those.
@@ -257,8 +259,8 @@ impl OperationHandle {
         });
     }
 
-    /// Sets a metadata key that only the response to the request shows. Other callers can see the operation and its
-    /// events, but never this. Has an effect only before the response, as long as [`Operations::start`] runs.
+    /// Sets a metadata key that appears only in the response to the request, and not in the operation or its events,
+    /// which other callers can see. Has an effect only before the response, while [`Operations::start`] runs.
     pub fn set_private_metadata(&self, key: &str, value: Value) {
         self.entry.private_metadata.lock().insert(key.to_owned(), value);
     }
@@ -285,8 +287,8 @@ impl OperationHandle {
 
     /// Cancels the operation.
     pub fn cancel(&self) -> Result<(), Error> {
-        let snapshot = self.current_state();
-        if snapshot.is_final() || !snapshot.may_cancel {
+        let state = self.current_state();
+        if state.is_final() || !state.may_cancel {
             return Err(Error::Refused("This operation can't be cancelled".into()));
         }
         self.entry.cancel.cancel();
@@ -303,7 +305,8 @@ impl OperationHandle {
         self.entry.sockets.expect_many()
     }
 
-    /// Redeems a secret.
+    /// Returns the sender that passes a socket to the operation, or `None` if the secret is unknown. Consumes a
+    /// single-use secret.
     pub fn redeem_socket_secret<S: Send + 'static>(&self, secret: &str) -> Option<SocketSender<S>> {
         self.entry.sockets.redeem(secret)
     }
@@ -325,6 +328,7 @@ impl OperationHandle {
         });
     }
 
+    /// Sets the final status from the result of the operation's task. `None` means that it was cancelled.
     fn finish(&self, outcome: Option<Result<Map<String, Value>, String>>) {
         self.update_state(|op| {
             op.may_cancel = false;

@@ -24,7 +24,7 @@ pub struct AcceptedChange {
 #[derive(Debug)]
 pub enum Effect {
     Completed,
-    /// An object has this new URL.
+    /// An object was created or renamed, and has this URL.
     Created(String),
     /// The work continues in an operation.
     Started(Box<Operation>),
@@ -43,7 +43,7 @@ pub fn started(operation: &Operation) -> Outcome {
 }
 
 pub fn with_warnings(outcome: Outcome, warnings: impl IntoIterator<Item = String>) -> Outcome {
-    outcome.map(|done| AcceptedChange { warnings: done.warnings.into_iter().chain(warnings).collect(), ..done })
+    outcome.map(|change| AcceptedChange { warnings: change.warnings.into_iter().chain(warnings).collect(), ..change })
 }
 
 pub fn without_etag<T>(object: T) -> ObjectResult<T> {

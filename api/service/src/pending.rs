@@ -1,5 +1,5 @@
-//! Two-step creation of a pool or network: one call per member with `?target=`, then one without. Basalt itself does not
-//! need the first step.
+//! Two-step creation of a pool or network, as LXD and Incus clients do it: one request per member with `?target=`, then
+//! one without. Between the steps the object is pending. Basalt itself does not need the first step.
 
 use std::collections::BTreeMap;
 
@@ -15,21 +15,21 @@ use crate::error::Error;
 impl Call {
     /// Returns the objects that are set up for some members, and do not exist yet.
     pub(crate) fn pending_objects(&self) -> BTreeMap<Object, PendingSettings> {
-        let pending = self.view.pending_objects.iter().filter(|(object, _)| !object.exists(&self.view));
-        let mut all: BTreeMap<Object, PendingSettings> =
-            pending.map(|(object, parts)| (object.clone(), parts.clone())).collect();
-        for parts in all.values_mut() {
-            parts.members.retain(|node, _| self.view.members.contains_key(node));
+        let pending_entries = self.view.pending_objects.iter().filter(|(object, _)| !object.exists(&self.view));
+        let mut objects: BTreeMap<Object, PendingSettings> =
+            pending_entries.map(|(object, settings)| (object.clone(), settings.clone())).collect();
+        for settings in objects.values_mut() {
+            settings.members.retain(|node, _| self.view.members.contains_key(node));
         }
-        all
+        objects
     }
 
-    /// Returns what was set for an object that does not exist yet.
+    /// Returns the driver and the per-member settings of a pending object.
     pub(crate) fn pending_parts(&self, object: &Object) -> Option<PendingSettings> {
         self.pending_objects().remove(object)
     }
 
-    /// Stores the keys of the member with this name.
+    /// Stores `config` as the settings of a pending object for the named member.
     pub(crate) async fn set_pending(
         &self,
         object: Object,
@@ -63,15 +63,15 @@ impl Call {
         let Some(object) = object.filter(|object| self.pending_parts(object).is_some()) else { return creation.await };
         let call = self.clone();
         run_to_completion(&self.service, async move {
-            let created = creation.await;
-            // After any error but a refusal, the object exists. If its pending record cannot be removed, the object
-            // hides it, and deleting the object removes it.
-            if !matches!(created, Err(Error::Refused(_)))
+            let result = creation.await;
+            // After any error except a refusal, the object exists. A pending record that cannot be removed is harmless:
+            // it is ignored while the object exists, and is removed with the object.
+            if !matches!(result, Err(Error::Refused(_)))
                 && let Err(error) = call.remove_pending(object).await
             {
                 tracing::warn!(%error, "cannot remove the pending record of an object that was created");
             }
-            created
+            result
         })
         .await
     }

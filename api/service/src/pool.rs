@@ -1,4 +1,4 @@
-//! Storage pools.
+//! Requests that list, show, create and delete storage pools.
 
 pub mod edit;
 
@@ -21,18 +21,18 @@ use crate::{etag, spec};
 /// Returns the overall status of a pool: clients know Created, Pending, Errored.
 fn overall_status(call: &Call, pool: &Pool) -> &'static str {
     let status_on = |id: &NodeId| pool.status.get(id);
-    let all: Vec<_> = call.view.members.keys().map(status_on).collect();
-    if all.iter().any(|s| matches!(s, Some(PoolStatus::Failed { .. }))) {
+    let member_statuses: Vec<_> = call.view.members.keys().map(status_on).collect();
+    if member_statuses.iter().any(|s| matches!(s, Some(PoolStatus::Failed { .. }))) {
         return "Errored";
     }
-    if all.iter().any(Option::is_none) { "Pending" } else { "Created" }
+    if member_statuses.iter().any(Option::is_none) { "Pending" } else { "Created" }
 }
 
 /// Returns the configuration; with `node`, that member's own keys override it.
 fn effective_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
     let mut config = pool.config.clone();
-    if let Some(own) = node.and_then(|id| pool.member_config.get(&id)) {
-        config.extend(own.clone());
+    if let Some(member_config) = node.and_then(|id| pool.member_config.get(&id)) {
+        config.extend(member_config.clone());
     }
     config
 }
@@ -70,9 +70,9 @@ impl Call {
     /// # Errors
     /// The pool does not exist, or the project's limit hides it.
     pub fn find_pool(&self, name: &str) -> Result<Pool, Error> {
-        let missing = || Error::NotFound("Storage pool".into());
-        let name = PoolName::new(name).map_err(|_| missing())?;
-        self.view.pools.get(&name).filter(|p| self.may_see_pool(p)).cloned().ok_or_else(missing)
+        let not_found_error = || Error::NotFound("Storage pool".into());
+        let name = PoolName::new(name).map_err(|_| not_found_error())?;
+        self.view.pools.get(&name).filter(|p| self.may_see_pool(p)).cloned().ok_or_else(not_found_error)
     }
 
     fn may_see_pool(&self, pool: &Pool) -> bool {
@@ -80,7 +80,8 @@ impl Call {
         !project.is_some_and(|project| quota::hides_pool(project, &pool.name))
     }
 
-    /// Returns the member whose view of a pool is requested: the one in `target=`, or the only member of the cluster.
+    /// Returns the member whose settings of a pool the request is about: the one in `target=`, or the only member of
+    /// the cluster.
     fn pool_view_member(&self) -> Result<Option<NodeId>, Error> {
         let has_target = self.target().is_some();
         let is_only_member = self.view.members.len() == 1;
@@ -95,8 +96,8 @@ fn compute_etag(pool: &Pool, node: Option<NodeId>) -> String {
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Pool> {
     let member = call.pool_view_member()?;
     let mut pools: Vec<wire::Pool> = {
-        let visible = call.view.pools.values().filter(|p| call.may_see_pool(p));
-        visible.map(|p| to_wire(&call, p, member)).collect()
+        let visible_pools = call.view.pools.values().filter(|p| call.may_see_pool(p));
+        visible_pools.map(|p| to_wire(&call, p, member)).collect()
     };
     pools.extend(call.pending_objects().iter().filter_map(|(object, pending_parts)| match object {
         Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_parts)),
@@ -121,13 +122,13 @@ fn is_member_specific(key: &str) -> bool {
     keys::find(pool::TABLE, key).is_some_and(|entry| entry.local)
 }
 
-/// Checks the configuration that replaces the `current` one, and removes unset keys.
+/// Checks the configuration that replaces the `current_config` one, and removes unset keys.
 fn check_config(
     call: &Call,
     config: basalt_types::Map,
-    current: &basalt_types::Map,
+    current_config: &basalt_types::Map,
 ) -> Result<basalt_types::Map, Error> {
-    spec::check_changed_config(&call.view, pool::TABLE, &config, current)?;
+    spec::check_changed_config(&call.view, pool::TABLE, &config, current_config)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
@@ -200,9 +201,9 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
 /// Merges the per-member keys into the configuration of a shared pool, which must be the same on all members.
 fn merge_member_config(
     mut config: basalt_types::Map,
-    of_members: BTreeMap<NodeId, basalt_types::Map>,
+    member_configs: BTreeMap<NodeId, basalt_types::Map>,
 ) -> Result<basalt_types::Map, Error> {
-    for (key, value) in of_members.into_values().flatten() {
+    for (key, value) in member_configs.into_values().flatten() {
         if *config.entry(key.clone()).or_insert_with(|| value.clone()) != value {
             return Err(Error::invalid(format!("config.{key}"), "must be the same on all members of a shared pool"));
         }
@@ -233,10 +234,10 @@ pub async fn resources(call: Call, name: String) -> ObjectResult<wire::Resources
         return Err(Error::Unavailable(format!("storage pool {} is not available: {reason}", pool.name)));
     }
     let space = call.ports.telemetry.pool_space();
-    let (free, total) = space
+    let (free_bytes, total_bytes) = space
         .get(pool.name.as_str())
         .copied()
         .ok_or_else(|| Error::Unavailable("the pool is not ready on this member yet".into()))?;
-    let space = wire::Usage { used: total.saturating_sub(free), total };
+    let space = wire::Usage { used: total_bytes.saturating_sub(free_bytes), total: total_bytes };
     outcome::without_etag(wire::Resources { space, inodes: wire::Usage::default() })
 }

@@ -1,4 +1,4 @@
-//! Profiles.
+//! Requests about profiles: list, show, create, change, rename and delete.
 
 use std::collections::BTreeSet;
 
@@ -33,9 +33,9 @@ fn to_wire(call: &Call, profile: &Profile) -> wire::Profile {
 }
 
 fn find(call: &Call, name: &str) -> Result<Profile, Error> {
-    let missing = || Error::NotFound("Profile".into());
-    let name = ProfileName::new(name).map_err(|_| missing())?;
-    call.view.profiles.get(&(call.profile_project()?, name)).cloned().ok_or_else(missing)
+    let not_found_error = || Error::NotFound("Profile".into());
+    let name = ProfileName::new(name).map_err(|_| not_found_error())?;
+    call.view.profiles.get(&(call.profile_project()?, name)).cloned().ok_or_else(not_found_error)
 }
 
 fn compute_etag(profile: &Profile) -> String {
@@ -54,17 +54,17 @@ pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Profile> {
 
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Profile> {
     let profile = find(&call, &name)?;
-    let shown = to_wire(&call, &profile);
+    let wire_profile = to_wire(&call, &profile);
     // A hash of secrets would let a viewer test guesses.
-    let tag = compute_etag(&Profile { config: shown.config.clone(), ..profile });
-    outcome::with_etag(shown, &tag)
+    let tag = compute_etag(&Profile { config: wire_profile.config.clone(), ..profile });
+    outcome::with_etag(wire_profile, &tag)
 }
 
 /// Checks the configuration that a profile gets. Volatile keys belong to single instances; those that an earlier release
 /// has stored may stay.
-fn validate_config(call: &Call, current: &Map, given: Map) -> Result<Map, Error> {
-    spec::check_volatile_unchanged(current, &given, |_| false)?;
-    spec::validate_config(&call.view, spec::ConfigInput::replacing(current, given))
+fn validate_config(call: &Call, current_config: &Map, requested_config: Map) -> Result<Map, Error> {
+    spec::check_volatile_unchanged(current_config, &requested_config, |_| false)?;
+    spec::validate_config(&call.view, spec::ConfigInput::replacing(current_config, requested_config))
 }
 
 pub async fn create(call: Call, body: wire::Profile) -> Outcome {
@@ -85,55 +85,62 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
 
 pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
     let profile = find(&call, &name)?;
-    let changed = Profile {
+    let new_profile = Profile {
         description: body.description.unwrap_or_default(),
         config: body.config.unwrap_or_default(),
         devices: body.devices.unwrap_or_default(),
         ..profile.clone()
     };
-    update(&call, &profile, changed).await
+    update(&call, &profile, new_profile).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
     let profile = find(&call, &name)?;
-    let mut changed = profile.clone();
-    changed.config = spec::config_after_patch(&changed.config, body.config.unwrap_or_default());
-    changed.devices.extend(body.devices.unwrap_or_default());
+    let mut new_profile = profile.clone();
+    new_profile.config = spec::config_after_patch(&new_profile.config, body.config.unwrap_or_default());
+    new_profile.devices.extend(body.devices.unwrap_or_default());
     if let Some(description) = body.description {
-        changed.description = description;
+        new_profile.description = description;
     }
-    update(&call, &profile, changed).await
+    update(&call, &profile, new_profile).await
 }
 
-async fn update(call: &Call, current: &Profile, changed: Profile) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    let devices = spec::validate_edited_devices(&call.view, changed.devices, &current.devices)?;
-    spec::check_profile_users(&call.view, current, &devices, |project| call.caller.is_allowed_in(project))?;
-    let config = validate_config(call, &current.config, changed.config)?;
-    let after = Profile { config: config.clone(), devices: devices.clone(), ..current.clone() };
-    spec::vm::check_profile_users(&call.view, current, &after)?;
-    spec::unfulfilled::check_profile_users(&call.view, current, &after)?;
-    let affects_guests =
-        await_applied::affects_hosts(&current.description, &current.config, &changed.description, &config)
-            || devices != current.devices;
-    let may_resize = devices != current.devices;
+async fn update(call: &Call, current_profile: &Profile, requested_profile: Profile) -> Outcome {
+    call.check_etag(|| compute_etag(current_profile))?;
+    let devices = spec::validate_edited_devices(&call.view, requested_profile.devices, &current_profile.devices)?;
+    spec::check_profile_users(&call.view, current_profile, &devices, |project| call.caller.is_allowed_in(project))?;
+    let config = validate_config(call, &current_profile.config, requested_profile.config)?;
+    let new_profile = Profile { config: config.clone(), devices: devices.clone(), ..current_profile.clone() };
+    spec::vm::check_profile_users(&call.view, current_profile, &new_profile)?;
+    spec::unfulfilled::check_profile_users(&call.view, current_profile, &new_profile)?;
+    let affects_guests = await_applied::affects_hosts(
+        &current_profile.description,
+        &current_profile.config,
+        &requested_profile.description,
+        &config,
+    ) || devices != current_profile.devices;
+    let may_resize = devices != current_profile.devices;
     let update = Command::Profile(ProfileCommand::Update {
-        project: changed.project,
-        name: changed.name,
-        expect: call.expected_generation(current.generation),
-        description: changed.description,
+        project: requested_profile.project,
+        name: requested_profile.name,
+        expect: call.expected_generation(current_profile.generation),
+        description: requested_profile.description,
         config,
         devices,
     });
     if may_resize {
-        spec::unenforced::check_profile_users(&call.view, &after, |project| call.caller.is_allowed_in(project))?;
-        let users: Vec<_> = call.view.profile_users(&current.project, &current.name).collect();
+        spec::unenforced::check_profile_users(&call.view, &new_profile, |project| call.caller.is_allowed_in(project))?;
+        let users: Vec<_> = call.view.profile_users(&current_profile.project, &current_profile.name).collect();
         crate::root_size::check_content_fits(call, &update, &users).await?;
     }
-    let updated = call.propose(update).await?;
-    call.publish_event("profile-updated", format!("/1.0/profiles/{}", current.name), Some(&current.project));
+    let commit = call.propose(update).await?;
+    call.publish_event(
+        "profile-updated",
+        format!("/1.0/profiles/{}", current_profile.name),
+        Some(&current_profile.project),
+    );
     let pending_members = if affects_guests {
-        call.await_profile_change(current, updated.version).await?
+        call.await_profile_change(current_profile, commit.version).await?
     } else {
         PendingMembers::default()
     };
@@ -142,9 +149,9 @@ async fn update(call: &Call, current: &Profile, changed: Profile) -> Outcome {
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let profile = find(&call, &name)?;
-    let to = ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let location = format!("/1.0/profiles/{to}");
-    let rename = ProfileCommand::Rename { project: profile.project.clone(), name: profile.name, to };
+    let new_name = ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let location = format!("/1.0/profiles/{new_name}");
+    let rename = ProfileCommand::Rename { project: profile.project.clone(), name: profile.name, to: new_name };
     call.propose(Command::Profile(rename)).await?;
     call.publish_event("profile-renamed", location.clone(), Some(&profile.project));
     outcome::created(&location)
@@ -152,9 +159,9 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let profile = find(&call, &name)?;
-    let source = format!("/1.0/profiles/{}", profile.name);
-    let remove = ProfileCommand::Remove { project: profile.project.clone(), name: profile.name };
-    call.propose(Command::Profile(remove)).await?;
-    call.publish_event("profile-deleted", source, Some(&profile.project));
+    let event_source = format!("/1.0/profiles/{}", profile.name);
+    let command = ProfileCommand::Remove { project: profile.project.clone(), name: profile.name };
+    call.propose(Command::Profile(command)).await?;
+    call.publish_event("profile-deleted", event_source, Some(&profile.project));
     outcome::done()
 }

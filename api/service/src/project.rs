@@ -1,4 +1,4 @@
-//! Projects.
+//! Requests about projects: list, show, create, change, rename and delete them, and report their resource use.
 
 mod clear;
 mod managed;
@@ -22,7 +22,8 @@ use crate::operation::OperationSpec;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-/// Feature keys with their defaults: what each project has for itself, and what all projects share.
+/// The `features.*` keys with their defaults. They decide which kinds of objects a project has for itself, and which it
+/// shares with the default project.
 const FEATURE_KEYS: [Entry; 5] = [
     project::FEATURES_IMAGES.entry,
     project::FEATURES_NETWORKS.entry,
@@ -54,7 +55,7 @@ fn config_with_defaults(project: &Project) -> basalt_types::Map {
     let mut config: basalt_types::Map =
         FEATURE_KEYS.iter().map(|key| (key.name.to_owned(), key.default.to_owned())).collect();
     if project.name == ProjectName::default_project() {
-        // Clients expect the default project to hold what all projects share.
+        // Clients expect all features to be enabled in the default project, because it holds the shared objects.
         config.values_mut().for_each(|v| *v = "true".into());
     }
     config.extend(project.config.clone());
@@ -62,38 +63,39 @@ fn config_with_defaults(project: &Project) -> basalt_types::Map {
 }
 
 fn find(call: &Call, name: &str) -> Result<Project, Error> {
-    let missing = || Error::NotFound("Project".into());
-    let name = ProjectName::new(name).map_err(|_| missing())?;
-    call.view.projects.get(&name).filter(|p| call.caller.is_allowed_in(&p.name)).cloned().ok_or_else(missing)
+    let not_found_error = || Error::NotFound("Project".into());
+    let name = ProjectName::new(name).map_err(|_| not_found_error())?;
+    call.view.projects.get(&name).filter(|p| call.caller.is_allowed_in(&p.name)).cloned().ok_or_else(not_found_error)
 }
 
 fn compute_etag(project: &Project) -> String {
     etag::of(&(&project.description, config_with_defaults(project)))
 }
 
-/// Returns the part of a configuration to store: features that always apply need no record. Values that are in the
-/// `current` one may name what has been deleted since.
+/// Validates a requested configuration and returns the keys to store, which omit features that have their default
+/// value. Values unchanged from `current_config` are not checked, because they may name objects that have since been
+/// deleted.
 fn config_to_store(
     view: &StateView,
     name: &ProjectName,
-    mut given: basalt_types::Map,
-    current: &basalt_types::Map,
+    mut requested_config: basalt_types::Map,
+    current_config: &basalt_types::Map,
 ) -> Result<basalt_types::Map, Error> {
-    spec::check_changed_config(view, project::TABLE, &given, current)?;
+    spec::check_changed_config(view, project::TABLE, &requested_config, current_config)?;
     let is_default_project = *name == ProjectName::default_project();
-    given.retain(|key, value| {
+    requested_config.retain(|key, value| {
         let feature_key = FEATURE_KEYS.iter().find(|feature| feature.name == key);
         !value.is_empty()
             && !feature_key.is_some_and(|feature| feature.default == value || (is_default_project && value == "true"))
     });
-    check_references(view, &spec::changed_values(&given, current))?;
-    Ok(given)
+    check_references(view, &spec::changed_values(&requested_config, current_config))?;
+    Ok(requested_config)
 }
 
 /// Checks that the objects named in a project's keys exist: a typo would allow or forbid something else.
 fn check_references(view: &StateView, config: &basalt_types::Map) -> Result<(), Error> {
-    let not_found = |key: &str, what: &str, name: &str| {
-        Err(Error::invalid(format!("config.{key}"), format!("there is no {what} {name:?}")))
+    let not_found_error = |key: &str, object_kind: &str, name: &str| {
+        Err(Error::invalid(format!("config.{key}"), format!("there is no {object_kind} {name:?}")))
     };
     let list_items = |key: &str| {
         let value = config.get(key).map(String::as_str).unwrap_or_default();
@@ -103,51 +105,52 @@ fn check_references(view: &StateView, config: &basalt_types::Map) -> Result<(), 
         if let Some(pool) = project::LIMITS_DISK_POOL.wildcard_part(key)
             && !PoolName::new(pool).is_ok_and(|name| view.pools.contains_key(&name))
         {
-            return not_found(key, "storage pool", pool);
+            return not_found_error(key, "storage pool", pool);
         }
     }
-    let groups = project::RESTRICTED_CLUSTER_GROUPS.name();
-    for group in list_items(groups) {
+    let groups_key = project::RESTRICTED_CLUSTER_GROUPS.name();
+    for group in list_items(groups_key) {
         if !GroupName::new(group).is_ok_and(|name| view.groups.contains_key(&name)) {
-            return not_found(groups, "cluster group", group);
+            return not_found_error(groups_key, "cluster group", group);
         }
     }
-    let targets = project::RESTRICTED_BACKUPS_TARGETS.name();
-    let is_target = |name: &str| view.backup_targets.keys().any(|known| known.as_str() == name);
-    if let Some(target) = list_items(targets).into_iter().find(|name| !is_target(name)) {
-        return not_found(targets, "backup target", target);
+    let targets_key = project::RESTRICTED_BACKUPS_TARGETS.name();
+    let is_target = |name: &str| view.backup_targets.keys().any(|target_name| target_name.as_str() == name);
+    if let Some(target) = list_items(targets_key).into_iter().find(|name| !is_target(name)) {
+        return not_found_error(targets_key, "backup target", target);
     }
-    let servers = project::RESTRICTED_IMAGES_SERVERS.name();
-    if let Some(server) = list_items(servers).into_iter().find(|server| server.contains(['/', '@', '*', ' '])) {
-        return Err(Error::invalid(format!("config.{servers}"), format!("{server:?} is not HOST or HOST:PORT")));
+    let servers_key = project::RESTRICTED_IMAGES_SERVERS.name();
+    if let Some(server) = list_items(servers_key).into_iter().find(|server| server.contains(['/', '@', '*', ' '])) {
+        return Err(Error::invalid(format!("config.{servers_key}"), format!("{server:?} is not HOST or HOST:PORT")));
     }
     let is_uplink = |name: &str| {
-        let found = NetworkName::new(name).ok().and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
-        found.is_some_and(|network| network.kind != NetworkKind::Ovn)
+        let uplink_network =
+            NetworkName::new(name).ok().and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
+        uplink_network.is_some_and(|network| network.kind != NetworkKind::Ovn)
     };
     for family in [project::LIMITS_NETWORKS_UPLINK_IPS_IPV4, project::LIMITS_NETWORKS_UPLINK_IPS_IPV6] {
         if let Some((uplink, _)) = family.of(config).find(|(name, _)| !is_uplink(name)) {
-            return not_found(&family.key_for(uplink), "uplink", uplink);
+            return not_found_error(&family.key_for(uplink), "uplink", uplink);
         }
     }
-    let uplinks = project::RESTRICTED_NETWORKS_UPLINKS.name();
-    if let Some(uplink) = list_items(uplinks).into_iter().find(|name| !is_uplink(name)) {
-        return not_found(uplinks, "uplink", uplink);
+    let uplinks_key = project::RESTRICTED_NETWORKS_UPLINKS.name();
+    if let Some(uplink) = list_items(uplinks_key).into_iter().find(|name| !is_uplink(name)) {
+        return not_found_error(uplinks_key, "uplink", uplink);
     }
-    let subnets = project::RESTRICTED_NETWORKS_SUBNETS.name();
-    for text in list_items(subnets) {
+    let subnets_key = project::RESTRICTED_NETWORKS_SUBNETS.name();
+    for text in list_items(subnets_key) {
         let Some((uplink, _)) = parse_uplink_subnet(text) else {
             let why = format!("{text:?} is not a subnet of an uplink such as UPLINK:192.0.2.0/28");
-            return Err(Error::invalid(format!("config.{subnets}"), why));
+            return Err(Error::invalid(format!("config.{subnets_key}"), why));
         };
         if !is_uplink(uplink) {
-            return not_found(subnets, "uplink", uplink);
+            return not_found_error(subnets_key, "uplink", uplink);
         }
     }
     // Bridges of the host may be named too; they are not objects of the cluster.
-    let access = project::RESTRICTED_NETWORKS_ACCESS.name();
-    match list_items(access).into_iter().find(|name| NetworkName::new(*name).is_err()) {
-        Some(network) => not_found(access, "network", network),
+    let access_key = project::RESTRICTED_NETWORKS_ACCESS.name();
+    match list_items(access_key).into_iter().find(|name| NetworkName::new(*name).is_err()) {
+        Some(network) => not_found_error(access_key, "network", network),
         None => Ok(()),
     }
 }
@@ -173,7 +176,8 @@ fn parse_new_name(text: String) -> Result<ProjectName, Error> {
 
 pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     let name = parse_new_name(body.name)?;
-    // Without the key, a project shares images: earlier releases stored it only for the others.
+    // A project without this key shares the images of the default project, as projects from earlier releases expect, so
+    // a new project stores the key explicitly.
     body.config.entry(OWN_IMAGES_KEY.to_owned()).or_insert_with(|| "true".into());
     // The default is not `required`, which refuses interfaces that earlier releases accepted: those on a bridge without
     // a fixed address.
@@ -207,8 +211,8 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     // automatically, so those are kept. A client that sends back what it has read includes all feature keys.
     let is_from_file = FEATURE_KEYS.iter().any(|key| key.name != OWN_IMAGES_KEY && !config.contains_key(key.name));
     for key in [OWN_IMAGES_KEY, NIC_FILTERING_KEY, NETWORK_ACCESS_KEY] {
-        if is_from_file && let Some(own) = project.config.get(key) {
-            config.entry(key.to_owned()).or_insert_with(|| own.clone());
+        if is_from_file && let Some(current_value) = project.config.get(key) {
+            config.entry(key.to_owned()).or_insert_with(|| current_value.clone());
         }
     }
     update(&call, &project, description, config).await
@@ -221,58 +225,70 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
     update(&call, &project, description, config).await
 }
 
-async fn update(call: &Call, current: &Project, description: String, given: basalt_types::Map) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    let mut changed =
-        Project { config: config_to_store(&call.view, &current.name, given, &current.config)?, ..current.clone() };
+async fn update(
+    call: &Call,
+    current_project: &Project,
+    description: String,
+    requested_config: basalt_types::Map,
+) -> Outcome {
+    call.check_etag(|| compute_etag(current_project))?;
+    let mut new_project = Project {
+        config: config_to_store(&call.view, &current_project.name, requested_config, &current_project.config)?,
+        ..current_project.clone()
+    };
     let has_own_networks = |project: &Project| project::FEATURES_NETWORKS.of(&project.config);
-    let keeps_list = changed.config.get(NETWORK_ACCESS_KEY) == current.config.get(NETWORK_ACCESS_KEY);
-    if keeps_list && has_own_networks(&changed) != has_own_networks(current) {
-        // The listed names referred to the networks of the other project.
-        changed.config.remove(NETWORK_ACCESS_KEY);
+    let keeps_network_list =
+        new_project.config.get(NETWORK_ACCESS_KEY) == current_project.config.get(NETWORK_ACCESS_KEY);
+    if keeps_network_list && has_own_networks(&new_project) != has_own_networks(current_project) {
+        // The names in the list refer to the networks that the project used before `features.networks` changed.
+        new_project.config.remove(NETWORK_ACCESS_KEY);
     }
-    set_default_access(&call.view, &mut changed);
+    set_default_access(&call.view, &mut new_project);
     if !call.caller.has_full_access() {
-        managed::check(&changed.config, &current.config)?;
+        managed::check(&new_project.config, &current_project.config)?;
     }
-    unbounded::check(&changed, Some(current))?;
+    unbounded::check(&new_project, Some(current_project))?;
     let confinement_keys = [
         project::RESTRICTED.name(),
         project::RESTRICTED_DEVICES_NIC_FILTERING.name(),
         project::RESTRICTED_NETWORKS_REACHABLE.name(),
         project::RESTRICTED_NETWORKS_SUBNETS.name(),
     ];
-    if confinement_keys.iter().any(|key| changed.config.get(*key) != current.config.get(*key)) {
+    if confinement_keys.iter().any(|key| new_project.config.get(*key) != current_project.config.get(*key)) {
         let has_instances =
-            |member| call.view.undeleted_instances_on(member).any(|instance| instance.project == current.name);
+            |member| call.view.undeleted_instances_on(member).any(|instance| instance.project == current_project.name);
         call.check_members_can_apply(has_instances).await?;
     }
     let update = ProjectCommand::Update {
-        name: changed.name,
+        name: new_project.name,
         // A project manager must not undo a concurrent change that it has no right to make.
         expect: if call.caller.has_full_access() {
-            call.expected_generation(current.generation)
+            call.expected_generation(current_project.generation)
         } else {
-            Some(current.generation)
+            Some(current_project.generation)
         },
         description,
-        config: changed.config,
+        config: new_project.config,
     };
     call.propose(Command::Project(update)).await?;
-    call.publish_event("project-updated", format!("/1.0/projects/{}", current.name), Some(&current.name));
+    call.publish_event(
+        "project-updated",
+        format!("/1.0/projects/{}", current_project.name),
+        Some(&current_project.name),
+    );
     outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let project = find(&call, &name)?;
-    let to = parse_new_name(body.name)?;
-    let rename = ProjectCommand::Rename { name: project.name, to: to.clone() };
+    let new_name = parse_new_name(body.name)?;
+    let rename = ProjectCommand::Rename { name: project.name, to: new_name.clone() };
     call.propose(Command::Project(rename)).await?;
-    call.publish_event("project-renamed", format!("/1.0/projects/{to}"), Some(&to));
+    call.publish_event("project-renamed", format!("/1.0/projects/{new_name}"), Some(&new_name));
     // The operation belongs to no project: the client listens in a project with neither the old nor the new name, and
     // would never see the end.
-    let new = OperationSpec { description: "Renaming project", ..OperationSpec::default() };
-    call.completed_operation(new)
+    let operation_spec = OperationSpec { description: "Renaming project", ..OperationSpec::default() };
+    call.completed_operation(operation_spec)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
@@ -285,19 +301,25 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     outcome::done()
 }
 
-/// Returns how much of each resource is allocated, or for traffic sent this month, and its limit; -1 means no limit.
+/// Returns the use and the limit of each resource of a project; a limit of -1 means none. The use is the amount
+/// allocated, or for traffic, the bytes sent this month.
 pub async fn state(call: Call, name: String) -> ObjectResult<wire::State> {
     let project = find(&call, &name)?;
-    let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let shown = |(word, share): (String, LimitAndUse)| {
-        (word, wire::Resource { limit: share.limit.map_or(-1, number), usage: number(share.used) })
+    let to_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    let to_wire_resource = |(resource_name, limit_and_use): (String, LimitAndUse)| {
+        (
+            resource_name,
+            wire::Resource { limit: limit_and_use.limit.map_or(-1, to_i64), usage: to_i64(limit_and_use.used) },
+        )
     };
-    let sent = call.ports.telemetry.traffic().await.remove(&project.created_at).unwrap_or_default();
-    // A member that has counted part of the recorded sum may be offline now.
-    let used = project.over_traffic.map_or(sent, |crossing| sent.max(crossing.sent));
-    let traffic = ("traffic".to_owned(), LimitAndUse { limit: project::LIMITS_TRAFFIC.of(&project.config), used });
-    let declared =
-        quota::limits_and_use(&call.view, &project).into_iter().map(|(resource, share)| (resource.api_name(), share));
-    let resources = declared.chain([traffic]).map(shown).collect();
+    let sent_bytes = call.ports.telemetry.traffic().await.remove(&project.created_at).unwrap_or_default();
+    // The recorded total may be higher, because a member that counted part of it may be offline.
+    let used_bytes = project.over_traffic.map_or(sent_bytes, |recorded_excess| sent_bytes.max(recorded_excess.sent));
+    let traffic =
+        ("traffic".to_owned(), LimitAndUse { limit: project::LIMITS_TRAFFIC.of(&project.config), used: used_bytes });
+    let allocated_resources = quota::limits_and_use(&call.view, &project)
+        .into_iter()
+        .map(|(resource, limit_and_use)| (resource.api_name(), limit_and_use));
+    let resources = allocated_resources.chain([traffic]).map(to_wire_resource).collect();
     outcome::without_etag(wire::State { resources })
 }

@@ -1,8 +1,9 @@
-//! Decides whether instances could fail over, and whether their standby copies and backups are good. The API, the live table
-//! and the metrics all show these verdicts; clients do not derive their own.
+//! Assesses whether instances could fail over, and whether their standby copies and backups are healthy. Each result is
+//! a verdict: a level, a summary and a reason. The API, the live instance table and the metrics all show these
+//! verdicts; clients do not derive their own.
 //!
-//! Tenants read them too, so a reason never quotes the error of a backup, which may name the provider's servers. Nor does it
-//! contain an age: the verdict of an instance changes only when its state does.
+//! Tenants read the verdicts too, so a reason never quotes the error of a backup, which may name the provider's
+//! servers. A reason contains no age either, so that the verdict of an instance changes only when its state does.
 
 pub mod backup;
 mod failover;
@@ -17,15 +18,15 @@ use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 use basalt_scheduler::backup_due::DueTimes;
 use basalt_types::protection::{Level, Protection, Verdict};
 
-/// Silence after which the last known leader no longer counts. An election takes less.
+/// Time without contact to a leader after which this member counts as cut off. An election takes less time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members that have reported a standby copy of each instance, with its age in seconds.
 pub type StandbyCopyAges = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
 /// Whether this member has had no leader for so long that its state says nothing about the other members.
-pub fn is_cut_off(standing: &RaftStatus) -> bool {
-    standing.stale && standing.last_contact.is_none_or(|silence| silence >= LEADER_TIMEOUT)
+pub fn is_cut_off(raft_status: &RaftStatus) -> bool {
+    raft_status.stale && raft_status.last_contact.is_none_or(|elapsed| elapsed >= LEADER_TIMEOUT)
 }
 
 /// Returns the age of the newest standby copy of an instance, in seconds.
@@ -33,31 +34,32 @@ pub fn standby_age(copies: &StandbyCopyAges, id: InstanceId) -> Option<u64> {
     copies.get(&id)?.iter().map(|(_, age)| *age).min()
 }
 
-/// Assesses any number of instances at one moment.
+/// Assesses any number of instances against the same state and at the same time of day.
 #[derive(Debug)]
 pub struct ProtectionAssessor<'a> {
     view: &'a ClusterState,
-    standing: &'a RaftStatus,
-    /// `None` if the members have not been asked.
+    raft_status: &'a RaftStatus,
+    /// `None` if the members have not been queried for their standby copies.
     copies: Option<&'a StandbyCopyAges>,
     due_times: DueTimes,
-    /// Instances for which the other members lack the memory.
+    /// Instances that could not fail over because the other members lack the memory.
     short_of_memory: BTreeSet<InstanceId>,
 }
 
 impl<'a> ProtectionAssessor<'a> {
     pub fn new(
         view: &'a ClusterState,
-        standing: &'a RaftStatus,
+        raft_status: &'a RaftStatus,
         copies: Option<&'a StandbyCopyAges>,
         now: Timestamp,
     ) -> Self {
         // Computing the shortages reads all instances, so it is done only if the leader has raised the warning.
         let mut warnings = view.warnings.values();
-        let is_short = warnings.any(|one| one.cause.kind == Kind::FailoverMemory && one.status != Status::Resolved);
-        let shortages = if is_short { basalt_scheduler::memory_shortages(view) } else { BTreeMap::new() };
-        let without_memory = shortages.into_values().flatten().collect();
-        ProtectionAssessor { view, standing, copies, due_times: DueTimes::new(now), short_of_memory: without_memory }
+        let has_memory_warning =
+            warnings.any(|warning| warning.cause.kind == Kind::FailoverMemory && warning.status != Status::Resolved);
+        let shortages = if has_memory_warning { basalt_scheduler::memory_shortages(view) } else { BTreeMap::new() };
+        let short_of_memory = shortages.into_values().flatten().collect();
+        ProtectionAssessor { view, raft_status, copies, due_times: DueTimes::new(now), short_of_memory }
     }
 
     /// Returns the verdicts on an instance.
@@ -67,7 +69,7 @@ impl<'a> ProtectionAssessor<'a> {
             standby: failover::assess_standby_copies(self, instance),
             backup: backup::assess_volume(self.view, instance.id.into(), &mut self.due_times),
         };
-        if !is_cut_off(self.standing) {
+        if !is_cut_off(self.raft_status) {
             return protection;
         }
         Protection {

@@ -1,4 +1,4 @@
-//! Streams of an operation: clients attach sockets by secret, and the operation's work receives them.
+//! Streams of an operation: clients attach sockets by presenting a secret, and the operation's task receives them.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -7,16 +7,16 @@ use basalt_port::secret;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-/// Sockets of one secret that may wait until the work takes them.
+/// Number of sockets per secret that may be queued until the operation's task takes them.
 const QUEUE_LENGTH: usize = 16;
 
-/// A [`SocketSender`] for each secret that can be redeemed. Only the code that creates and attaches streams knows the
-/// type of their sockets. They are kept after the end: a client whose streams attach too late has the right secrets,
-/// and reads the result from the operation.
+/// A [`SocketSender`] for each valid secret. The senders are stored as `Any`, because only the code that creates and
+/// attaches streams knows the socket type. Secrets stay valid after the operation has ended, so that a client that
+/// attaches too late is still accepted and reads the result from the operation.
 #[derive(Debug, Default)]
 pub(super) struct Sockets(Mutex<BTreeMap<String, Box<dyn Any + Send>>>);
 
-/// Where the next socket of a secret goes.
+/// The channel through which a socket attached with a given secret reaches the operation's task.
 #[derive(Debug)]
 pub enum SocketSender<S> {
     /// The secret works once.
@@ -26,11 +26,11 @@ pub enum SocketSender<S> {
 }
 
 impl<S> SocketSender<S> {
-    /// Passes a socket to the work. If that has ended meanwhile, the socket is dropped.
+    /// Passes a socket to the operation's task. If the task has ended, the socket is dropped.
     pub async fn send(self, socket: S) {
         match self {
-            SocketSender::One(work) => drop(work.send(socket)),
-            SocketSender::Many(work) => drop(work.send(socket).await),
+            SocketSender::One(sender) => drop(sender.send(socket)),
+            SocketSender::Many(sender) => drop(sender.send(socket).await),
         }
     }
 }
@@ -42,22 +42,25 @@ impl Sockets {
         secret
     }
 
+    /// Returns a new single-use secret, and the receiver of the socket that is attached with it.
     pub(super) fn expect_one<S: Send + 'static>(&self) -> (String, oneshot::Receiver<S>) {
         let (sender, receiver) = oneshot::channel();
         (self.add(SocketSender::One(sender)), receiver)
     }
 
+    /// Returns a new reusable secret, and the receiver of all sockets that are attached with it.
     pub(super) fn expect_many<S: Send + 'static>(&self) -> (String, mpsc::Receiver<S>) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         (self.add(SocketSender::Many(sender)), receiver)
     }
 
+    /// Returns the sender for `secret`, and removes the secret if it is for single use.
     pub(super) fn redeem<S: Send + 'static>(&self, secret: &str) -> Option<SocketSender<S>> {
-        let mut all = self.0.lock();
-        if let Some(SocketSender::Many(sender)) = all.get(secret)?.downcast_ref::<SocketSender<S>>() {
+        let mut senders = self.0.lock();
+        if let Some(SocketSender::Many(sender)) = senders.get(secret)?.downcast_ref::<SocketSender<S>>() {
             return Some(SocketSender::Many(sender.clone()));
         }
-        all.remove(secret)?.downcast().ok().map(|waiting| *waiting)
+        senders.remove(secret)?.downcast().ok().map(|boxed_sender| *boxed_sender)
     }
 
     pub(super) fn has_secret(&self, secret: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Changes a pool. Its backing storage never changes, except that its loop file on a member can grow.
 //!
-//! The member enlarges the file before the cluster learns of its new size. So the client gets the reason if that fails, and
-//! after a crash in between it only has to repeat the request.
+//! The member enlarges the file before the new size is stored in the cluster state. The client therefore gets the error
+//! if enlarging fails, and only has to repeat the request after a crash between the two steps.
 
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::pool;
@@ -30,31 +30,35 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     let pool = call.find_pool(name)?;
     let member = call.pool_view_member()?;
     call.check_etag(|| compute_etag(&pool, member))?;
-    let given = body.config.unwrap_or_default();
-    let current = effective_config(&pool, member);
-    let mut requested =
-        check_config(call, if replaces_all { given } else { spec::config_after_patch(&current, given) }, &current)?;
-    check_driver_keys(pool.kind, &spec::changed_values(&requested, &current))?;
-    let differs = |key: &&str| pool.kind.is_shared() && current.get(*key) != requested.get(*key);
-    if let Some(key) = pool::CEPH.into_iter().find(differs) {
+    let body_config = body.config.unwrap_or_default();
+    let current_config = effective_config(&pool, member);
+    let mut requested_config = check_config(
+        call,
+        if replaces_all { body_config } else { spec::config_after_patch(&current_config, body_config) },
+        &current_config,
+    )?;
+    check_driver_keys(pool.kind, &spec::changed_values(&requested_config, &current_config))?;
+    let is_changed_in_shared_pool =
+        |key: &&str| pool.kind.is_shared() && current_config.get(*key) != requested_config.get(*key);
+    if let Some(key) = pool::CEPH.into_iter().find(is_changed_in_shared_pool) {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
     }
-    let grown = grow_loop_file(call, &pool, member, &current, &requested).await?;
-    let has_options = pool.kind.uses_key(pool::BTRFS_MOUNT_OPTIONS.name());
-    let options = if has_options { pool::BTRFS_MOUNT_OPTIONS.text(&requested) } else { None };
-    if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&current) != Some(*options)) {
+    let member_and_new_size = grow_loop_file(call, &pool, member, &current_config, &requested_config).await?;
+    let has_mount_options = pool.kind.uses_key(pool::BTRFS_MOUNT_OPTIONS.name());
+    let options = if has_mount_options { pool::BTRFS_MOUNT_OPTIONS.text(&requested_config) } else { None };
+    if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&current_config) != Some(*options)) {
         // Try the options first, because invalid ones would keep the pool from being mounted after the next restart.
         call.ports.volumes.remount_pool(&pool.name, options).await?;
     }
-    if grown.is_some() {
+    if member_and_new_size.is_some() {
         // The new size is stored in the member's own configuration below.
-        requested.remove(pool::SIZE.name());
+        requested_config.remove(pool::SIZE.name());
     }
     let member_config = member.and_then(|id| pool.member_config.get(&id));
-    let member_specific = pool.config.iter().filter(|(key, _)| is_member_specific(key));
-    let mut config: Map = member_specific.map(|(key, value)| (key.clone(), value.clone())).collect();
+    let member_specific_keys = pool.config.iter().filter(|(key, _)| is_member_specific(key));
+    let mut config: Map = member_specific_keys.map(|(key, value)| (key.clone(), value.clone())).collect();
     config.extend(
-        requested
+        requested_config
             .into_iter()
             .filter(|(k, v)| member_config.is_none_or(|member_config| member_config.get(k) != Some(v))),
     );
@@ -67,7 +71,7 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
         config,
     };
     call.propose(Command::Pool(update)).await?;
-    if let Some((node, size)) = grown {
+    if let Some((node, size)) = member_and_new_size {
         let mut config = member_config.cloned().unwrap_or_default();
         config.insert(pool::SIZE.name().to_owned(), size);
         call.propose(Command::Pool(PoolCommand::SetMemberConfig { name: pool.name.clone(), node, config })).await?;
@@ -76,7 +80,8 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     outcome::done()
 }
 
-/// Enlarges the loop file of this member's part of the pool, if the request does. Returns the member and the new size.
+/// Enlarges the loop file that backs the pool on this member, if the request changes its size. Returns the member and
+/// the new size.
 ///
 /// # Errors
 /// The request changes other backing storage of the pool, or the file cannot be resized to that size.
@@ -84,23 +89,23 @@ async fn grow_loop_file(
     call: &Call,
     pool: &Pool,
     member: Option<NodeId>,
-    current: &Map,
-    requested: &Map,
+    current_config: &Map,
+    requested_config: &Map,
 ) -> Result<Option<(NodeId, String)>, Error> {
     let mut size = None;
     for key in pool::TABLE.iter().filter(|entry| entry.local).map(|entry| entry.name) {
-        let old_value = current.get(key);
-        let new_value = requested.get(key);
+        let old_value = current_config.get(key);
+        let new_value = requested_config.get(key);
         // A request without a target omits the member-specific keys.
         if old_value == new_value || member.is_none() && new_value.is_none() {
             continue;
         }
-        let refused = |why: &str| Err(Error::invalid(format!("config.{key}"), why));
+        let refuse = |why: &str| Err(Error::invalid(format!("config.{key}"), why));
         match (new_value, member) {
-            (None, _) => return refused("cannot be unset once the pool exists"),
-            (Some(_), _) if key != pool::SIZE.name() => return refused("cannot be changed once the pool exists"),
+            (None, _) => return refuse("cannot be unset once the pool exists"),
+            (Some(_), _) if key != pool::SIZE.name() => return refuse("cannot be changed once the pool exists"),
             (Some(_), None) => {
-                return refused("can only be changed for one member at a time: specify it with --target");
+                return refuse("can only be changed for one member at a time: specify it with --target");
             }
             (Some(new_value), Some(node)) => size = Some((node, new_value.clone())),
         }

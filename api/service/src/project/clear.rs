@@ -19,8 +19,10 @@ const AUDIT_ACTION: &str = "deleted-with-project";
 pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Result<(), Error> {
     let project_instances = call.view.instances.values().filter(|i| i.project == *project);
     let project_instances: Vec<Instance> = project_instances.cloned().collect();
-    let mut unfenced = project_instances.iter().filter(|instance| !call.view.is_owner_fenced(instance));
-    if let Some(offline_error) = unfenced.find_map(|instance| wait::owner_offline_error(&call.view, instance.id)) {
+    let mut unfenced_instances = project_instances.iter().filter(|instance| !call.view.is_owner_fenced(instance));
+    if let Some(offline_error) =
+        unfenced_instances.find_map(|instance| wait::owner_offline_error(&call.view, instance.id))
+    {
         return Err(offline_error);
     }
     for instance in &project_instances {
@@ -60,7 +62,7 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
 async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Error> {
     let view = call.latest_view();
     for profile in view.profiles.values().filter(|p| p.project == *project && !p.devices.is_empty()) {
-        let emptied = ProfileCommand::Update {
+        let remove_devices = ProfileCommand::Update {
             project: project.clone(),
             name: profile.name.clone(),
             expect: None,
@@ -68,19 +70,20 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
             config: profile.config.clone(),
             devices: Devices::new(),
         };
-        call.propose(Command::Profile(emptied)).await?;
+        call.propose(Command::Profile(remove_devices)).await?;
     }
     if view.network_project(project) != *project {
         return Ok(());
     }
     for acl in view.acls.values().filter(|acl| acl.project == *project) {
-        let emptied = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
-        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(emptied), expect: Expect::Present(None) })).await?;
+        let acl_without_rules = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
+        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl_without_rules), expect: Expect::Present(None) }))
+            .await?;
     }
     for network in view.networks.values().filter(|network| network.project == *project) {
         for peer in network.peers.keys() {
-            let remove = NetworkCommand::RemovePeer { network: network.id(), name: peer.clone() };
-            call.propose(Command::Network(remove)).await?;
+            let remove_peer = NetworkCommand::RemovePeer { network: network.id(), name: peer.clone() };
+            call.propose(Command::Network(remove_peer)).await?;
         }
     }
     Ok(())

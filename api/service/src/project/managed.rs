@@ -1,5 +1,6 @@
-//! The configuration that a project manager may give a project. It operates all restricted projects, so whatever lets
-//! one of them reach the host or the default project would make it an administrator.
+//! Checks the configuration that a project manager may give a project. A project manager controls all restricted
+//! projects, so any setting that lets such a project reach the host or the default project would make the manager an
+//! administrator.
 
 use basalt_model::keys::{self, project};
 use basalt_types::Map;
@@ -25,30 +26,35 @@ const SAFE_RESTRICTIONS: [&str; 12] = [
 /// Values of the other restrictions that grant no additional access.
 const RESTRICTIVE_VALUES: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
 
-/// Checks a change from the `current` configuration, which is empty for a new project.
-pub(super) fn check(requested: &Map, current: &Map) -> Result<(), Error> {
-    let restricted = project::RESTRICTED;
-    if !restricted.of(requested) {
+/// Checks a change from the `current_config` configuration, which is empty for a new project.
+pub(super) fn check(requested_config: &Map, current_config: &Map) -> Result<(), Error> {
+    let restricted_key = project::RESTRICTED;
+    if !restricted_key.of(requested_config) {
         return Err(Error::Forbidden(format!(
-            "a project manager can only have restricted projects: set {restricted}=true"
+            "a project manager can only have restricted projects: set {restricted_key}=true"
         )));
     }
     let sharing_keys = [project::FEATURES_IMAGES, project::FEATURES_PROFILES, project::FEATURES_STORAGE_VOLUMES];
-    if let Some(key) = sharing_keys.iter().find(|key| (current.is_empty() || key.of(current)) && !key.of(requested)) {
+    if let Some(key) = sharing_keys
+        .iter()
+        .find(|key| (current_config.is_empty() || key.of(current_config)) && !key.of(requested_config))
+    {
         return Err(Error::Forbidden(format!("{key}=false opens the default project: ask an administrator to set it")));
     }
-    let is_restriction = |key: &str| key.split_once('.').is_some_and(|(head, _)| head == restricted.name());
+    let is_restriction = |key: &str| key.split_once('.').is_some_and(|(prefix, _)| prefix == restricted_key.name());
     let is_loosened = |key: &&String| {
         let default = keys::find(project::TABLE, key).map_or("", |entry| entry.default);
-        let value = requested.get(*key).map_or(default, String::as_str);
-        requested.get(*key) != current.get(*key) && !RESTRICTIVE_VALUES.contains(&value)
+        let value = requested_config.get(*key).map_or(default, String::as_str);
+        requested_config.get(*key) != current_config.get(*key) && !RESTRICTIVE_VALUES.contains(&value)
     };
-    // If any interface is allowed, the list of networks is the only limit on those of the host.
-    let networks = (project::RESTRICTED_DEVICES_NIC.of(requested) != "allow")
+    // If the project may use any interface, only the list of networks keeps it from those of the host, so that list is
+    // not safe to change.
+    let safe_networks_key = (project::RESTRICTED_DEVICES_NIC.of(requested_config) != "allow")
         .then_some(project::RESTRICTED_NETWORKS_ACCESS.name());
-    let is_safe = |key: &str| SAFE_RESTRICTIONS.contains(&key) || networks == Some(key);
-    let guarded = requested.keys().chain(current.keys()).filter(|key| is_restriction(key) && !is_safe(key));
-    match guarded.into_iter().find(is_loosened) {
+    let is_safe = |key: &str| SAFE_RESTRICTIONS.contains(&key) || safe_networks_key == Some(key);
+    let guarded_keys =
+        requested_config.keys().chain(current_config.keys()).filter(|key| is_restriction(key) && !is_safe(key));
+    match guarded_keys.into_iter().find(is_loosened) {
         Some(key) => {
             Err(Error::Forbidden(format!("{key} can open the host to the project: ask an administrator to change it")))
         }

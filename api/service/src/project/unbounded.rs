@@ -1,4 +1,4 @@
-//! Settings of a restricted project that let it store more than its `limits.disk`, without any bound.
+//! Refuses settings that would let a restricted project store unlimited data despite its `limits.disk`.
 
 use basalt_model::keys::project::LIMITS_DISK;
 use basalt_model::project::Project;
@@ -6,9 +6,10 @@ use basalt_model::quota::missing_count_limits;
 
 use crate::error::Error;
 
-/// Refuses such a setting, unless the `current` project has it.
-pub(super) fn check(project: &Project, current: Option<&Project>) -> Result<(), Error> {
-    let already_unbounded = current.map(missing_count_limits).unwrap_or_default();
+/// Refuses a project that lacks a count limit for a resource whose data `limits.disk` does not count, unless
+/// `current_project` lacks that limit too.
+pub(super) fn check(project: &Project, current_project: Option<&Project>) -> Result<(), Error> {
+    let already_unbounded = current_project.map(missing_count_limits).unwrap_or_default();
     let Some(resource) =
         missing_count_limits(project).into_iter().find(|resource| !already_unbounded.contains(resource))
     else {

@@ -1,4 +1,5 @@
-//! Verdicts on the scheduled backups of a volume, and on backup targets.
+//! Assesses the scheduled backups of a volume, and backup targets. A series is the record of one volume's backups in
+//! one target, and a trial is a test restore of one of those backups.
 
 use basalt_model::backup_target::{BackupTarget, Series};
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET};
@@ -12,45 +13,48 @@ use super::{downgrade_without_quorum, is_cut_off, verdict};
 /// Assesses the backups of a root volume or storage volume in the target that its `backups.target` names.
 pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut DueTimes) -> Verdict {
     let volume = view.volume(id);
-    let name = volume.and_then(|volume| BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name())));
-    let (Some(volume), Some(name)) = (volume, name) else { return verdict(Level::Off, "No backup target", "") };
-    let Some(target) = view.backup_targets.get(&name).filter(|target| !target.has_lost_owner(view)) else {
+    let target_name = volume.and_then(|volume| BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name())));
+    let (Some(volume), Some(target_name)) = (volume, target_name) else {
+        return verdict(Level::Off, "No backup target", "");
+    };
+    let Some(target) = view.backup_targets.get(&target_name).filter(|target| !target.has_lost_owner(view)) else {
         return verdict(
             Level::Bad,
             "Target is gone",
-            format!("create the backup target {name}, or choose another one"),
+            format!("create the backup target {target_name}, or choose another one"),
         );
     };
-    let remedy = format!("an administrator can make a new one with `basalt backup run {name} NAME`");
-    let series = view.series.get(&(id, name.clone()));
+    let remedy = format!("an administrator can make a new one with `basalt backup run {target_name} NAME`");
+    let series = view.series.get(&(id, target_name.clone()));
     if let Some(series) = series {
-        let damaged = series.contents().map_or(0, |contents| contents.damaged);
+        let damaged_count = series.contents().map_or(0, |contents| contents.damaged);
         if series.newest != Timestamp::NEVER && series.last_good().is_none() {
-            let summary = if damaged > 0 { "Damaged" } else { "Deleted" };
-            return verdict(Level::Bad, summary, format!("{name} has no backup that can be restored; {remedy}"));
+            let summary = if damaged_count > 0 { "Damaged" } else { "Deleted" };
+            return verdict(Level::Bad, summary, format!("{target_name} has no backup that can be restored; {remedy}"));
         }
-        if failed_trial_time(series).is_some_and(|at| at >= series.newest) {
-            let reason = format!("an administrator finds the cause with `basalt backup verify {name} NAME`");
+        if failed_trial_time(series).is_some_and(|failed_at| failed_at >= series.newest) {
+            let reason = format!("an administrator finds the cause with `basalt backup verify {target_name} NAME`");
             return verdict(Level::Bad, "Trial restore failed", reason);
         }
-        if series.last.as_ref().is_some_and(|last| last.failed.is_some()) {
+        if series.last.as_ref().is_some_and(|last_attempt| last_attempt.failed.is_some()) {
             return verdict(Level::Bad, "Last backup failed", format!("`basalt warning list` has the cause; {remedy}"));
         }
     }
     let Some(series) = series.filter(|series| series.newest != Timestamp::NEVER) else {
-        return verdict(Level::Warning, "No backup yet", format!("the first backup to {name} is not complete"));
+        return verdict(Level::Warning, "No backup yet", format!("the first backup to {target_name} is not complete"));
     };
     if due_times.is_overdue(target, volume.config_value(BACKUPS_SCHEDULE.name()), Some(series), volume.created_at()) {
         return verdict(Level::Bad, "Overdue", format!("the last scheduled backup was not made; {remedy}"));
     }
     if target.owner.is_some_and(|owner| !view.is_online(owner)) {
-        return verdict(Level::Warning, "Target offline", format!("the member that has {name} is offline"));
+        return verdict(Level::Warning, "Target offline", format!("the member that has {target_name} is offline"));
     }
     if series.contents().is_some_and(|contents| contents.damaged > 0) {
-        return verdict(Level::Warning, "Partly damaged", format!("see `basalt backup list {name}`"));
+        return verdict(Level::Warning, "Partly damaged", format!("see `basalt backup list {target_name}`"));
     }
     if failed_trial_time(series).is_some() {
-        let reason = format!("the trial restore of an earlier backup failed: run `basalt backup verify {name} NAME`");
+        let reason =
+            format!("the trial restore of an earlier backup failed: run `basalt backup verify {target_name} NAME`");
         return verdict(Level::Warning, "Not verified", reason);
     }
     verdict(Level::Good, "Backed up", "")
@@ -60,10 +64,10 @@ fn failed_trial_time(series: &Series) -> Option<Timestamp> {
     series.trial.as_ref().filter(|trial| trial.failed.is_some()).map(|trial| trial.at)
 }
 
-/// Assesses a target with all that is backed up to it.
-pub fn assess_target(view: &ClusterState, standing: &RaftStatus, target: &BackupTarget) -> Verdict {
-    let found = assess_recorded_state(view, target);
-    if is_cut_off(standing) { downgrade_without_quorum(found) } else { found }
+/// Assesses a backup target together with all the backups in it.
+pub fn assess_target(view: &ClusterState, raft_status: &RaftStatus, target: &BackupTarget) -> Verdict {
+    let recorded_verdict = assess_recorded_state(view, target);
+    if is_cut_off(raft_status) { downgrade_without_quorum(recorded_verdict) } else { recorded_verdict }
 }
 
 fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict {
@@ -74,21 +78,25 @@ fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict 
     if target.owner.is_some_and(|owner| !view.is_online(owner)) {
         return verdict(Level::Bad, "Offline", "the member that has its directory is offline: bring it back");
     }
-    let all: Vec<&Series> = view.series.iter().filter(|((_, of), _)| of == name).map(|(_, series)| series).collect();
-    let damaged = view.count_damaged_backups(name);
-    if damaged > 0 {
+    let target_series: Vec<&Series> =
+        view.series.iter().filter(|((_, target_name), _)| target_name == name).map(|(_, series)| series).collect();
+    let damaged_count = view.count_damaged_backups(name);
+    if damaged_count > 0 {
         let reason = format!("check its storage, then delete what `basalt backup list {name}` shows as damaged");
-        return verdict(Level::Bad, &format!("{damaged} damaged"), reason);
+        return verdict(Level::Bad, &format!("{damaged_count} damaged"), reason);
     }
     if !view.failed_trials(target).is_empty() {
         let reason = format!("`basalt warning list` has the cause; then run `basalt backup verify {name} NAME`");
         return verdict(Level::Bad, "Trial restore failed", reason);
     }
-    let failed = all.iter().filter(|series| series.last.as_ref().is_some_and(|last| last.failed.is_some())).count();
-    if failed > 0 {
-        return verdict(Level::Bad, &format!("{failed} failed"), "`basalt warning list` has the causes");
+    let failed_count = target_series
+        .iter()
+        .filter(|series| series.last.as_ref().is_some_and(|last_attempt| last_attempt.failed.is_some()))
+        .count();
+    if failed_count > 0 {
+        return verdict(Level::Bad, &format!("{failed_count} failed"), "`basalt warning list` has the causes");
     }
-    if all.iter().all(|series| series.last_good().is_none()) {
+    if target_series.iter().all(|series| series.last_good().is_none()) {
         return verdict(Level::Off, "No backups yet", "");
     }
     if target.verified.is_none() {

@@ -26,20 +26,20 @@ fn entry_to_wire(entry: &Entry) -> wire::Entry {
     wire::Entry { kind: entry.kind.clone(), ttl: entry.ttl.into(), value: entry.value.clone() }
 }
 
-fn parse_entries(given: Vec<wire::Entry>) -> Result<Vec<Entry>, Error> {
-    let entry = |(at, entry): (usize, wire::Entry)| {
+fn parse_entries(wire_entries: Vec<wire::Entry>) -> Result<Vec<Entry>, Error> {
+    let parse_entry = |(index, entry): (usize, wire::Entry)| {
         let ttl = u32::try_from(entry.ttl)
-            .map_err(|_| Error::invalid(format!("entries[{at}].ttl"), format!("{} is too long", entry.ttl)))?;
+            .map_err(|_| Error::invalid(format!("entries[{index}].ttl"), format!("{} is too long", entry.ttl)))?;
         Ok(Entry { kind: entry.kind, ttl, value: entry.value })
     };
-    given.into_iter().enumerate().map(entry).collect()
+    wire_entries.into_iter().enumerate().map(parse_entry).collect()
 }
 
 fn find(call: &Call, zone: &str, name: &str) -> Result<(Zone, Record), Error> {
     let zone = super::find(call, zone)?;
-    let missing = || Error::NotFound("Network zone record".into());
-    let name = RecordName::new(name).map_err(|_| missing())?;
-    let record = zone.records.get(&name).cloned().ok_or_else(missing)?;
+    let not_found_error = || Error::NotFound("Network zone record".into());
+    let name = RecordName::new(name).map_err(|_| not_found_error())?;
+    let record = zone.records.get(&name).cloned().ok_or_else(not_found_error)?;
     Ok((zone, record))
 }
 
@@ -73,52 +73,52 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
         entries: parse_entries(body.entries)?,
         generation: Generation(1),
     };
-    let added = propose_put(&call, &zone, record, Expect::Absent).await?;
+    let commit = propose_put(&call, &zone, record, Expect::Absent).await?;
     call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.query_suffix();
-    call.await_zone_changes(added.version).await.add_warning(outcome::created(&location))
+    call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
-    let (zone, current) = find(&call, &zone, &name)?;
+    let (zone, current_record) = find(&call, &zone, &name)?;
     let record = Record {
         description: body.description.unwrap_or_default(),
         config: clean_config(body.config.unwrap_or_default())?,
         entries: parse_entries(body.entries.unwrap_or_default())?,
-        ..current.clone()
+        ..current_record.clone()
     };
-    update(&call, &zone, &current, record).await
+    update(&call, &zone, &current_record, record).await
 }
 
 pub async fn patch(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
-    let (zone, current) = find(&call, &zone, &name)?;
-    let mut record = current.clone();
+    let (zone, current_record) = find(&call, &zone, &name)?;
+    let mut record = current_record.clone();
     record.description = body.description.unwrap_or(record.description);
-    record.config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
-    if let Some(given) = body.entries {
-        record.entries = parse_entries(given)?;
+    record.config = clean_config(spec::config_after_patch(&current_record.config, body.config.unwrap_or_default()))?;
+    if let Some(entries) = body.entries {
+        record.entries = parse_entries(entries)?;
     }
-    update(&call, &zone, &current, record).await
+    update(&call, &zone, &current_record, record).await
 }
 
-async fn update(call: &Call, zone: &Zone, current: &Record, record: Record) -> Outcome {
-    call.check_etag(|| compute_etag(current))?;
-    let expect = Expect::Present(call.expected_generation(current.generation));
-    let updated = propose_put(call, zone, record, expect).await?;
-    call.publish_event("network-zone-record-updated", path(zone, &current.name), Some(&zone.project));
-    call.await_zone_changes(updated.version).await.add_warning(outcome::done())
+async fn update(call: &Call, zone: &Zone, current_record: &Record, record: Record) -> Outcome {
+    call.check_etag(|| compute_etag(current_record))?;
+    let expect = Expect::Present(call.expected_generation(current_record.generation));
+    let commit = propose_put(call, zone, record, expect).await?;
+    call.publish_event("network-zone-record-updated", path(zone, &current_record.name), Some(&zone.project));
+    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
 
 async fn propose_put(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
-    let put = ZoneCommand::PutRecord { zone: zone.name.clone(), record: Box::new(record), expect };
-    call.propose(Command::Zone(put)).await
+    let command = ZoneCommand::PutRecord { zone: zone.name.clone(), record: Box::new(record), expect };
+    call.propose(Command::Zone(command)).await
 }
 
 pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let (zone, Record { name, .. }) = find(&call, &zone, &name)?;
-    let source = path(&zone, &name);
+    let event_source = path(&zone, &name);
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
-    let deleted = call.propose(Command::Zone(removal)).await?;
-    call.publish_event("network-zone-record-deleted", source, Some(&zone.project));
-    call.await_zone_changes(deleted.version).await.add_warning(outcome::done())
+    let commit = call.propose(Command::Zone(removal)).await?;
+    call.publish_event("network-zone-record-deleted", event_source, Some(&zone.project));
+    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
