@@ -24,7 +24,7 @@ pub(crate) struct CpuModelExpander<'a> {
 }
 
 impl CpuModelExpander<'_> {
-    /// Returns all features that QEMU knows, as they are in a model with these `flags`.
+    /// Returns each feature that QEMU knows, and whether it is enabled in `model` with these `flags`.
     pub(crate) async fn query_features(self, model: &str, flags: &Features) -> Result<Features, String> {
         self.expand("static", model, flags).await
     }

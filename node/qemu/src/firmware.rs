@@ -1,4 +1,4 @@
-//! Firmware of guests: the code, which all share, and the variables, of which each guest has a copy.
+//! Chooses the UEFI firmware of VMs: the code, which all VMs share, and the variables, of which each VM has a copy.
 
 mod certificates;
 
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::FirmwareKind;
 use basalt_runtime::fs;
 
-/// Matching code and variables.
+/// The paths of a firmware build's code and of its template for the variables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Firmware {
     pub(crate) code: &'static str,
@@ -17,7 +17,7 @@ pub(crate) struct Firmware {
     pub(crate) has_secure_boot: bool,
 }
 
-/// In order of preference. The plain one is faster for emulated guests.
+/// In order of preference. The build without secure boot support is faster for emulated guests.
 const KNOWN_FIRMWARE: [Firmware; 5] = [
     firmware_at("/usr/share/OVMF/OVMF_CODE_4M.ms.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd", true),
     firmware_at("/usr/share/OVMF/OVMF_CODE.secboot.fd", "/usr/share/OVMF/OVMF_VARS.ms.fd", true),
@@ -30,7 +30,7 @@ const fn firmware_at(code: &'static str, variables: &'static str, has_secure_boo
     Firmware { code, variables, has_secure_boot }
 }
 
-/// What is recorded of a VM with a BIOS, instead of the path of its firmware.
+/// The value recorded for a VM with a BIOS, instead of the path of its firmware.
 const BIOS_RECORD_VALUE: &str = "bios";
 
 /// Returns the firmware of a VM, preferring the one recorded at its last start. `None` for a BIOS, which is built
@@ -49,29 +49,31 @@ pub(crate) fn choose_for_vm(kind: FirmwareKind, last_recorded: Option<&str>) -> 
 
 /// Message with the remedy for missing firmware.
 pub(crate) fn missing_message(has_secure_boot: bool) -> String {
-    let which = if has_secure_boot { "with secure boot" } else { "without secure boot" };
-    format!("no firmware {which} for virtual machines in /usr/share/OVMF: apt-get install ovmf")
+    let variant = if has_secure_boot { "with secure boot" } else { "without secure boot" };
+    format!("no firmware {variant} for virtual machines in /usr/share/OVMF: apt-get install ovmf")
 }
 
-/// Returns what to record about the firmware of a VM that starts with this one. The firmware of its first start stays
-/// recorded while it is on a host without that firmware.
+/// Returns the value to record for a VM that starts with `chosen_firmware`. The firmware of the VM's first start stays
+/// recorded while the VM runs on a host that lacks it.
 pub(crate) fn value_to_record(
     kind: FirmwareKind,
-    chosen: Option<Firmware>,
+    chosen_firmware: Option<Firmware>,
     last_recorded: Option<String>,
 ) -> Option<String> {
-    let is_new = |chosen: &Firmware| last_recorded.is_none() || chosen.changes_kind_from(last_recorded.as_deref());
-    match (kind, chosen.filter(is_new)) {
+    let is_new = |chosen_firmware: &Firmware| {
+        last_recorded.is_none() || chosen_firmware.changes_kind_from(last_recorded.as_deref())
+    };
+    match (kind, chosen_firmware.filter(is_new)) {
         (FirmwareKind::Bios, _) => Some(BIOS_RECORD_VALUE.to_owned()),
-        (FirmwareKind::SecureUefi | FirmwareKind::Uefi, Some(new)) => Some(new.code.to_owned()),
+        (FirmwareKind::SecureUefi | FirmwareKind::Uefi, Some(new_firmware)) => Some(new_firmware.code.to_owned()),
         (FirmwareKind::SecureUefi | FirmwareKind::Uefi, None) => last_recorded,
     }
 }
 
 /// Returns the firmware that is installed on this host.
 fn list_installed() -> impl Iterator<Item = Firmware> {
-    let exists = |firmware: &Firmware| fs::exists(firmware.code) && fs::exists(firmware.variables);
-    KNOWN_FIRMWARE.into_iter().filter(exists)
+    let is_present = |firmware: &Firmware| fs::exists(firmware.code) && fs::exists(firmware.variables);
+    KNOWN_FIRMWARE.into_iter().filter(is_present)
 }
 
 fn choose(
@@ -79,8 +81,9 @@ fn choose(
     has_secure_boot: bool,
     last_recorded: Option<&str>,
 ) -> Option<Firmware> {
-    let fitting: Vec<Firmware> = candidates.filter(|firmware| firmware.has_secure_boot == has_secure_boot).collect();
-    fitting.iter().find(|firmware| last_recorded == Some(firmware.code)).or(fitting.first()).copied()
+    let matching_builds: Vec<Firmware> =
+        candidates.filter(|firmware| firmware.has_secure_boot == has_secure_boot).collect();
+    matching_builds.iter().find(|firmware| last_recorded == Some(firmware.code)).or(matching_builds.first()).copied()
 }
 
 impl Firmware {
@@ -91,27 +94,27 @@ impl Firmware {
 
     /// Whether this firmware is of another kind than the `last_recorded` one, so that the VM needs new variables.
     pub(crate) fn changes_kind_from(&self, last_recorded: Option<&str>) -> bool {
-        let known = KNOWN_FIRMWARE.iter().find(|known| last_recorded == Some(known.code));
+        let last_firmware = KNOWN_FIRMWARE.iter().find(|last_firmware| last_recorded == Some(last_firmware.code));
         last_recorded == Some(BIOS_RECORD_VALUE)
-            || known.is_some_and(|known| known.has_secure_boot != self.has_secure_boot)
+            || last_firmware.is_some_and(|last_firmware| last_firmware.has_secure_boot != self.has_secure_boot)
     }
 
     /// Returns the path of the guest's own variables, copied from the template at the first start or if `must_reset`
     /// is set. The copy has the template's name, so another firmware gets its own copy, which inherits the VM's
     /// variables.
-    pub(crate) fn ensure_variables_file(&self, state: &Path, must_reset: bool) -> io::Result<PathBuf> {
+    pub(crate) fn ensure_variables_file(&self, state_directory: &Path, must_reset: bool) -> io::Result<PathBuf> {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
-        let path = state.join(name);
+        let path = state_directory.join(name);
         if must_reset || !path.exists() {
             let mut variables = fs::read(self.variables)?;
             if self.has_secure_boot {
                 certificates::enroll(&mut variables)?;
             }
             if !must_reset
-                && let Some(inherited) =
-                    crate::uefi_variables::inherit_from_other_build(state, &variables, self.has_secure_boot)?
+                && let Some(inherited_variables) =
+                    crate::uefi_variables::inherit_from_other_build(state_directory, &variables, self.has_secure_boot)?
             {
-                variables = inherited;
+                variables = inherited_variables;
             }
             basalt_runtime::replace_file(&path, &variables, 0o644)?;
         }

@@ -1,14 +1,15 @@
-//! The VM that a guest sees, as QEMU's command line: a pure function of its spec and of facts about the host.
+//! Builds QEMU's command line, which defines a VM's hardware. It is a pure function of the guest's spec and of facts
+//! about the host.
 //!
 //! ```text
-//!   pcie.0 -- port0  balloon, rng, keyboard, tablet, vsock, serial (ports of the agents), usb, more memory
+//!   pcie.0 -- port0  balloon, rng, keyboard, tablet, vsock, serial (ports of the guest agents), usb, virtio-mem
 //!          -- port1  SCSI: disks and CDs, unless they are on another bus
 //!          -- port2  9p: the share `config`, from which the agent is installed
 //!          -- port3  graphics
 //!          -- port4  the first NIC: `enp5s0`, as public images expect it; the others behind it
 //!          -- directories of the host, by virtiofs; disks on virtio-blk and NVMe; PCI devices of the host
 //!          -- free ports, for devices that are plugged in later
-//!          -- port-vsock  vsock, where a program carries it
+//!          -- port-vsock  vsock, if the helper program vhost-device-vsock provides it
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
 //!          -- 1f  SATA: six disks and CDs, for systems without other drivers
 //! ```
@@ -55,7 +56,7 @@ pub(crate) use place::Devices;
 pub(crate) use processor::Processor;
 pub(crate) use recorded::{HardwareRecord, NEWEST_MACHINE_TYPE};
 
-/// The device at this port is plugged in again each time the guest reboots.
+/// The PCIe port of the vsock helper's device, which is plugged in again each time the guest reboots.
 pub(crate) const VSOCK_PORT: &str = "port-vsock";
 /// Name of the socket on which the guest's screen is served, in its runtime directory.
 pub(crate) const SCREEN_SOCKET: &str = "screen.sock";
@@ -69,7 +70,7 @@ pub(crate) struct LaunchSettings<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) version: Version,
     pub(crate) accelerator: Accelerator,
-    /// What QEMU calls the machine type.
+    /// QEMU's name of the machine type.
     pub(crate) machine_type: &'a str,
     /// Options that change the host's processor into that of the VM.
     pub(crate) cpu_options: &'a str,
@@ -90,7 +91,7 @@ pub(crate) struct LaunchSettings<'a> {
     pub(crate) resumes_from_memory: bool,
 }
 
-/// Describes a guest with these devices as the owner of passthrough devices.
+/// Returns the identity under which a guest takes the passthrough devices among `devices` from the host.
 pub(crate) fn passthrough_owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> ClaimingVm {
     let functions = devices.into_iter().filter_map(Device::as_pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
@@ -101,8 +102,8 @@ pub(crate) fn passthrough_owner<'a>(guest: &GuestSpec, devices: impl IntoIterato
 pub(crate) fn boot_memory_bytes(guest: &GuestSpec) -> u64 {
     let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
     // QEMU needs whole pages, and users give whole megabytes.
-    let page: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
-    guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) & !(page - 1)
+    let page_bytes: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
+    guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) & !(page_bytes - 1)
 }
 
 /// Whether `raw.qemu` replaces the firmware, or boots a kernel without it.
@@ -120,15 +121,15 @@ pub(crate) fn replaces_spice(vm: &Vm) -> Result<bool, Error> {
     has_raw_option(vm, &["spice"])
 }
 
-/// Whether `raw.qemu` has a VNC server, or a display that may use OpenGL: QEMU does not start with that and VNC.
+/// Whether `raw.qemu` has a VNC server, or a display that may use OpenGL, which QEMU cannot combine with VNC.
 pub(crate) fn replaces_vnc(vm: &Vm) -> Result<bool, Error> {
     has_raw_option(vm, &["vnc", "spice", "display"])
 }
 
 /// Whether `raw.qemu` has one of these options, which may begin with one or two hyphens.
 fn has_raw_option(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
-    let raw = split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?;
-    Ok(raw.iter().any(|word| {
+    let raw_words = split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?;
+    Ok(raw_words.iter().any(|word| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
         name.is_some_and(|name| options.contains(&name))
     }))
@@ -145,193 +146,196 @@ pub(crate) fn choose_firmware(vm: &Vm, last_recorded: Option<&str>) -> Result<Op
 }
 
 /// QEMU's arguments for a guest.
-pub(crate) fn build_arguments(guest: &GuestSpec, setup: &LaunchSettings<'_>) -> Result<Vec<String>, Error> {
+pub(crate) fn build_arguments(guest: &GuestSpec, settings: &LaunchSettings<'_>) -> Result<Vec<String>, Error> {
     let vm = guest.vm()?;
-    let mut out = Arguments::default();
-    add_process_options(&mut out, guest, setup);
-    add_machine_options(&mut out, guest, vm, setup);
-    if setup.devices.iommu {
+    let mut arguments = Arguments::default();
+    add_process_options(&mut arguments, guest, settings);
+    add_machine_options(&mut arguments, guest, vm, settings);
+    if settings.devices.iommu {
         // The IOMMU must precede all other devices. Interrupt remapping needs QEMU, not the kernel, to emulate the I/O
         // APIC.
-        out.option("-machine", "kernel-irqchip=split");
-        out.option("-device", "intel-iommu,intremap=on,caching-mode=on");
+        arguments.option("-machine", "kernel-irqchip=split");
+        arguments.option("-device", "intel-iommu,intremap=on,caching-mode=on");
     }
-    out.option("-uuid", vm.uuid.to_string());
-    out.device(json!({ "driver": "vmgenid", "guid": vm.generation_id.to_string() }));
-    add_sockets(&mut out, setup);
-    let ports = (0..setup.devices.ports).map(|n| format!("port{n}"));
-    let vsock_port = matches!(setup.vsock, Vsock::Helper(_)).then(|| VSOCK_PORT.to_owned());
+    arguments.option("-uuid", vm.uuid.to_string());
+    arguments.device(json!({ "driver": "vmgenid", "guid": vm.generation_id.to_string() }));
+    add_sockets(&mut arguments, settings);
+    let ports = (0..settings.devices.ports).map(|n| format!("port{n}"));
+    let vsock_port = matches!(settings.vsock, Vsock::Helper(_)).then(|| VSOCK_PORT.to_owned());
     for (n, id) in ports.chain(vsock_port).enumerate() {
         let slot = 1 + n / 8;
         let function = n % 8;
-        out.device(json!({
+        arguments.device(json!({
             "driver": "pcie-root-port", "id": id, "bus": "pcie.0", "chassis": n + 1,
             "addr": format!("{slot:x}.{function}"), "multifunction": function == 0,
         }));
     }
-    add_standard_devices(&mut out, setup, vm);
-    add_tpm_and_watchdog(&mut out, setup);
-    add_scsi_and_graphics(&mut out, vm, setup.devices);
-    let order = boot::order(&setup.devices.plugged, &vm.boot_priorities);
-    for plugged in &setup.devices.plugged {
-        let position = order.iter().position(|first| *first == plugged);
-        plugged.add_to_command_line(&mut out, setup, position);
+    add_standard_devices(&mut arguments, settings, vm);
+    add_tpm_and_watchdog(&mut arguments, settings);
+    add_scsi_and_graphics(&mut arguments, vm, settings.devices);
+    let boot_order = boot::order(&settings.devices.plugged, &vm.boot_priorities);
+    for plugged in &settings.devices.plugged {
+        let boot_index = boot_order.iter().position(|device| *device == plugged);
+        plugged.add_to_command_line(&mut arguments, settings, boot_index);
     }
-    // Last, so that they override the rest. Set by the administrator, and not checked.
-    out.0.extend(split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?);
-    Ok(out.0)
+    // `raw.qemu` comes last, so that it overrides the other options. The administrator sets it, and it is not checked.
+    arguments.0.extend(split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?);
+    Ok(arguments.0)
 }
 
-fn add_process_options(out: &mut Arguments, guest: &GuestSpec, setup: &LaunchSettings<'_>) {
+fn add_process_options(arguments: &mut Arguments, guest: &GuestSpec, settings: &LaunchSettings<'_>) {
     let user = engine_user(guest.id);
-    out.flags(&["-S", "-nodefaults", "-no-user-config"]);
-    if setup.resumes_from_memory {
-        out.option("-incoming", "defer");
+    arguments.flags(&["-S", "-nodefaults", "-no-user-config"]);
+    if settings.resumes_from_memory {
+        arguments.option("-incoming", "defer");
     }
-    out.option("-display", "none");
-    out.option("-name", format!("guest={},debug-threads=on", escape_commas(&guest.hostname)));
-    out.option("-pidfile", setup.directory.join("pid").to_string_lossy());
+    arguments.option("-display", "none");
+    arguments.option("-name", format!("guest={},debug-threads=on", escape_commas(&guest.hostname)));
+    arguments.option("-pidfile", settings.directory.join("pid").to_string_lossy());
     // QEMU opens what it needs as root, then switches to its own user, which may start no programs.
-    out.option("-sandbox", "on,obsolete=deny,elevateprivileges=allow,spawn=deny,resourcecontrol=deny");
-    if setup.version >= MIN_VERSION_FOR_RUN_WITH {
-        out.option("-run-with", format!("user={user}:{user}"));
+    arguments.option("-sandbox", "on,obsolete=deny,elevateprivileges=allow,spawn=deny,resourcecontrol=deny");
+    if settings.version >= MIN_VERSION_FOR_RUN_WITH {
+        arguments.option("-run-with", format!("user={user}:{user}"));
     } else {
-        out.option("-runas", format!("{user}:{user}"));
+        arguments.option("-runas", format!("{user}:{user}"));
     }
 }
 
-fn add_machine_options(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &LaunchSettings<'_>) {
-    let memory = boot_memory_bytes(guest);
+fn add_machine_options(arguments: &mut Arguments, guest: &GuestSpec, vm: &Vm, settings: &LaunchSettings<'_>) {
+    let memory_bytes = boot_memory_bytes(guest);
     let processors = vm.processors;
-    let (accelerator, processor) = match setup.accelerator {
-        Accelerator::Kvm => ("kvm", format!("host{}", setup.cpu_options)),
+    let (accelerator, processor) = match settings.accelerator {
+        Accelerator::Kvm => ("kvm", format!("host{}", settings.cpu_options)),
         Accelerator::Tcg => ("tcg", "max".to_owned()),
     };
     let options = format!("accel={accelerator},usb=off,vmport=off,memory-backend=memory");
-    out.option("-machine", format!("{},{options}", setup.machine_type));
-    out.option("-cpu", processor);
-    match setup.devices.headroom {
+    arguments.option("-machine", format!("{},{options}", settings.machine_type));
+    arguments.option("-cpu", processor);
+    match settings.devices.headroom {
         None => {
-            out.option("-smp", format!("cpus={processors},sockets=1,cores={processors},threads=1"));
-            out.option("-m", format!("{}M", memory >> 20));
+            arguments.option("-smp", format!("cpus={processors},sockets=1,cores={processors},threads=1"));
+            arguments.option("-m", format!("{}M", memory_bytes >> 20));
         }
         Some(Headroom { processors: max_cpus, memory: extra_memory }) => {
-            out.option("-smp", format!("cpus={processors},maxcpus={max_cpus},sockets=1,cores={max_cpus},threads=1"));
-            out.option("-m", format!("{}M,maxmem={}M", memory >> 20, (memory + extra_memory) >> 20));
+            arguments
+                .option("-smp", format!("cpus={processors},maxcpus={max_cpus},sockets=1,cores={max_cpus},threads=1"));
+            arguments.option("-m", format!("{}M,maxmem={}M", memory_bytes >> 20, (memory_bytes + extra_memory) >> 20));
         }
     }
-    if setup.devices.headroom.is_some() && setup.accelerator == Accelerator::Tcg {
+    if settings.devices.headroom.is_some() && settings.accelerator == Accelerator::Tcg {
         // A hot-plugged emulated CPU hangs in the secure boot firmware. With these options, QEMU refuses the hot-plug
         // instead.
-        out.option("-global", "ICH9-LPC.x-smi-cpu-hotplug=off");
-        out.option("-global", "ICH9-LPC.x-smi-cpu-hotunplug=off");
+        arguments.option("-global", "ICH9-LPC.x-smi-cpu-hotplug=off");
+        arguments.option("-global", "ICH9-LPC.x-smi-cpu-hotunplug=off");
     }
-    let mut backend = memory_backend("memory", memory, setup);
+    let mut backend = memory_backend("memory", memory_bytes, settings);
     if vm.huge_pages {
         // Allocate all huge pages now: if they ran out later, QEMU would be killed.
         backend["hugetlb"] = true.into();
         backend["prealloc"] = true.into();
     }
-    out.option("-object", backend.to_string());
-    out.option("-boot", "strict=on");
-    out.option("-global", "ICH9-LPC.disable_s3=1");
-    out.option("-smbios", "type=2,manufacturer=LinuxContainers,product=Incus");
+    arguments.option("-object", backend.to_string());
+    arguments.option("-boot", "strict=on");
+    arguments.option("-global", "ICH9-LPC.disable_s3=1");
+    arguments.option("-smbios", "type=2,manufacturer=LinuxContainers,product=Incus");
     for (name, value) in &vm.smbios {
-        out.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
+        arguments.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
     }
-    if vm.windows && setup.devices.revision > 0 {
-        out.option("-rtc", "base=localtime");
+    if vm.windows && settings.devices.revision > 0 {
+        arguments.option("-rtc", "base=localtime");
     }
-    let Some((firmware, variables)) = setup.firmware else { return };
-    let file = |path: &str| json!({ "driver": "file", "filename": path });
-    let code = json!({ "driver": "raw", "node-name": "code", "read-only": true, "file": file(firmware.code) });
+    let Some((firmware, variables)) = settings.firmware else { return };
+    let file_node = |path: &str| json!({ "driver": "file", "filename": path });
+    let code_node =
+        json!({ "driver": "raw", "node-name": "code", "read-only": true, "file": file_node(firmware.code) });
     let variables_node =
-        json!({ "driver": "raw", "node-name": "variables", "file": file(&variables.to_string_lossy()) });
-    out.option("-blockdev", code.to_string());
-    out.option("-blockdev", variables_node.to_string());
-    out.option("-machine", "pflash0=code,pflash1=variables");
+        json!({ "driver": "raw", "node-name": "variables", "file": file_node(&variables.to_string_lossy()) });
+    arguments.option("-blockdev", code_node.to_string());
+    arguments.option("-blockdev", variables_node.to_string());
+    arguments.option("-machine", "pflash0=code,pflash1=variables");
     if firmware.has_secure_boot {
         // Only the firmware may write the variables, not the guest's operating system.
-        out.option("-global", "driver=cfi.pflash01,property=secure,value=on");
+        arguments.option("-global", "driver=cfi.pflash01,property=secure,value=on");
     }
 }
 
 /// Sockets for QEMU's control and events, and for the guest's serial port and screen.
-fn add_sockets(out: &mut Arguments, setup: &LaunchSettings<'_>) {
-    let file = |name: &str| escape_commas(&setup.directory.join(name).to_string_lossy());
-    out.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
-    out.option("-mon", "chardev=qmp,mode=control");
-    out.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", file("events.sock")));
-    out.option("-mon", "chardev=events,mode=control");
-    let socket = file("console.sock");
-    let log = file("console.log");
-    out.option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
-    out.option("-serial", "chardev:console");
-    if setup.screen_protocols.spice {
+fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
+    let escaped_path = |name: &str| escape_commas(&settings.directory.join(name).to_string_lossy());
+    arguments.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
+    arguments.option("-mon", "chardev=qmp,mode=control");
+    arguments.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", escaped_path("events.sock")));
+    arguments.option("-mon", "chardev=events,mode=control");
+    let socket = escaped_path("console.sock");
+    let log = escaped_path("console.log");
+    arguments
+        .option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
+    arguments.option("-serial", "chardev:console");
+    if settings.screen_protocols.spice {
         // SPICE is invisible to the guest. Video encoders would start programs, for which the sandbox kills QEMU.
         let options = "disable-ticketing=on,streaming-video=off";
-        out.option("-spice", format!("unix=on,addr={},{options}", file(SCREEN_SOCKET)));
+        arguments.option("-spice", format!("unix=on,addr={},{options}", escaped_path(SCREEN_SOCKET)));
     }
-    if setup.screen_protocols.vnc {
-        out.option("-vnc", format!("unix:{}", file(VNC_SOCKET)));
+    if settings.screen_protocols.vnc {
+        arguments.option("-vnc", format!("unix:{}", escaped_path(VNC_SOCKET)));
     }
 }
 
 /// Devices on the board that a VM has only if its user wants them.
-fn add_tpm_and_watchdog(out: &mut Arguments, setup: &LaunchSettings<'_>) {
-    if setup.devices.tpm.is_some() {
-        let control = tpm::control_socket(setup.directory);
-        out.option("-chardev", format!("socket,id=tpm,path={}", escape_commas(&control.to_string_lossy())));
-        out.option("-tpmdev", "emulator,id=tpm0,chardev=tpm");
-        out.device(json!({ "driver": "tpm-crb", "tpmdev": "tpm0" }));
+fn add_tpm_and_watchdog(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
+    if settings.devices.tpm.is_some() {
+        let control = tpm::control_socket(settings.directory);
+        arguments.option("-chardev", format!("socket,id=tpm,path={}", escape_commas(&control.to_string_lossy())));
+        arguments.option("-tpmdev", "emulator,id=tpm0,chardev=tpm");
+        arguments.device(json!({ "driver": "tpm-crb", "tpmdev": "tpm0" }));
     }
-    if setup.devices.watchdog {
-        out.device(json!({ "driver": "i6300esb", "id": "watchdog", "bus": "pcie.0", "addr": "1c" }));
+    if settings.devices.watchdog {
+        arguments.device(json!({ "driver": "i6300esb", "id": "watchdog", "bus": "pcie.0", "addr": "1c" }));
     }
 }
 
 /// Devices that every VM has.
-fn add_standard_devices(out: &mut Arguments, setup: &LaunchSettings<'_>, vm: &Vm) {
-    out.device(json!({ "driver": "vmcoreinfo" }));
-    if setup.devices.headroom.is_some() {
+fn add_standard_devices(arguments: &mut Arguments, settings: &LaunchSettings<'_>, vm: &Vm) {
+    arguments.device(json!({ "driver": "vmcoreinfo" }));
+    if settings.devices.headroom.is_some() {
         // Reports a crash of the guest's system. What happens next is up to that system.
-        out.device(json!({ "driver": "pvpanic" }));
-        out.option("-action", "panic=none");
+        arguments.device(json!({ "driver": "pvpanic" }));
+        arguments.option("-action", "panic=none");
     }
-    out.pci_function(0, 0, json!({ "driver": "virtio-balloon-pci", "id": "balloon" }));
-    out.pci_function(0, 1, json!({ "driver": "virtio-rng-pci", "id": "rng" }));
-    out.pci_function(0, 2, json!({ "driver": "virtio-keyboard-pci", "id": "keyboard" }));
-    out.pci_function(0, 3, json!({ "driver": "virtio-tablet-pci", "id": "tablet" }));
-    match setup.vsock {
+    arguments.pci_function(0, 0, json!({ "driver": "virtio-balloon-pci", "id": "balloon" }));
+    arguments.pci_function(0, 1, json!({ "driver": "virtio-rng-pci", "id": "rng" }));
+    arguments.pci_function(0, 2, json!({ "driver": "virtio-keyboard-pci", "id": "keyboard" }));
+    arguments.pci_function(0, 3, json!({ "driver": "virtio-tablet-pci", "id": "tablet" }));
+    match settings.vsock {
         Vsock::Kernel => {
             let device = json!({ "driver": "vhost-vsock-pci", "id": "vsock", "guest-cid": vm.vsock_id });
-            out.pci_function(0, 4, device);
+            arguments.pci_function(0, 4, device);
         }
         // This device cannot be migrated: it was unplugged on the source, and is plugged in again afterwards.
-        Vsock::Helper(_) if setup.resumes_from_memory => {}
+        Vsock::Helper(_) if settings.resumes_from_memory => {}
         Vsock::Helper(_) => {
-            let control = vsock::control_socket(setup.directory);
-            out.option("-chardev", format!("socket,id=vsock,path={}", escape_commas(&control.to_string_lossy())));
-            out.device(json!({
+            let control = vsock::control_socket(settings.directory);
+            arguments.option("-chardev", format!("socket,id=vsock,path={}", escape_commas(&control.to_string_lossy())));
+            arguments.device(json!({
                 "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock",
             }));
         }
         Vsock::Absent => {}
     }
-    out.pci_function(0, 5, json!({ "driver": "virtio-serial-pci", "id": "serial" }));
+    arguments.pci_function(0, 5, json!({ "driver": "virtio-serial-pci", "id": "serial" }));
     // Images start the agent when they see its port, and the agent reports there that it is ready.
     for flavour in ["incus", "lxd"] {
-        out.option("-chardev", format!("ringbuf,id={flavour},size=16"));
+        arguments.option("-chardev", format!("ringbuf,id={flavour},size=16"));
         let name = format!("org.linuxcontainers.{flavour}");
-        out.device(json!({ "driver": "virtserialport", "bus": "serial.0", "name": name, "chardev": flavour }));
+        arguments.device(json!({ "driver": "virtserialport", "bus": "serial.0", "name": name, "chardev": flavour }));
     }
-    out.pci_function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
-    if let Some(headroom) = setup.devices.headroom {
-        headroom.add_virtio_mem(out, setup);
+    arguments.pci_function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
+    if let Some(headroom) = settings.devices.headroom {
+        headroom.add_virtio_mem(arguments, settings);
     }
     let share = escape_commas(&vm.state_directory.join("config").to_string_lossy());
-    out.option("-fsdev", format!("local,id=config,path={share},security_model=none,readonly=on"));
-    out.pci_function(
+    arguments.option("-fsdev", format!("local,id=config,path={share},security_model=none,readonly=on"));
+    arguments.pci_function(
         2,
         0,
         json!({ "driver": "virtio-9p-pci", "id": "config", "fsdev": "config", "mount_tag": "config" }),
@@ -339,7 +343,7 @@ fn add_standard_devices(out: &mut Arguments, setup: &LaunchSettings<'_>, vm: &Vm
 }
 
 /// Adds the SCSI controller and the graphics card. With a BIOS, guests may not find devices behind PCIe root ports.
-fn add_scsi_and_graphics(out: &mut Arguments, vm: &Vm, devices: &Devices) {
+fn add_scsi_and_graphics(arguments: &mut Arguments, vm: &Vm, devices: &Devices) {
     let mut scsi = json!({ "driver": "virtio-scsi-pci", "id": "scsi", "bus": "port1" });
     let card = if devices.standard_vga { "VGA" } else { "virtio-vga" };
     let mut graphics = json!({ "driver": card, "id": "graphics", "bus": "port3" });
@@ -350,8 +354,8 @@ fn add_scsi_and_graphics(out: &mut Arguments, vm: &Vm, devices: &Devices) {
         }
     }
     devices.set_queues(&mut scsi);
-    out.device(graphics);
-    out.device(scsi);
+    arguments.device(graphics);
+    arguments.device(scsi);
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a VM uses, as its host sees it.
+//! Measures the resource use of a VM on the host, without its guest agent.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ impl QemuDriver {
             let mut qmp = Qmp::connect(&self.directory(id).file("qmp.sock"), QEMU_TIMEOUT).await?;
             Ok::<_, QmpError>((query_memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
         };
-        // A busy QEMU is asked again for the next sample.
+        // If QEMU is busy, this sample uses the boot memory and has no disk counters.
         let (memory_total, stats) = query.await.unwrap_or((record.memory, Vec::new()));
         Ok(Usage {
             memory_total,
@@ -59,19 +59,19 @@ impl QemuDriver {
 
 /// Traffic of each disk, by its name in the instance's configuration.
 fn usage_by_disk(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, DiskUsage> {
-    let disks = devices.plugged.iter().filter_map(|attached| {
-        let Device::Drive(drive) = &attached.device else { return None };
-        let id = attached.id();
+    let disks = devices.plugged.iter().filter_map(|plugged| {
+        let Device::Drive(drive) = &plugged.device else { return None };
+        let id = plugged.id();
         // The path of a virtio-blk disk lies below that of its device.
-        let disk_stats = stats.iter().find(|one| one.qdev.split('/').any(|part| part == id))?;
+        let disk_stats = stats.iter().find(|entry| entry.qdev.split('/').any(|part| part == id))?;
         let counters = &disk_stats.stats;
-        let used = DiskUsage {
+        let disk_usage = DiskUsage {
             read_bytes: counters.rd_bytes,
             reads: counters.rd_operations,
             written_bytes: counters.wr_bytes,
             writes: counters.wr_operations,
         };
-        Some((drive.name.clone(), used))
+        Some((drive.name.clone(), disk_usage))
     });
     disks.collect()
 }

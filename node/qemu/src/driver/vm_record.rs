@@ -1,4 +1,4 @@
-//! The record of the hardware with which a VM was started.
+//! The record of a running VM's hardware, stored as `machine.json` in its runtime directory.
 
 use crate::hardware::{Device, Devices, PluggedDevice};
 use basalt_driver::FirmwareKind;
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Facts about a started VM that a later driver needs.
+/// Facts about a started VM that must survive a restart of `basaltd`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct VmRecord {
-    /// Bytes.
+    /// The memory at boot, in bytes.
     pub(crate) memory: u64,
     pub(crate) processors: u32,
-    /// The CPU with which it has booted. `None` if it is emulated, if `raw.qemu` chooses the CPU, or if it has run under an
-    /// earlier release since its boot.
+    /// The CPU with which the VM has booted. `None` if the VM is emulated, if `raw.qemu` chooses the CPU, or if the VM
+    /// has run under an earlier release since its boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cpu: Option<CpuModel>,
     /// `None` if an earlier release started the VM.
@@ -25,19 +25,21 @@ pub(crate) struct VmRecord {
     pub(crate) firmware: Option<FirmwareKind>,
     #[serde(default)]
     pub(crate) huge_pages: bool,
-    /// The guest's address on vsock(7), and the directory with the certificates of its agent.
+    /// The guest's address (CID) on vsock(7).
     pub(crate) vsock_id: u32,
+    /// The VM's state directory, which contains the certificates of its guest agent.
     pub(crate) state: PathBuf,
     /// The hot-pluggable devices. `None` if the release that started the VM did not record them.
     #[serde(default)]
     pub(crate) devices: Option<Devices>,
-    /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
+    /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
+    /// down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) arrives: bool,
     /// Whether the guest agent is not queried for measurements.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignores_agent: bool,
-    /// The NUMA nodes of this host that it is confined to, if any.
+    /// The NUMA nodes of this host to which the VM is confined, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes: Vec<u32>,
     /// Filters for the host's USB devices that the VM gets whenever they are connected, by device name.
@@ -46,11 +48,11 @@ pub(crate) struct VmRecord {
 }
 
 impl VmRecord {
-    /// The CD with its agent, if it has one.
+    /// The CD that contains the guest agent, if the VM has one.
     pub(crate) fn agent_cd(&self) -> Option<&PluggedDevice> {
         let image = cd::image_path(&self.state);
-        let mut plugged = self.devices.iter().flat_map(|devices| &devices.plugged);
-        plugged.find(|attached| matches!(&attached.device, Device::Drive(drive) if drive.path == image))
+        let mut plugged_devices = self.devices.iter().flat_map(|devices| &devices.plugged);
+        plugged_devices.find(|plugged| matches!(&plugged.device, Device::Drive(drive) if drive.path == image))
     }
 
     pub(crate) fn write(&self, directory: &Directory) -> std::io::Result<()> {

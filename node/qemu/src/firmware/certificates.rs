@@ -63,32 +63,33 @@ fn variable_log(image: &mut [u8]) -> Option<&mut [u8]> {
 fn append_certificates(log: &mut [u8], vendor: Uuid, name: &str, certificates: &[&[u8]]) -> Option<()> {
     let encoded_name: Vec<u8> = name.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect();
     let identity = [&vendor.to_bytes_le()[..], &encoded_name].concat();
-    let mut current = None;
-    let mut end = 0;
-    while log.get(end..)?.starts_with(&VARIABLE_MARKER) {
-        let rest = &log[end..];
-        let length =
-            VARIABLE_HEADER_LENGTH + read_length(rest, NAME_LENGTH_OFFSET)? + read_length(rest, DATA_LENGTH_OFFSET)?;
-        let variable = rest.get(..length)?;
+    let mut current_range = None;
+    let mut log_end = 0;
+    while log.get(log_end..)?.starts_with(&VARIABLE_MARKER) {
+        let remaining_bytes = &log[log_end..];
+        let length = VARIABLE_HEADER_LENGTH
+            + read_length(remaining_bytes, NAME_LENGTH_OFFSET)?
+            + read_length(remaining_bytes, DATA_LENGTH_OFFSET)?;
+        let variable = remaining_bytes.get(..length)?;
         if variable[STATE_OFFSET] == STATE_ADDED && variable[VENDOR_OFFSET..].starts_with(&identity) {
-            current = Some(end..end + length);
+            current_range = Some(log_end..log_end + length);
         }
-        end += length.next_multiple_of(VARIABLE_ALIGNMENT);
+        log_end += length.next_multiple_of(VARIABLE_ALIGNMENT);
     }
-    let current = current?;
-    let mut variable = log[current.clone()].to_vec();
+    let current_range = current_range?;
+    let mut variable = log[current_range.clone()].to_vec();
     for certificate in certificates {
         if !variable.windows(certificate.len()).any(|window| window == *certificate) {
             variable.extend(signature_list(certificate)?);
         }
     }
-    if variable.len() == current.len() {
+    if variable.len() == current_range.len() {
         return Some(());
     }
     let data_length = encode_length(variable.len() - VARIABLE_HEADER_LENGTH - encoded_name.len())?;
     variable[DATA_LENGTH_OFFSET..VENDOR_OFFSET].copy_from_slice(&data_length);
-    log.get_mut(end..end + variable.len())?.copy_from_slice(&variable);
-    log[current.start + STATE_OFFSET] = STATE_DELETED;
+    log.get_mut(log_end..log_end + variable.len())?.copy_from_slice(&variable);
+    log[current_range.start + STATE_OFFSET] = STATE_DELETED;
     Some(())
 }
 

@@ -33,16 +33,17 @@ impl Arguments {
     }
 }
 
-/// The host's side of memory: private, or shared with the programs beside QEMU that serve devices.
-pub(super) fn memory_backend(id: &str, size: u64, setup: &LaunchSettings<'_>) -> Value {
-    let mut backend = if !setup.devices.shares_memory() {
+/// Returns the options of a memory backend of `size` bytes: private, or shared with the helper programs that serve
+/// devices.
+pub(super) fn memory_backend(id: &str, size: u64, settings: &LaunchSettings<'_>) -> Value {
+    let mut backend = if !settings.devices.shares_memory() {
         // Set `merge` explicitly: by default, QEMU lets the kernel merge private memory.
-        json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": setup.devices.merges_memory })
+        json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": settings.devices.merges_memory })
     } else {
         json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true })
     };
-    if !setup.numa_nodes.is_empty() {
-        backend["host-nodes"] = setup.numa_nodes.into();
+    if !settings.numa_nodes.is_empty() {
+        backend["host-nodes"] = settings.numa_nodes.into();
         backend["policy"] = "bind".into();
     }
     backend
@@ -53,7 +54,7 @@ pub(super) fn escape_commas(value: &str) -> String {
     value.replace(',', ",,")
 }
 
-/// Splits text as a shell does: blanks between words, quotes and backslashes to keep them.
+/// Splits text into words as a shell does: at white space, unless that is quoted or escaped with a backslash.
 pub(super) fn split_shell_words(text: &str) -> Result<Vec<String>, Error> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -66,7 +67,7 @@ pub(super) fn split_shell_words(text: &str) -> Result<Vec<String>, Error> {
                 quote = Some(character);
                 word.get_or_insert_default();
             }
-            (Some(open), _) if open == character => quote = None,
+            (Some(opening_quote), _) if opening_quote == character => quote = None,
             (None | Some('"'), '\\') => word.get_or_insert_default().extend(characters.next()),
             (_, _) => word.get_or_insert_default().push(character),
         }

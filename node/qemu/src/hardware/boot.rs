@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use super::drive::ROOT;
 use super::{Device, PluggedDevice};
 
-/// Returns the devices to boot from, the first one first: those with a priority, and the root disk.
-pub(super) fn order<'a>(plugged: &'a [PluggedDevice], priorities: &BTreeMap<String, u32>) -> Vec<&'a PluggedDevice> {
-    let is_root = |attached: &PluggedDevice| matches!(&attached.device, Device::Drive(drive) if drive.name == ROOT);
-    let priority =
-        |attached: &PluggedDevice| priorities.get(attached.device.name()).copied().or(is_root(attached).then_some(0));
-    let mut bootable: Vec<(u32, &PluggedDevice)> =
-        plugged.iter().filter_map(|attached| Some((priority(attached)?, attached))).collect();
+/// Returns the boot devices in descending order of priority: the devices in `priorities`, and the root disk.
+pub(super) fn order<'a>(devices: &'a [PluggedDevice], priorities: &BTreeMap<String, u32>) -> Vec<&'a PluggedDevice> {
+    let is_root = |plugged: &PluggedDevice| matches!(&plugged.device, Device::Drive(drive) if drive.name == ROOT);
+    let priority_of =
+        |plugged: &PluggedDevice| priorities.get(plugged.device.name()).copied().or(is_root(plugged).then_some(0));
+    let mut boot_devices: Vec<(u32, &PluggedDevice)> =
+        devices.iter().filter_map(|plugged| Some((priority_of(plugged)?, plugged))).collect();
     // With equal priorities, the root disk comes first, and the others keep their order.
-    bootable.sort_by_key(|(priority, attached)| (Reverse(*priority), !is_root(attached)));
-    bootable.into_iter().map(|(_, attached)| attached).collect()
+    boot_devices.sort_by_key(|(priority, plugged)| (Reverse(*priority), !is_root(plugged)));
+    boot_devices.into_iter().map(|(_, plugged)| plugged).collect()
 }

@@ -28,6 +28,7 @@ pub(crate) enum Device {
 /// A device with its position: a port or unit number within its [`Controller`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PluggedDevice {
+    /// The port or unit number.
     pub(crate) place: usize,
     pub(crate) device: Device,
 }
@@ -42,31 +43,40 @@ impl From<HostDevice> for Device {
 }
 
 impl Device {
-    /// All devices of a guest, the root disk first, as a VM of this revision has them. Each comes with its name in the
-    /// instance's configuration, or the reason why a VM cannot have it.
+    /// Returns all devices of a guest, the root disk first. Each item is the name in the instance's configuration, and
+    /// the device or the reason why a VM cannot have it. `revision` is the version of the VM's hardware layout.
     pub(crate) fn list_for_guest(
         guest: &GuestSpec,
         revision: u32,
     ) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
-        let set_up = move |drive: Drive| drive.with_vm_settings(guest.vm()?).map(Device::Drive);
-        let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.disk)).and_then(set_up);
+        let apply_settings = move |drive: Drive| drive.with_vm_settings(guest.vm()?).map(Device::Drive);
+        let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.disk)).and_then(apply_settings);
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
-        let disks = disks.map(move |disk| (disk.device.as_str(), Drive::from_disk(disk, revision).and_then(set_up)));
-        let interface = move |nic: &Nic| -> Result<Self, Error> {
+        let disks =
+            disks.map(move |disk| (disk.device.as_str(), Drive::from_disk(disk, revision).and_then(apply_settings)));
+        let to_interface = move |nic: &Nic| -> Result<Self, Error> {
             Ok(Device::Interface(Interface::from_nic(nic)?.with_vm_settings(guest.vm()?, revision)))
         };
-        let nics = guest.nics.iter().map(move |nic| (nic.device.as_str(), interface(nic)));
-        let directory = |disk: &Disk| Some(FileSystem::from_disk(disk, disk.path.as_ref()?).map(Device::FileSystem));
-        let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), directory(disk)?)));
+        let nics = guest.nics.iter().map(move |nic| (nic.device.as_str(), to_interface(nic)));
+        let to_directory = |disk: &Disk| Some(FileSystem::from_disk(disk, disk.path.as_ref()?).map(Device::FileSystem));
+        let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), to_directory(disk)?)));
         let vm = guest.vm().ok();
-        let agent = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state_directory)));
-        let agent = agent.map(|(name, state)| (name, set_up(Drive::agent_cd(name, state))));
-        let hardware = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, filter)| {
-            let lookup = passthrough::find(name, filter).map_err(|why| Error::Host(format!("device {name}: {why}")));
+        let agent_cd = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state_directory)));
+        let agent_cd =
+            agent_cd.map(|(name, state_directory)| (name, apply_settings(Drive::agent_cd(name, state_directory))));
+        let passthrough_devices = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, filter)| {
+            let lookup =
+                passthrough::find(name, filter).map_err(|reason| Error::Host(format!("device {name}: {reason}")));
             Some((name.as_str(), lookup.transpose()?.map(Device::from)))
         });
-        // The first interface is at the first port.
-        std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(directories).chain(hardware)
+        // The order determines the positions: interfaces precede directories and passthrough devices, which also need
+        // ports.
+        std::iter::once((ROOT, root))
+            .chain(disks)
+            .chain(agent_cd)
+            .chain(nics)
+            .chain(directories)
+            .chain(passthrough_devices)
     }
 
     /// Returns the host device that is passed through; `None` for an emulated device.
@@ -86,12 +96,12 @@ impl Device {
         }
     }
 
-    /// Whether the guest can write to this disk or directory of the host through it.
+    /// Whether this device lets the guest write to the host's disk or directory at `source`.
     pub(crate) fn writes_to(&self, source: &Path) -> bool {
         match self {
             Device::Drive(drive) => !drive.readonly && drive.path == source,
-            Device::FileSystem(shared) => {
-                !shared.readonly && fs::canonicalize(source).is_ok_and(|root| shared.source.starts_with(root))
+            Device::FileSystem(directory) => {
+                !directory.readonly && fs::canonicalize(source).is_ok_and(|root| directory.source.starts_with(root))
             }
             Device::Interface(_) | Device::Pci(_) | Device::Usb(_) => false,
         }
@@ -120,22 +130,22 @@ impl Device {
     /// Whether the two devices are equivalent, so that changing from one to the other needs no unplugging.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
-            (Device::Drive(one), Device::Drive(other)) => one.is_same(other),
+            (Device::Interface(this), Device::Interface(other)) => this.is_same(other),
+            (Device::Drive(this), Device::Drive(other)) => this.is_same(other),
             (Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => self == other,
             (Device::Interface(_) | Device::Drive(_), _) => false,
         }
     }
 
-    /// Whether a VM cannot have both at once: they need the same tap, disk or hardware of the host, or the guest would take
-    /// them for two paths to one disk.
+    /// Whether a VM cannot have both devices at once: they need the same tap, disk or hardware of the host, or the
+    /// guest would mistake them for two paths to one disk.
     pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (Device::Interface(one), Device::Interface(other)) => one.host_name == other.host_name,
-            (Device::Drive(one), Device::Drive(other)) => one.name == other.name || one.path == other.path,
-            (Device::FileSystem(one), Device::FileSystem(other)) => one.conflicts_with(other),
-            (Device::Pci(one), Device::Pci(other)) => one.name == other.name || one.overlaps(other),
-            (Device::Usb(one), Device::Usb(other)) => one.name == other.name || one.claim_key() == other.claim_key(),
+            (Device::Interface(this), Device::Interface(other)) => this.host_name == other.host_name,
+            (Device::Drive(this), Device::Drive(other)) => this.name == other.name || this.path == other.path,
+            (Device::FileSystem(this), Device::FileSystem(other)) => this.conflicts_with(other),
+            (Device::Pci(this), Device::Pci(other)) => this.name == other.name || this.overlaps(other),
+            (Device::Usb(this), Device::Usb(other)) => this.name == other.name || this.claim_key() == other.claim_key(),
             (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => {
                 false
             }
@@ -146,20 +156,20 @@ impl Device {
     /// saved.
     pub(super) fn with_guest_visible_settings(self, other: &Self) -> Self {
         match (self, other) {
-            (Device::Drive(local), Device::Drive(other)) => {
-                Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..local.io }, ..local })
+            (Device::Drive(device), Device::Drive(other)) => {
+                Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..device.io }, ..device })
             }
-            (Device::Interface(local), Device::Interface(Interface { bus, more_queues, .. })) => {
-                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..local })
+            (Device::Interface(device), Device::Interface(Interface { bus, more_queues, .. })) => {
+                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..device })
             }
             (
-                local @ (Device::Drive(_)
+                device @ (Device::Drive(_)
                 | Device::Interface(_)
                 | Device::FileSystem(_)
                 | Device::Pci(_)
                 | Device::Usb(_)),
                 _,
-            ) => local,
+            ) => device,
         }
     }
 
@@ -234,7 +244,7 @@ impl PluggedDevice {
         device
     }
 
-    /// The adapter that a disk on USB needs: what QEMU calls it, and its arguments as in
+    /// Returns the adapter that a USB disk needs: its id in QEMU, and its arguments as in
     /// [`PluggedDevice::frontend_arguments`].
     pub(crate) fn usb_adapter(&self) -> Option<(String, Value)> {
         match &self.device {
@@ -259,28 +269,28 @@ impl PluggedDevice {
         }
     }
 
-    /// Adds the device to the command line, with its position in the order of those to boot from.
+    /// Adds the device to the command line. `boot_index` is its position in the boot order.
     pub(super) fn add_to_command_line(
         &self,
-        out: &mut Arguments,
-        setup: &LaunchSettings<'_>,
+        arguments: &mut Arguments,
+        settings: &LaunchSettings<'_>,
         boot_index: Option<usize>,
     ) {
         match &self.device {
             Device::Interface(interface) => {
-                let vhost = if setup.has_vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
+                let vhost = if settings.has_vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
                 let id = self.backend_id();
                 let name = &interface.host_name;
                 let queues = match interface.more_queues {
                     0 => String::new(),
-                    more => format!(",queues={}", more + 1),
+                    extra_queues => format!(",queues={}", extra_queues + 1),
                 };
                 let tap = format!("tap,id={id},ifname={name},script=no,downscript=no,vhost={vhost}{queues}");
-                out.option("-netdev", tap);
+                arguments.option("-netdev", tap);
             }
             Device::Drive(drive) => {
-                let layers = setup.layers.filter(|chain| chain.directory == drive.path);
-                let remote = if drive.name == ROOT { setup.remote_root } else { None };
+                let layers = settings.layers.filter(|chain| chain.directory == drive.path);
+                let remote = if drive.name == ROOT { settings.remote_root } else { None };
                 let nodes = match (layers, remote) {
                     (Some(chain), _) => {
                         let (nodes, top) = chain.nodes(true, drive.cache());
@@ -290,12 +300,12 @@ impl PluggedDevice {
                     (None, None) => vec![drive.block_node(&drive.path.to_string_lossy())],
                 };
                 for node in nodes {
-                    out.option("-blockdev", node.to_string());
+                    arguments.option("-blockdev", node.to_string());
                 }
             }
             Device::FileSystem(_) => {
-                let socket = virtiofs::socket_path(setup.directory, self.place);
-                out.option(
+                let socket = virtiofs::socket_path(settings.directory, self.place);
+                arguments.option(
                     "-chardev",
                     format!("socket,id={},path={}", self.backend_id(), escape_commas(&socket.to_string_lossy())),
                 );
@@ -303,16 +313,16 @@ impl PluggedDevice {
             Device::Pci(_) | Device::Usb(_) => {}
         }
         if let Some((_, adapter)) = self.usb_adapter() {
-            out.device(adapter);
+            arguments.device(adapter);
         }
         let mut device = self.frontend_arguments();
-        setup.devices.set_queues(&mut device);
+        settings.devices.set_queues(&mut device);
         if let Some(boot_index) = boot_index {
             device["bootindex"] = boot_index.into();
         }
-        out.device(device);
+        arguments.device(device);
         for function in self.device.as_pci().into_iter().flat_map(|card| card.frontend_arguments(self.place)).skip(1) {
-            out.device(function);
+            arguments.device(function);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Disks of virtual machines.
+//! Disks and CDs of virtual machines: inspects their files, and builds their block nodes and devices for QEMU.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -30,6 +30,7 @@ pub(crate) struct Drive {
     pub(crate) name: String,
     pub(crate) path: PathBuf,
     pub(crate) readonly: bool,
+    /// Whether `path` is a block device.
     pub(crate) block: bool,
     /// Whether to bypass the host's page cache, where the file system supports that well.
     pub(crate) direct: bool,
@@ -44,14 +45,15 @@ pub(crate) struct Drive {
 }
 
 impl Drive {
-    /// The root disk, in the file, device, directory of layers or description at `path`.
+    /// Returns the root disk at `path`: a file, a block device, a directory of qcow2 layers, or a file that describes a
+    /// remote disk.
     pub(crate) fn inspect_root(path: &Path) -> Result<Self, Error> {
-        let sized = |drive: Drive| {
+        let with_virtual_size = |drive: Drive| {
             let size =
                 drive.read_layers()?.map(|chain| chain.top.size).or(drive.read_remote()?.map(|remote| remote.size));
             Ok(Drive { size: size.unwrap_or(drive.size), ..drive })
         };
-        let drive = Drive::inspect_path(ROOT, path, false).and_then(sized);
+        let drive = Drive::inspect_path(ROOT, path, false).and_then(with_virtual_size);
         drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
 
@@ -66,7 +68,7 @@ impl Drive {
         if self.name == ROOT { RemoteDisk::read(&self.path) } else { Ok(None) }
     }
 
-    /// The nodes of a remote disk.
+    /// Returns the block nodes of a remote disk: that of the protocol, and the raw node above it.
     pub(crate) fn remote_nodes(&self, remote: &RemoteDisk) -> [Value; 2] {
         let mut node = remote.node.clone();
         node["node-name"] = REMOTE_NODE.into();
@@ -77,25 +79,25 @@ impl Drive {
         Cache { direct: self.direct, no_flush: self.io.cache == DiskCache::Unsafe }
     }
 
-    /// Waits until what QEMU has written is on the host's disk. Blocks.
+    /// Flushes the data that QEMU has written to the host's disk. Does blocking I/O.
     pub(crate) fn sync(&self) -> io::Result<()> {
         File::open(self.read_layers()?.map_or_else(|| self.path.clone(), |chain| chain.path(&chain.top)))?.sync_all()
     }
 
-    /// A disk of the instance other than its root, in a VM of this revision.
+    /// Returns a disk other than the root disk. `revision` is the version of the VM's hardware layout.
     pub(crate) fn from_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
         if fs::is_dir(&disk.source) {
-            let why = "path is missing: it specifies where the VM mounts the directory";
-            return Err(Error::Unsupported(format!("device {device}: {why}")));
+            let reason = "path is missing: it specifies where the VM mounts the directory";
+            return Err(Error::Unsupported(format!("device {device}: {reason}")));
         }
         if device == ROOT {
             return Err(Error::Unsupported(format!("device {device}: only the root disk can have this name")));
         }
         let has_extension =
-            |expected: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(expected));
-        if let Some(why) = non_raw_image_error(&disk.source) {
-            return Err(Error::Unsupported(format!("device {device}: {why}")));
+            |expected: &str| disk.source.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(expected));
+        if let Some(reason) = non_raw_image_error(&disk.source) {
+            return Err(Error::Unsupported(format!("device {device}: {reason}")));
         }
         let medium = if revision > 0 && has_extension("iso") { Medium::Cd } else { disk.medium };
         let drive = Drive::inspect_path(device, &disk.source, disk.readonly || medium == Medium::Cd)
@@ -103,10 +105,10 @@ impl Drive {
         Ok(Drive { medium, ..drive })
     }
 
-    /// The CD with the agent of a VM whose state is in this directory. Its image is written just before QEMU opens it.
-    pub(super) fn agent_cd(name: &str, state: &Path) -> Self {
+    /// Returns the CD that contains the guest agent. Its image is written just before QEMU opens it.
+    pub(super) fn agent_cd(name: &str, state_directory: &Path) -> Self {
         let name = name.to_owned();
-        let path = cd::image_path(state);
+        let path = cd::image_path(state_directory);
         let size = cd::SIZE;
         let medium = Medium::Cd;
         let limits = DiskLimits::default();
@@ -118,8 +120,8 @@ impl Drive {
         block_in_place(|| {
             let path_metadata = std::fs::metadata(path)?;
             let block = path_metadata.file_type().is_block_device();
-            let kind = statfs(path)?.filesystem_type();
-            let direct = block || kind == EXT4_SUPER_MAGIC || kind == XFS_SUPER_MAGIC;
+            let file_system_type = statfs(path)?.filesystem_type();
+            let direct = block || file_system_type == EXT4_SUPER_MAGIC || file_system_type == XFS_SUPER_MAGIC;
             let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { path_metadata.len() };
             let name = name.to_owned();
             let path = path.to_owned();
@@ -152,8 +154,8 @@ impl Drive {
         let limits = vm.disk_limits.get(&self.name).copied().unwrap_or_default();
         let io = vm.disk_io.get(&self.name).copied().unwrap_or_default();
         if io.bus == DiskBus::Sata && self.readonly && self.medium != Medium::Cd {
-            let why = "only CDs on sata can be read-only: choose another io.bus";
-            return Err(Error::Unsupported(format!("device {}: {why}", self.name)));
+            let reason = "only CDs on sata can be read-only: choose another io.bus";
+            return Err(Error::Unsupported(format!("device {}: {reason}", self.name)));
         }
         Ok(Drive { limits, io, direct: self.direct && io.cache == DiskCache::None, ..self })
     }
@@ -193,7 +195,7 @@ impl Drive {
     /// Returns the guest-visible device at this position, without its id and backend.
     pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let id = self.id();
-        let scsi = match self.medium {
+        let scsi_driver = match self.medium {
             Medium::Disk | Medium::Shared => "scsi-hd",
             Medium::Cd => "scsi-cd",
         };
@@ -201,10 +203,10 @@ impl Drive {
         let serial = || disk::serial(&self.name);
         match self.io.bus {
             DiskBus::VirtioScsi => json!({
-                "driver": scsi, "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": position, "device_id": id, "serial": id,
+                "driver": scsi_driver, "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": position, "device_id": id, "serial": id,
             }),
             DiskBus::Usb => json!({
-                "driver": scsi, "bus": format!("{}.0", self.usb_adapter_id()), "channel": 0, "scsi-id": 0, "lun": 0,
+                "driver": scsi_driver, "bus": format!("{}.0", self.usb_adapter_id()), "channel": 0, "scsi-id": 0, "lun": 0,
                 "device_id": id, "serial": id,
             }),
             DiskBus::VirtioBlk => json!({ "driver": "virtio-blk-pci", "bus": port(), "serial": serial() }),

@@ -1,4 +1,5 @@
-//! The CPU features of a VM with KVM.
+//! Chooses the CPU features of a VM with KVM. The baseline of a cluster group limits them, so that the VM can migrate
+//! between the members of that group.
 //!
 //! ```text
 //!   boot     host's features, limited by the VM's record and its group's baseline --> -cpu host,enforce,NAME=on|off
@@ -23,14 +24,15 @@ const PMU: &str = "pmu";
 const PERF_COUNTER_FEATURES: [&str; 6] = [PMU, "arch-lbr", "full-width-write", "pdcm", "perfctr-core", "perfmon-v2"];
 /// The features for nested virtualization.
 const NESTING_FEATURES: [&str; 2] = ["svm", "vmx"];
-/// Every x86-64 processor has at least this many bytes of physical addresses.
+/// The smallest physical address space of an x86-64 processor, in bytes.
 const MIN_ADDRESS_SPACE: u64 = 1 << 36;
 
 /// The CPU features that this host can give to a VM.
 #[derive(Debug, Clone)]
 pub(crate) struct HostCpu {
-    /// As the kernel describes it.
+    /// The processor as the kernel describes it.
     pub(crate) processor: Processor,
+    /// The features that QEMU and KVM support on this host.
     pub(crate) model: CpuModel,
     /// All features that QEMU knows, supported or not.
     pub(crate) known_feature_names: BTreeSet<String>,
@@ -48,20 +50,24 @@ fn is_model_independent(feature: &str) -> bool {
 impl HostCpu {
     /// Asks QEMU about its `model` for the host's processor.
     pub(crate) async fn query(qemu: CpuModelExpander<'_>, model: &str) -> Result<Self, String> {
-        let none = Features::new();
-        let (all, enlightenments) = tokio::join!(qemu.query_features(model, &none), qemu.query_enlightenments(model));
+        let no_flags = Features::new();
+        let (all_features, enlightenments) =
+            tokio::join!(qemu.query_features(model, &no_flags), qemu.query_enlightenments(model));
         // A kernel can be built without Hyper-V.
-        Ok(HostCpu::new(Processor::of_host(), &all?, &enlightenments.unwrap_or_default()))
+        Ok(HostCpu::new(Processor::of_host(), &all_features?, &enlightenments.unwrap_or_default()))
     }
 
-    pub(crate) fn new(processor: Processor, all: &Features, enlightenments: &Features) -> Self {
-        let candidates = all.iter().chain(enlightenments.iter().filter(|(name, _)| is_enlightenment(name)));
-        let features =
-            candidates.filter(|(_, on)| **on).map(|(name, _)| name.clone()).chain([PMU.to_owned()]).collect();
+    pub(crate) fn new(processor: Processor, all_features: &Features, enlightenments: &Features) -> Self {
+        let candidates = all_features.iter().chain(enlightenments.iter().filter(|(name, _)| is_enlightenment(name)));
+        let features = candidates
+            .filter(|(_, is_enabled)| **is_enabled)
+            .map(|(name, _)| name.clone())
+            .chain([PMU.to_owned()])
+            .collect();
         HostCpu {
             model: processor.to_cpu_model(features),
             processor,
-            known_feature_names: all.keys().cloned().collect(),
+            known_feature_names: all_features.keys().cloned().collect(),
         }
     }
 
@@ -70,14 +76,14 @@ impl HostCpu {
         NESTING_FEATURES.into_iter().find(|name| self.model.features.contains(*name))
     }
 
-    /// Returns the processor to record for a VM that boots here, and whose recorded processor was `before`.
-    pub(crate) fn processor_to_record(&self, before: Processor, vm: &Vm) -> Processor {
-        let needed = if vm.nested { self.nesting_feature() } else { None };
-        before.with_recorded_features(&self.processor, &self.model.features, needed)
+    /// Returns the processor to record for a VM that boots on this host.
+    pub(crate) fn processor_to_record(&self, previous_processor: Processor, vm: &Vm) -> Processor {
+        let required_feature = if vm.nested { self.nesting_feature() } else { None };
+        previous_processor.with_recorded_features(&self.processor, &self.model.features, required_feature)
     }
 
-    /// Returns the CPU of a booting VM with `vm_processor` and `memory` bytes. `baseline_features` is the expansion of
-    /// its group's model and flags, if there are any.
+    /// Returns the CPU of a booting VM. `baseline_features` is the expansion of the CPU model and flags of its cluster
+    /// group, if the group has any.
     ///
     /// # Errors
     /// The flags ask for a feature that the VM cannot have.
@@ -85,13 +91,17 @@ impl HostCpu {
         &self,
         vm_processor: &Processor,
         vm: &Vm,
-        memory: u64,
+        memory_bytes: u64,
         baseline_features: Option<&Features>,
     ) -> Result<CpuModel, String> {
         let flags = &vm.cpu_baseline.flags;
-        let common = vm.cpu_baseline.common.as_ref();
+        // The CPU that all members of the group support.
+        let common_cpu = vm.cpu_baseline.common.as_ref();
         let flag_setting = |name: &str| {
-            flags.iter().find(|(flag, _)| normalized_flag(flag) == normalized_flag(name)).map(|(_, on)| *on)
+            flags
+                .iter()
+                .find(|(flag, _)| normalized_flag(flag) == normalized_flag(name))
+                .map(|(_, is_enabled)| *is_enabled)
         };
         let is_kept = |name: &&String| {
             let is_defined =
@@ -99,11 +109,12 @@ impl HostCpu {
             let is_wanted = flag_setting(name).unwrap_or(is_model_independent(name) || vm_processor.has_feature(name));
             is_wanted
                 && (is_defined || is_model_independent(name))
-                && common.is_none_or(|common| common.features.contains(*name))
+                && common_cpu.is_none_or(|common_cpu| common_cpu.features.contains(*name))
                 && (vm.windows || !is_enlightenment(name))
         };
         let mut features: BTreeSet<String> = self.model.features.iter().filter(is_kept).cloned().collect();
-        // Such a VM may move to an older processor, on which QEMU cannot restore the counters of this one.
+        // A VM with fewer features than the host may move to an older processor, on which QEMU cannot restore the
+        // performance counters of this one.
         let is_limited = self.model.features.difference(&features).any(|name| !is_model_independent(name));
         let wants_counters = PERF_COUNTER_FEATURES.iter().any(|name| flag_setting(name) == Some(true));
         if is_limited && !wants_counters || !features.contains(PMU) {
@@ -111,12 +122,12 @@ impl HostCpu {
         }
         let normalized_features: BTreeSet<String> = features.iter().map(|name| normalized_flag(name)).collect();
         let is_missing = |name: &str| !normalized_features.contains(&normalized_flag(name)) && !is_enlightenment(name);
-        if let Some((name, _)) = flags.iter().find(|(name, on)| **on && is_missing(name)) {
+        if let Some((name, _)) = flags.iter().find(|(name, is_enabled)| **is_enabled && is_missing(name)) {
             return Err(format!("not all members can give {name} to a VM that may be migrated: remove that flag"));
         }
-        // A member whose addresses are too narrow for the VM's memory could not take it anyway.
-        let needed_bits = (memory.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
-        let common_bits = common.map_or(u32::MAX, |common| common.address_bits.max(needed_bits));
+        // Keep enough address bits for the VM's memory: a member with fewer could not run the VM anyway.
+        let needed_bits = (memory_bytes.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
+        let common_bits = common_cpu.map_or(u32::MAX, |common_cpu| common_cpu.address_bits.max(needed_bits));
         Ok(CpuModel {
             features,
             address_bits: vm_processor.limited_to_host(&self.processor).address_bits().min(common_bits),
@@ -132,18 +143,18 @@ impl HostCpu {
         model: &str,
         mut cpu: CpuModel,
     ) -> Result<CpuModel, String> {
-        let removed =
+        let removed_features =
             self.model.features.difference(&cpu.features).filter(|name| self.known_feature_names.contains(*name));
-        let removed: Features = removed.map(|name| (name.clone(), false)).collect();
-        if !removed.is_empty() {
-            let remaining = qemu.query_features(model, &removed).await?;
-            cpu.features.retain(|name| remaining.get(name) != Some(&false));
+        let removed_features: Features = removed_features.map(|name| (name.clone(), false)).collect();
+        if !removed_features.is_empty() {
+            let remaining_features = qemu.query_features(model, &removed_features).await?;
+            cpu.features.retain(|name| remaining_features.get(name) != Some(&false));
         }
         Ok(cpu)
     }
 
-    /// Options for QEMU that give a VM exactly this `cpu`, under the name of `vm_processor`. Only names from QEMU
-    /// itself get into them: a saved record may contain anything.
+    /// Returns the `-cpu` options that give a VM exactly this `cpu`, with the identity of `vm_processor`. They contain
+    /// only feature names that QEMU has reported, because a saved record is not trusted.
     pub(crate) fn cpu_options(&self, vm_processor: &Processor, cpu: &CpuModel) -> String {
         let mut options = format!("{},enforce", vm_processor.model_options(&self.processor));
         if cpu.address_bits > 0 {

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::drive::name_in_guest;
 use crate::virtiofs;
 
-/// A directory that a guest mounts. A program serves it: see [`virtiofs`].
+/// A directory that a guest mounts. The helper program virtiofsd serves it: see [`virtiofs`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSystem {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
-    /// An absolute path. No part of it is a link when it is served.
+    /// The absolute path on the host. No component may be a symbolic link when the directory is served.
     pub(crate) source: PathBuf,
     /// Where the guest mounts it.
     pub(crate) path: String,
@@ -23,20 +23,20 @@ pub(crate) struct FileSystem {
 }
 
 impl FileSystem {
-    /// The file system of a disk that is seen at `path`.
+    /// Returns the file system for a disk device that the guest mounts at `path`.
     pub(super) fn from_disk(disk: &Disk, path: &str) -> Result<Self, Error> {
         let device = &disk.device;
         let source_error = |error| Error::Host(format!("device {device}: {}: {error}", disk.source.display()));
         let root = fs::canonicalize(&disk.source).map_err(source_error)?;
-        // As the shell names it: without `//` and `/./`.
+        // Normalize the path as a shell does: without `//` and `/./`.
         let source: PathBuf = root.join(&disk.subpath).components().collect();
         if !fs::is_dir(&source) {
-            let why = "a virtual machine can mount directories, but not single files";
-            return Err(Error::Unsupported(format!("device {device}: source: {why}")));
+            let reason = "a virtual machine can mount directories, but not single files";
+            return Err(Error::Unsupported(format!("device {device}: source: {reason}")));
         }
         if virtiofs::find_virtiofsd().is_none() {
-            let why = "this member has no virtiofsd, which serves directories to virtual machines: install it";
-            return Err(Error::Host(format!("device {device}: {why}")));
+            let reason = "this member has no virtiofsd, which serves directories to virtual machines: install it";
+            return Err(Error::Host(format!("device {device}: {reason}")));
         }
         Ok(FileSystem { name: device.clone(), source, path: path.to_owned(), readonly: disk.readonly })
     }

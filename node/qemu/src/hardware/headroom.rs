@@ -1,14 +1,15 @@
-//! What a running VM can gain besides devices: processors and memory.
+//! Headroom: the processors and memory that can be added to a running VM.
 //!
 //! ```text
 //!   processors   the VM starts with empty slots for them
 //!   memory       a virtio-mem device, from which the guest takes small blocks, and to which it returns them
 //! ```
-//! Memory modules would need slots, could only be removed whole, and would count towards the balloon before the guest
-//! uses them. The device is also the same on every owner of a VM, however much the guest has taken.
+//! Memory modules (DIMMs) would need slots, could only be removed whole, and would count towards the balloon before the
+//! guest uses them. The virtio-mem device is also the same on every host that runs the VM, however much the guest has
+//! taken.
 //!
 //! Emulated VMs have no memory headroom. When their memory is migrated or saved, QEMU 10 looks for dirty pages of the
-//! additional memory in the wrong place, and exits.
+//! additional memory at the wrong address, and exits.
 //!
 //! VMs whose hardware was recorded without headroom have none.
 
@@ -24,9 +25,11 @@ pub(crate) const VIRTIO_MEM_ID: &str = "more-memory";
 const BLOCK_BYTES: u64 = 2 << 20;
 /// Linux manages memory in multiples of this.
 const SECTION_BYTES: u64 = 128 << 20;
-/// VMs with less memory get no more while they run: Linux would reserve 64 MiB for devices that cannot address it.
+/// VMs with less memory get no memory headroom: Linux would reserve 64 MiB of bounce buffers for devices that cannot
+/// address it.
 const MIN_MEMORY_FOR_GROWTH: u64 = 1 << 30;
-/// Maximum additional memory, as a multiple of the boot memory, from which Linux takes the metadata for new pages.
+/// Maximum additional memory, as a multiple of the boot memory. Linux takes the metadata for new pages from the boot
+/// memory.
 const MAX_GROWTH_FACTOR: u64 = 3;
 /// Bytes of physical address space that are left for devices, and for the gaps before them.
 const DEVICE_ADDRESS_SPACE: u64 = 64 << 30;
@@ -51,8 +54,8 @@ pub(crate) fn default_processor_slots() -> u32 {
 /// Returns the number of CPU slots for a VM that had `previous_slots`. More than the default maximum came from an old
 /// `limits.cpu`, and is not kept: with hundreds of slots, the firmware takes minutes.
 pub(crate) fn next_processor_slots(previous_slots: u32, processors: u32) -> u32 {
-    let kept = if previous_slots > MAX_DEFAULT_SLOTS { default_processor_slots() } else { previous_slots };
-    kept.max(processors)
+    let retained_slots = if previous_slots > MAX_DEFAULT_SLOTS { default_processor_slots() } else { previous_slots };
+    retained_slots.max(processors)
 }
 
 impl Headroom {
@@ -60,10 +63,10 @@ impl Headroom {
     /// width of its physical addresses; `None` if it is emulated.
     pub(crate) fn at_start(processors: u32, memory: u64, address_bits: Option<u32>) -> Self {
         let Some(address_bits) = address_bits else { return Headroom { processors, memory: 0 } };
-        let addresses = 1_u64.checked_shl(address_bits).unwrap_or(u64::MAX);
-        let free = addresses.saturating_sub(DEVICE_ADDRESS_SPACE).saturating_sub(memory);
+        let address_space_bytes = 1_u64.checked_shl(address_bits).unwrap_or(u64::MAX);
+        let free_bytes = address_space_bytes.saturating_sub(DEVICE_ADDRESS_SPACE).saturating_sub(memory);
         let extra_memory =
-            if memory < MIN_MEMORY_FOR_GROWTH { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free) };
+            if memory < MIN_MEMORY_FOR_GROWTH { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free_bytes) };
         Headroom { processors, memory: extra_memory / SECTION_BYTES * SECTION_BYTES }
     }
 
@@ -72,19 +75,19 @@ impl Headroom {
         requested_bytes.min(self.memory) / BLOCK_BYTES * BLOCK_BYTES
     }
 
-    /// Adds the device for more memory.
-    pub(super) fn add_virtio_mem(self, out: &mut Arguments, setup: &LaunchSettings<'_>) {
+    /// Adds the virtio-mem device and its backend, if there is memory headroom.
+    pub(super) fn add_virtio_mem(self, arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
         if self.memory == 0 {
             return;
         }
-        let mut backend = memory_backend(VIRTIO_MEM_ID, self.memory, setup);
-        if !setup.devices.shares_memory() {
+        let mut backend = memory_backend(VIRTIO_MEM_ID, self.memory, settings);
+        if !settings.devices.shares_memory() {
             // Otherwise the kernel would count the whole headroom as committed, and refuse more than the host has.
             backend["reserve"] = false.into();
         }
-        out.option("-object", backend.to_string());
+        arguments.option("-object", backend.to_string());
         let device = json!({ "driver": "virtio-mem-pci", "id": VIRTIO_MEM_ID, "memdev": VIRTIO_MEM_ID, "block-size": BLOCK_BYTES });
-        out.pci_function(0, 7, device);
+        arguments.pci_function(0, 7, device);
     }
 }
 

@@ -7,7 +7,7 @@ use basalt_vm::tap::Tap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Where it exists, the kernel moves packets without QEMU.
+/// If this device exists, the kernel forwards packets without QEMU.
 pub(crate) const VHOST_NET_PATH: &str = "/dev/vhost-net";
 /// The kernel's limit on the queues of a tap.
 const MAX_QUEUES: u32 = 256;
@@ -29,7 +29,7 @@ pub(crate) struct Interface {
     pub(crate) vlans: Vlans,
     #[serde(default)]
     pub(crate) bus: NicBus,
-    /// How many queues for packets it has besides the first one. Processors can use one each at the same time.
+    /// The number of packet queues besides the first one. Each processor can use its own queue.
     #[serde(default)]
     pub(crate) more_queues: u32,
 }
@@ -42,14 +42,15 @@ impl Interface {
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, vlans, bus: NicBus::Virtio, more_queues: 0 })
     }
 
-    /// Its end on the host. QEMU creates those that a VM starts with, and they are removed when it exits. It does not
-    /// have the privileges to create one that is hot-plugged later.
+    /// Returns the tap device on the host. QEMU creates the taps that a VM starts with, and they disappear when it
+    /// exits. It lacks the privileges to create the tap of a hot-plugged interface.
     pub(crate) fn tap(&self) -> Tap {
         let Interface { host_name, mtu, bridge, registration, vlans, .. } = self.clone();
         Tap { host_name, mtu, bridge, registration, vlans }
     }
 
-    /// The interface with its settings in the VM's configuration, as a VM of this revision has it.
+    /// Returns the interface with its settings in the VM's configuration. `revision` is the version of the VM's
+    /// hardware layout.
     pub(super) fn with_vm_settings(self, vm: &Vm, revision: u32) -> Self {
         let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one queue.
@@ -59,10 +60,10 @@ impl Interface {
     }
 
     /// Whether changing from one interface to the other needs no unplugging. On a logical network, the MTU follows from
-    /// the host's links, and the registration from its switch. Both may change without the user, and are guesses while
-    /// the switch is unreachable, so they wait for the next start.
+    /// the host's links, and the registration from its switch. Both may change without a user's action, and are only
+    /// estimates while the switch is unreachable, so such changes wait for the next start.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        // The queues are for the processors that the VM was started with.
+        // Ignore the number of queues, which follows the number of processors at the VM's start.
         let other = &Interface { more_queues: self.more_queues, ..other.clone() };
         if self.bridge.is_some() {
             return self == other;
@@ -76,12 +77,12 @@ impl Interface {
     pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let mac = self.mac.to_string();
         let port = format!("port{position}");
-        let card = |driver: &str| json!({ "driver": driver, "bus": port, "mac": mac, "romfile": "" });
+        let pci_card = |driver: &str| json!({ "driver": driver, "bus": port, "mac": mac, "romfile": "" });
         match self.bus {
-            NicBus::Virtio => self.with_virtio_settings(card("virtio-net-pci")),
-            NicBus::E1000 => card("e1000"),
+            NicBus::Virtio => self.with_virtio_settings(pci_card("virtio-net-pci")),
+            NicBus::E1000 => pci_card("e1000"),
             NicBus::E1000e => {
-                let mut device = card("e1000e");
+                let mut device = pci_card("e1000e");
                 // QEMU then does the checksums and segmentation, which a userspace switch does not do.
                 device["disable_vnet_hdr"] = u8::from(!self.registration.is_empty()).into();
                 device
