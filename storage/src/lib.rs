@@ -23,8 +23,8 @@
 //! **Failure.** Every call may be repeated after a crash or an error. A full disk is [`Error::NoSpace`] with the pool's
 //! name. Host commands have deadlines; a command that failed may still have done its work, so drivers check.
 //!
-//! **Not here.** Which images, volumes and snapshots should exist, and the connection between members: both are the
-//! agent's.
+//! **Not here.** The agent decides which images, volumes and snapshots should exist, and connects members with each
+//! other.
 
 pub mod btrfs;
 pub mod btrfs_kernel;

@@ -1,5 +1,5 @@
-//! Reads the archives of an image and checks each member against the rules. Uploads are validated this way without
-//! unpacking them.
+//! Reads the archives of an image and checks each member (tar entry) against the content rules in `rules.rs`. Uploads
+//! are validated this way without being unpacked.
 
 use super::error::{ERROR_SUBJECT, archive_read_error, refusal_error};
 use std::fs::File;
@@ -29,39 +29,39 @@ pub struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Calls `visit` with runs of bytes and their offsets.
+    /// Calls `visit` with the file offset and the bytes of each chunk of data. Holes are skipped.
     pub(crate) fn for_each_extent(&mut self, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
         self.reader.data(self.member, visit)
     }
 
-    /// The first bytes of the file.
+    /// Reads the member's data and returns its first bytes, which hold the qcow2 header.
     fn read_qcow2_header(&mut self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; qcow2::HEADER_BYTES];
-        let copied = self.for_each_extent(&mut |offset, extent| {
-            let at = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-            let length = extent.len().min(bytes.len() - at);
-            bytes[at..at + length].copy_from_slice(&extent[..length]);
+        let read_result = self.for_each_extent(&mut |offset, extent| {
+            let start = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
+            let length = extent.len().min(bytes.len() - start);
+            bytes[start..start + length].copy_from_slice(&extent[..length]);
             Ok(())
         });
-        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error)).map(|()| bytes)
+        read_result.map_err(|error| archive_read_error(ERROR_SUBJECT, &error)).map(|()| bytes)
     }
 
     /// Parses the member as `metadata.yaml`.
     pub(super) fn parse_metadata(&mut self) -> Result<ImageMetadata, Error> {
         let mut bytes = Vec::new();
         // Keep more than the allowed size, so that the parser below detects an oversized file.
-        let copied = self.for_each_extent(&mut |_, extent| {
+        let read_result = self.for_each_extent(&mut |_, extent| {
             if bytes.len() <= 2 << 20 {
                 bytes.extend_from_slice(extent);
             }
             Ok(())
         });
-        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
+        read_result.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         metadata::read(&mut bytes.as_slice())
     }
 }
 
-/// Called with the decision of the rules on each member.
+/// Called for each member, with the action that the content rules have chosen for it.
 pub(super) type MemberVisitor<'a> = dyn FnMut(&Action, &Member, &mut Data<'_>) -> Result<(), Error> + 'a;
 
 /// Reads one tarball to its end.
@@ -90,13 +90,13 @@ pub(super) fn read(
 pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResult, Error> {
     let part = if files.rootfs.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
     let mut rules = Rules::new(*limits, packed_bytes(files)?);
-    let mut found = None;
+    let mut parsed_metadata = None;
     let mut kind = None;
     let mut has_rootfs = false;
     read(&files.metadata, part, &mut rules, &Progress::new(), &mut |action, member, data| {
         has_rootfs |= action.path().is_some_and(|path| path.starts_with(super::rules::ROOTFS));
         match action {
-            Action::Metadata => found = Some(data.parse_metadata()?),
+            Action::Metadata => parsed_metadata = Some(data.parse_metadata()?),
             Action::Disk => {
                 qcow2::Header::read(&data.read_qcow2_header()?, member.size).map_err(qcow2::disk_refused_error)?;
                 kind = Some(Kind::VirtualMachine);
@@ -109,7 +109,7 @@ pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResu
         }
         Ok(())
     })?;
-    let metadata = found.ok_or_else(|| Error::invalid("image", "holds no metadata.yaml"))?;
+    let metadata = parsed_metadata.ok_or_else(|| Error::invalid("image", "holds no metadata.yaml"))?;
     if has_rootfs && kind == Some(Kind::VirtualMachine) {
         return Err(two_roots_error());
     }
@@ -125,37 +125,39 @@ fn root_kind(rootfs: &Path, rules: &mut Rules) -> Result<Kind, Error> {
         Format::Qcow2 => qcow2::check_header(rootfs).map(|_| Kind::VirtualMachine),
         Format::Squashfs => squashfs::check(rootfs).map(|()| Kind::Container),
         Format::Tar(_) => {
-            let mut members = 0u64;
+            let mut member_count = 0u64;
             read(rootfs, ImagePart::Root, rules, &Progress::new(), &mut |_, _, _| {
-                members += 1;
+                member_count += 1;
                 Ok(())
             })?;
-            if members == 0 { Err(Error::invalid("image", "has an empty root")) } else { Ok(Kind::Container) }
+            if member_count == 0 { Err(Error::invalid("image", "has an empty root")) } else { Ok(Kind::Container) }
         }
     }
 }
 
 /// Format of a file, by its first bytes.
 pub(super) fn detect_format(path: &Path) -> Result<Format, Error> {
-    let failed = |source| Error::io(path.display().to_string(), "open archive", source);
-    let mut file = File::open(path).map_err(failed)?;
-    codec::sniff(&mut file).map_err(failed)?.map_err(|why| Error::invalid("image", why))
+    let io_error = |source| Error::io(path.display().to_string(), "open archive", source);
+    let mut file = File::open(path).map_err(io_error)?;
+    codec::sniff(&mut file).map_err(io_error)?.map_err(|reason| Error::invalid("image", reason))
 }
 
 /// Total length of the image's archives in bytes.
 pub(super) fn packed_bytes(files: &ImageFiles) -> Result<u64, Error> {
-    let mut sum = 0;
+    let mut total_bytes = 0;
     for path in std::iter::once(&files.metadata).chain(&files.rootfs) {
-        let found = std::fs::metadata(path);
-        sum += found.map_err(|error| Error::io(path.display().to_string(), "open archive", error))?.len();
+        let file_metadata = std::fs::metadata(path);
+        total_bytes +=
+            file_metadata.map_err(|error| Error::io(path.display().to_string(), "open archive", error))?.len();
     }
-    Ok(sum)
+    Ok(total_bytes)
 }
 
 pub(super) fn two_roots_error() -> Error {
     Error::invalid("image", "contains both a rootfs and a disk")
 }
 
+/// Fails once more than `remaining` bytes have been read.
 struct BoundedReader<R> {
     inner: R,
     remaining: u64,
@@ -163,14 +165,14 @@ struct BoundedReader<R> {
 
 impl<R: Read> Read for BoundedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let got = self.inner.read(buffer)?;
-        self.remaining = self.remaining.checked_sub(got as u64).ok_or_else(|| {
+        let bytes_read = self.inner.read(buffer)?;
+        self.remaining = self.remaining.checked_sub(bytes_read as u64).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 "it unpacks to far more bytes than expected for an image of its size",
             )
         })?;
-        Ok(got)
+        Ok(bytes_read)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Squashfs roots, unpacked by `unsquashfs`.
+//! Unpacks the root file system of an image from a squashfs file, with `unsquashfs`.
 //!
 //! The files are counted before anything is written. Their sizes are not checked, because holes take no space: instead,
 //! free space is monitored, and `unsquashfs` is killed when it reaches the reserve. `unsquashfs` itself refuses names
@@ -21,7 +21,7 @@ use crate::{Error, ErrorKind};
 const PROGRAM: &str = "unsquashfs";
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
 const EXTRACT_DEADLINE: Duration = Duration::from_secs(1800);
-/// Time for the last system calls of a killed program.
+/// Time to wait until a killed `unsquashfs` has finished its last system calls.
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether this host can unpack squashfs.
@@ -32,24 +32,24 @@ pub fn is_supported() -> bool {
 
 /// Checks the superblock: enough to distinguish a complete file from a truncated one.
 pub(super) fn check(path: &Path) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::io(path.display().to_string(), "read squashfs", error);
-    let mut file = File::open(path).map_err(failed)?;
-    let length = file.metadata().map_err(failed)?.len();
-    let mut block = [0u8; 96];
-    let why = match file.read_exact(&mut block) {
+    let io_error = |error: io::Error| Error::io(path.display().to_string(), "read squashfs", error);
+    let mut file = File::open(path).map_err(io_error)?;
+    let length = file.metadata().map_err(io_error)?.len();
+    let mut superblock = [0u8; 96];
+    let problem = match file.read_exact(&mut superblock) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Some("is cut off"),
-        Err(error) => return Err(failed(error)),
-        Ok(()) => superblock_problem(&block, length),
+        Err(error) => return Err(io_error(error)),
+        Ok(()) => superblock_problem(&superblock, length),
     };
-    why.map_or(Ok(()), |why| Err(Error::invalid("image", format!("the squashfs {why}"))))
+    problem.map_or(Ok(()), |problem| Err(Error::invalid("image", format!("the squashfs {problem}"))))
 }
 
-fn superblock_problem(block: &[u8; 96], length: u64) -> Option<&'static str> {
-    let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| block[at + i]));
-    if u16::from_le_bytes([block[28], block[29]]) != 4 {
+fn superblock_problem(superblock: &[u8; 96], length: u64) -> Option<&'static str> {
+    let read_u64 = |offset: usize| u64::from_le_bytes(std::array::from_fn(|i| superblock[offset + i]));
+    if u16::from_le_bytes([superblock[28], superblock[29]]) != 4 {
         return Some("is not version 4");
     }
-    if number(40) > length { Some("is cut off") } else { None }
+    if read_u64(40) > length { Some("is cut off") } else { None }
 }
 
 /// Checks the listing, unpacks into `rootfs`, removes device nodes.
@@ -60,26 +60,26 @@ pub(super) async fn extract(runner: &dyn CommandRunner, job: UnpackJob<'_>, mut 
         .await
         .map_err(|error| classify_failure(job.error_context, "list squashfs", error))?;
     check_listing(&listing.stdout, &mut rules).map_err(refusal_error)?;
-    let into = job.target.to_owned();
-    let attributes = spawn_blocking("probe attributes", move || XattrSupport::probe(&into)).await?;
-    let attributes = attributes.map_err(|error| Error::io(job.error_context, "probe attributes", error))?;
-    let command = unpack_command(source, &job.target.join(ROOTFS), attributes);
-    let run = async {
+    let target = job.target.to_owned();
+    let probe_result = spawn_blocking("probe attributes", move || XattrSupport::probe(&target)).await?;
+    let xattr_support = probe_result.map_err(|error| Error::io(job.error_context, "probe attributes", error))?;
+    let command = unpack_command(source, &job.target.join(ROOTFS), xattr_support);
+    let extraction = async {
         runner
             .run(command)
             .await
             .map(drop)
             .map_err(|error| classify_failure(job.error_context, "unpack squashfs", error))
     };
-    let done = reserve::run_while_space_remains(job.target, run).await;
-    if done.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
+    let result = reserve::run_while_space_remains(job.target, extraction).await;
+    if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
         // The program was killed when its future was dropped. The caller removes what it has written.
         tokio::time::sleep(KILL_GRACE).await;
     }
-    done?;
-    job.progress.add(fs::metadata(source).map_or(0, |found| found.len()));
-    let into = job.target.join(ROOTFS);
-    spawn_blocking("remove devices", move || remove_devices(&into)).await?
+    result?;
+    job.progress.add(fs::metadata(source).map_or(0, |metadata| metadata.len()));
+    let root = job.target.join(ROOTFS);
+    spawn_blocking("remove devices", move || remove_devices(&root)).await?
 }
 
 /// Extended attributes that the file system supports.
@@ -97,7 +97,7 @@ impl XattrSupport {
         let node = tree.node(".probe")?;
         // cap_net_raw+ep, as `setcap` writes it.
         let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        let found = if node.set_xattr("security.capability", &capability).is_ok() {
+        let support = if node.set_xattr("security.capability", &capability).is_ok() {
             XattrSupport::All
         } else if node.set_xattr("user.probe", b"1").is_ok() {
             XattrSupport::User
@@ -105,7 +105,7 @@ impl XattrSupport {
             XattrSupport::None
         };
         tree.remove(".probe")?;
-        Ok(found)
+        Ok(support)
     }
 }
 
@@ -113,8 +113,8 @@ fn list_command(source: &Path) -> Invocation {
     Invocation::new(PROGRAM).args(["-l", "-d", ""]).arg(source.to_string_lossy()).deadline(LIST_DEADLINE)
 }
 
-fn unpack_command(source: &Path, target: &Path, attributes: XattrSupport) -> Invocation {
-    let xattrs = match attributes {
+fn unpack_command(source: &Path, target: &Path, xattr_support: XattrSupport) -> Invocation {
+    let xattrs = match xattr_support {
         XattrSupport::All => "-xattrs",
         XattrSupport::User => "-user-xattrs",
         XattrSupport::None => "-no-xattrs",
@@ -132,8 +132,8 @@ fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
 }
 
 fn remove_devices(root: &Path) -> Result<(), Error> {
-    let failed = |error| Error::io(root.display().to_string(), "remove devices", error);
-    let tree = Tree::open(root).map_err(failed)?;
+    let io_error = |error| Error::io(root.display().to_string(), "remove devices", error);
+    let tree = Tree::open(root).map_err(io_error)?;
     let mut devices: Vec<PathBuf> = Vec::new();
     let mut collect_device = |path: &Path, node: &crate::confined::Node, visit: Visit| {
         if visit == Visit::Enter && matches!(node.attributes().kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
@@ -141,13 +141,13 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
         }
         Ok::<_, io::Error>(())
     };
-    tree.walk(&mut collect_device).map_err(failed)?;
+    tree.walk(&mut collect_device).map_err(io_error)?;
     // Do not count nodes in /dev: every guest gets its own there.
     let count = devices.iter().filter(|path| !path.starts_with("dev")).count();
     if count > 0 {
         tracing::info!(count, "skipped device nodes in an image");
     }
-    devices.iter().try_for_each(|path| tree.remove(path)).map_err(failed)
+    devices.iter().try_for_each(|path| tree.remove(path)).map_err(io_error)
 }
 
 /// If the program ran and failed, the image is bad, unless the disk is full.

@@ -6,9 +6,9 @@
 //! <dir>/import-*                uploads in progress; leftovers of a crash are removed on first use
 //! ```
 //!
-//! An archive is renamed into place only after it is complete, hashed, checked by the rules and synced. The root file
-//! system is renamed first, because an image exists once its metadata does. The same bytes may be imported again, for
-//! another project, but only if they are split into files in the same way.
+//! An archive is renamed into place only after it is complete, hashed, validated and synced. The root file system is
+//! renamed first, because an image counts as existing once its metadata file exists. The same bytes may be imported
+//! again, for another project, but only if they are split into files in the same way.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -51,7 +51,7 @@ pub struct ImageInfo {
     pub expiry: Timestamp,
 }
 
-/// The archives of one member. Clones share the store.
+/// The image archives of one cluster member. Clones share the store.
 #[derive(Debug, Clone)]
 pub struct ImageStore {
     inner: Arc<Inner>,
@@ -60,7 +60,9 @@ pub struct ImageStore {
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
+    /// Set once the directory exists and the leftovers of a crash have been removed.
     ready: OnceCell<()>,
+    /// Number of imports started, which gives each temporary file a unique name.
     imports: AtomicU64,
 }
 
@@ -105,7 +107,7 @@ impl ImageStore {
         Ok(Some(ImageFiles { metadata: files.metadata, rootfs }))
     }
 
-    /// Removes an image's archives; missing ones are a success.
+    /// Removes an image's archives. Succeeds if they do not exist.
     pub async fn remove(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
         let files = self.file_paths(fingerprint);
         for path in std::iter::once(files.metadata).chain(files.rootfs) {
@@ -153,13 +155,13 @@ pub struct Import {
     size: u64,
     meter: reserve::ReserveMeter,
     file: tokio::fs::File,
-    /// Renamed into place at the end.
+    /// The metadata tarball or unified image, which `finish` renames into place.
     metadata: TemporaryFile,
     rootfs: Option<TemporaryFile>,
 }
 
 impl Import {
-    /// Takes the next bytes of the current part.
+    /// Appends bytes to the part (metadata or root) that is being uploaded.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
@@ -182,11 +184,11 @@ impl Import {
     }
 
     /// A temporary file next to the upload that is not part of it.
-    pub(super) fn temporary_file(&self, kind: &str) -> TemporaryFile {
-        TemporaryFile(self.metadata.0.with_extension(kind))
+    pub(super) fn temporary_file(&self, extension: &str) -> TemporaryFile {
+        TemporaryFile(self.metadata.0.with_extension(extension))
     }
 
-    /// Bytes so far.
+    /// Number of bytes uploaded so far.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -203,39 +205,39 @@ impl Import {
         }
         let rootfs = self.rootfs.as_ref().map(|rootfs| rootfs.0.clone());
         let files = ImageFiles { metadata: self.metadata.0.clone(), rootfs };
-        let scanned = spawn_blocking("read image", move || scan::scan_image(&files, &Limits::default())).await??;
+        let scan_result = spawn_blocking("read image", move || scan::scan_image(&files, &Limits::default())).await??;
         self.check_split(&fingerprint).await?;
         self.install(&fingerprint).await?;
         Ok(ImageInfo {
             fingerprint,
             size: self.size,
             format: if self.rootfs.is_some() { Format::Split } else { Format::Unified },
-            architecture: scanned.metadata.architecture,
-            kind: scanned.kind,
-            properties: scanned.metadata.properties,
-            creation_date: scanned.metadata.creation_date,
-            expiry: scanned.metadata.expiry,
+            architecture: scan_result.metadata.architecture,
+            kind: scan_result.kind,
+            properties: scan_result.metadata.properties,
+            creation_date: scan_result.metadata.creation_date,
+            expiry: scan_result.metadata.expiry,
         })
     }
 
     async fn close_part(&mut self) -> Result<(), Error> {
-        let synced = async {
+        let sync_file = async {
             self.file.flush().await?;
             self.file.sync_all().await
         };
-        synced.await.map_err(|error| io_error(&self.store.inner.dir, "sync upload", error))
+        sync_file.await.map_err(|error| io_error(&self.store.inner.dir, "sync upload", error))
     }
 
     /// Refuses an upload that splits the bytes of an existing image differently. The fingerprint covers only the
     /// concatenated bytes, so installing the upload would corrupt that image.
     async fn check_split(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
         let Some(existing) = self.store.get(fingerprint).await? else { return Ok(()) };
-        let size = |path: PathBuf| async move {
-            let read = tokio::fs::metadata(&path).await;
-            read.map(|existing| existing.len()).map_err(|error| io_error(&path, "look at archive", error))
+        let file_size = |path: PathBuf| async move {
+            let result = tokio::fs::metadata(&path).await;
+            result.map(|metadata| metadata.len()).map_err(|error| io_error(&path, "look at archive", error))
         };
         let is_split_alike = existing.rootfs.is_some() == self.rootfs.is_some()
-            && size(existing.metadata).await? == size(self.metadata.0.clone()).await?;
+            && file_size(existing.metadata).await? == file_size(self.metadata.0.clone()).await?;
         if is_split_alike { Ok(()) } else { Err(Error::invalid("image", "exists already, split into other files")) }
     }
 
@@ -250,8 +252,8 @@ impl Import {
             }
             File::open(&dir)?.sync_all()
         };
-        let done = spawn_blocking("store image", install).await?;
-        done.map_err(|error| io_error(&self.store.inner.dir, "store image", error))
+        let result = spawn_blocking("store image", install).await?;
+        result.map_err(|error| io_error(&self.store.inner.dir, "store image", error))
     }
 }
 
@@ -278,22 +280,22 @@ async fn create_upload_file(path: &Path) -> Result<tokio::fs::File, Error> {
 }
 
 fn list_names(dir: &Path) -> Result<Vec<String>, Error> {
-    let read = || -> io::Result<Vec<String>> {
+    let read_names = || -> io::Result<Vec<String>> {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     };
-    read().map_err(|error| io_error(dir, "list images", error))
+    read_names().map_err(|error| io_error(dir, "list images", error))
 }
 
 /// Removes uploads that a crash interrupted, and roots without metadata.
 fn sweep(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|error| io_error(dir, "create directory", error))?;
-    let all = list_names(dir)?;
-    let orphan = |name: &str| {
-        name.strip_suffix(".rootfs").is_some_and(|fingerprint| !all.iter().any(|other| other == fingerprint))
+    let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    result.map_err(|error| io_error(dir, "create directory", error))?;
+    let names = list_names(dir)?;
+    let is_orphaned_root = |name: &str| {
+        name.strip_suffix(".rootfs").is_some_and(|fingerprint| !names.iter().any(|other| other == fingerprint))
     };
-    for name in all.iter().filter(|name| name.starts_with(IMPORT_PREFIX) || orphan(name)) {
+    for name in names.iter().filter(|name| name.starts_with(IMPORT_PREFIX) || is_orphaned_root(name)) {
         let path = dir.join(name);
         tracing::info!(path = %path.display(), "removing an unfinished upload");
         fs::remove_file(&path).map_err(|error| io_error(&path, "sweep upload", error))?;

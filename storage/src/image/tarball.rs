@@ -1,9 +1,9 @@
-//! Reads a tar stream with bounded memory: old and ustar headers, GNU long names, labels, incremental backups and
-//! sparse files, pax records (names, sizes, owners, times, extended attributes, sparse files), and archives joined to
-//! one.
+//! Reads the members (entries) of a tar stream with bounded memory. Supports old and ustar headers; GNU long names,
+//! labels, incremental backups and sparse files; pax records (names, sizes, owners, times, extended attributes, sparse
+//! files); and concatenated archives.
 //!
-//! A reader of our own, over the header type of the `tar` crate, because that crate's archive reads extension records
-//! of any length into memory, and accepts an archive that was cut off between two members as complete.
+//! Only the header type of the `tar` crate is used. That crate's reader loads extension records of any length into
+//! memory, and accepts an archive that is truncated between two members.
 //!
 //! **Failure.** A damaged or truncated archive is an I/O error. Paths and links are not checked here: see
 //! [`super::rules`].
@@ -40,16 +40,19 @@ pub enum MemberKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub path: Vec<u8>,
+    /// Target of a symbolic link or hard link.
     pub link: Vec<u8>,
     pub kind: MemberKind,
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
+    /// Modification time: seconds since the Unix epoch, and nanoseconds.
     pub modified: (i64, u32),
     /// Type and number of a device node.
     pub device: Option<(NodeKind, u64)>,
     /// Length of the resulting file.
     pub size: u64,
+    /// Extended attributes: name and value.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
     /// Where the stored bytes belong in the file.
     segments: Vec<Segment>,
@@ -88,34 +91,34 @@ impl<R: Read> TarReader<R> {
         TarReader { stream, unread_bytes: 0, ended: false }
     }
 
-    /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was
-    /// cut off.
+    /// Returns the next member, or `None` on every call after the end marker. A stream without an end marker is an
+    /// error.
     pub fn next_member(&mut self) -> io::Result<Option<Member>> {
         if self.ended {
             return Ok(None);
         }
         let mut extensions = Extensions::default();
         loop {
-            let pending = std::mem::take(&mut self.unread_bytes);
-            self.discard(pending)?;
+            let unread_bytes = std::mem::take(&mut self.unread_bytes);
+            self.discard(unread_bytes)?;
             let Some(header) = self.read_header()? else {
                 self.ended = true;
                 return Ok(None);
             };
-            let stored = entry_size(&header)?;
+            let stored_bytes = entry_size(&header)?;
             match header.entry_type().as_byte() {
-                b'L' => extensions.path = Some(until_zero(self.read_extension(stored)?)),
-                b'K' => extensions.link = Some(until_zero(self.read_extension(stored)?)),
-                b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored)?)?,
+                b'L' => extensions.path = Some(until_zero(self.read_extension(stored_bytes)?)),
+                b'K' => extensions.link = Some(until_zero(self.read_extension(stored_bytes)?)),
+                b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored_bytes)?)?,
                 // Global records describe the archive, not its members.
-                b'g' if Records::parse(&self.read_extension(stored)?)?.get("GNU.volume.offset").is_some() => {
+                b'g' if Records::parse(&self.read_extension(stored_bytes)?)?.get("GNU.volume.offset").is_some() => {
                     return Err(multi_volume_error());
                 }
                 b'g' => {}
                 b'M' => return Err(multi_volume_error()),
                 // The archive's label.
                 b'V' => {
-                    self.unread_bytes = padded(stored)?;
+                    self.unread_bytes = padded(stored_bytes)?;
                     extensions = Extensions::default();
                 }
                 _ => return self.parse_member(&header, extensions).map(Some),
@@ -123,21 +126,22 @@ impl<R: Read> TarReader<R> {
         }
     }
 
-    /// Calls `visit` with the member's data, each run with its offset. Holes are left out.
+    /// Calls `visit` with the file offset and the bytes of each chunk of the member's data. Holes are skipped.
     pub fn data(&mut self, member: &Member, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
-        let longest = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
-        let mut buffer = vec![0u8; usize::try_from(longest).unwrap_or(usize::MAX).min(128 << 10)];
+        let longest_segment = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
+        let mut buffer = vec![0u8; usize::try_from(longest_segment).unwrap_or(usize::MAX).min(128 << 10)];
         for segment in &member.segments {
-            let mut done = 0;
-            while done < segment.length {
-                let want = buffer.len().min(usize::try_from(segment.length - done).unwrap_or(usize::MAX));
-                let got = self.stream.read(&mut buffer[..want])?;
-                if got == 0 {
+            let mut segment_offset = 0;
+            while segment_offset < segment.length {
+                let chunk_length =
+                    buffer.len().min(usize::try_from(segment.length - segment_offset).unwrap_or(usize::MAX));
+                let bytes_read = self.stream.read(&mut buffer[..chunk_length])?;
+                if bytes_read == 0 {
                     return Err(truncated_error());
                 }
-                self.unread_bytes -= got as u64;
-                visit(segment.offset + done, &buffer[..got])?;
-                done += got as u64;
+                self.unread_bytes -= bytes_read as u64;
+                visit(segment.offset + segment_offset, &buffer[..bytes_read])?;
+                segment_offset += bytes_read as u64;
             }
         }
         Ok(())
@@ -162,19 +166,19 @@ impl<R: Read> TarReader<R> {
     /// other trailing data is ignored.
     fn read_header(&mut self) -> io::Result<Option<Header>> {
         let mut header = Header::new_old();
-        let mut ended = false;
+        let mut has_end_marker = false;
         while self.read_block(header.as_mut_bytes())? {
             if header.as_bytes().iter().all(|byte| *byte == 0) {
-                ended = true;
+                has_end_marker = true;
             } else if is_header(&header) {
                 return Ok(Some(header));
-            } else if ended {
+            } else if has_end_marker {
                 return Ok(None);
             } else {
                 return Err(malformed_error("a header checksum does not match"));
             }
         }
-        if ended { Ok(None) } else { Err(truncated_error()) }
+        if has_end_marker { Ok(None) } else { Err(truncated_error()) }
     }
 
     /// Reads a block; `false` if the stream ends before it is whole.
@@ -183,7 +187,7 @@ impl<R: Read> TarReader<R> {
         while filled < BLOCK_BYTES {
             match self.stream.read(&mut block[filled..]) {
                 Ok(0) => return Ok(false),
-                Ok(got) => filled += got,
+                Ok(bytes_read) => filled += bytes_read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(map_eof(error)),
             }
@@ -206,7 +210,7 @@ impl<R: Read> TarReader<R> {
     fn parse_member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
         let pax = &extensions.pax;
         let kind = member_kind(header)?;
-        let stored = match kind {
+        let stored_bytes = match kind {
             MemberKind::HardLink if pax.get("size").is_none() => 0,
             MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| entry_size(header), Ok)?,
             // The member's data lists the names in the directory.
@@ -214,20 +218,20 @@ impl<R: Read> TarReader<R> {
             // Old writers set a size on links and directories, but no data follows.
             MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,
         };
-        self.unread_bytes = padded(stored)?;
-        let sparse = match (header.as_gnu(), header.entry_type().is_gnu_sparse()) {
+        self.unread_bytes = padded(stored_bytes)?;
+        let sparse_map = match (header.as_gnu(), header.entry_type().is_gnu_sparse()) {
             (Some(gnu), true) => Some(sparse::read_gnu_map(gnu, &mut self.stream)?),
             (None, true) => return Err(malformed_error("a sparse entry has no GNU header")),
             (_, false) if pax.has_prefix("GNU.sparse.") => {
-                let (map, taken) = sparse::read_pax_map(pax, &mut self.stream, stored)?;
-                self.unread_bytes -= taken;
+                let (map, map_bytes) = sparse::read_pax_map(pax, &mut self.stream, stored_bytes)?;
+                self.unread_bytes -= map_bytes;
                 Some(map)
             }
             (_, false) => None,
         };
-        let in_stream = stored - (stored + padding(stored) - self.unread_bytes);
-        let (segments, size) = sparse::validate(sparse, in_stream)?;
-        let old = header.as_old();
+        let data_bytes = stored_bytes - (stored_bytes + padding(stored_bytes) - self.unread_bytes);
+        let (segments, size) = sparse::validate(sparse_map, data_bytes)?;
+        let raw_fields = header.as_old();
         let name = pax.get("GNU.sparse.name").or(pax.get("path")).map(<[u8]>::to_vec);
         Ok(Member {
             path: name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned()),
@@ -237,12 +241,12 @@ impl<R: Read> TarReader<R> {
                 .or(extensions.link)
                 .unwrap_or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default()),
             kind: if kind == MemberKind::File && is_old_style_dir(header) { MemberKind::Dir } else { kind },
-            mode: zero_if_blank(&old.mode, || header.mode())? & 0o7777,
-            uid: owner_id(pax.number("uid")?.map_or_else(|| zero_if_blank(&old.uid, || header.uid()), Ok)?)?,
-            gid: owner_id(pax.number("gid")?.map_or_else(|| zero_if_blank(&old.gid, || header.gid()), Ok)?)?,
+            mode: zero_if_blank(&raw_fields.mode, || header.mode())? & 0o7777,
+            uid: owner_id(pax.number("uid")?.map_or_else(|| zero_if_blank(&raw_fields.uid, || header.uid()), Ok)?)?,
+            gid: owner_id(pax.number("gid")?.map_or_else(|| zero_if_blank(&raw_fields.gid, || header.gid()), Ok)?)?,
             modified: match pax.time("mtime")? {
                 Some(time) => time,
-                None => (i64::try_from(zero_if_blank(&old.mtime, || header.mtime())?).unwrap_or(0), 0),
+                None => (i64::try_from(zero_if_blank(&raw_fields.mtime, || header.mtime())?).unwrap_or(0), 0),
             },
             device: device_number(header),
             size,
@@ -252,8 +256,8 @@ impl<R: Read> TarReader<R> {
     }
 
     fn discard(&mut self, length: u64) -> io::Result<()> {
-        let skipped = io::copy(&mut (&mut self.stream).take(length), &mut io::sink())?;
-        if skipped == length { Ok(()) } else { Err(truncated_error()) }
+        let skipped_bytes = io::copy(&mut (&mut self.stream).take(length), &mut io::sink())?;
+        if skipped_bytes == length { Ok(()) } else { Err(truncated_error()) }
     }
 }
 
@@ -265,14 +269,14 @@ struct MemberData<'a, R> {
 
 impl<R: Read> Read for MemberData<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let want = buffer.len().min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
-        let got = self.reader.stream.read(&mut buffer[..want])?;
-        if got == 0 && want > 0 {
+        let chunk_length = buffer.len().min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
+        let bytes_read = self.reader.stream.read(&mut buffer[..chunk_length])?;
+        if bytes_read == 0 && chunk_length > 0 {
             return Err(truncated_error());
         }
-        self.reader.unread_bytes -= got as u64;
-        self.remaining -= got as u64;
-        Ok(got)
+        self.reader.unread_bytes -= bytes_read as u64;
+        self.remaining -= bytes_read as u64;
+        Ok(bytes_read)
     }
 }
 
@@ -329,14 +333,14 @@ fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
 pub fn is_header(header: &Header) -> bool {
     let bytes = header.as_bytes();
     let sum: u32 = bytes[..148].iter().chain(&bytes[156..]).map(|byte| u32::from(*byte)).sum::<u32>() + 8 * 32;
-    header.cksum().is_ok_and(|stated| stated == sum)
+    header.cksum().is_ok_and(|header_checksum| header_checksum == sum)
 }
 
 fn padded(length: u64) -> io::Result<u64> {
     length.checked_add(padding(length)).ok_or_else(|| malformed_error("a size is too large"))
 }
 
-/// Members are padded to whole blocks.
+/// Number of bytes that pad `length` to whole blocks.
 fn padding(length: u64) -> u64 {
     length.wrapping_neg() % BLOCK_BYTES as u64
 }
@@ -357,8 +361,8 @@ fn truncated_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off")
 }
 
-fn malformed_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn malformed_error(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 #[cfg(test)]

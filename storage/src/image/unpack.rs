@@ -2,8 +2,8 @@
 //!
 //! Owners, modes with set-uid bits, times, hard links, holes, ACLs, `user.*` attributes and file capabilities are
 //! preserved. Other attributes (`trusted.*`, labels of the host's own security modules) are left out: they would affect
-//! the host, not the guest. Everything is created through [`crate::confined`]. The caller owns the directory and
-//! removes it after an error, when it holds part of the image.
+//! the host, not the guest. Everything is created through [`crate::confined`]. After an error the directory holds part
+//! of the image, and the caller must remove it.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -29,7 +29,7 @@ use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
 pub async fn unpack(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
-    // Add the pool's name, which the rules do not know, to an out-of-space error.
+    // Put the pool's name into an out-of-space error, because the content checks do not know it.
     unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.error_context))?;
     // Check the reserve once more: a program may have finished between two checks, and other writers share the pool.
     reserve::check(job.target, 0).await
@@ -37,32 +37,33 @@ pub async fn unpack(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<()
 
 async fn unpack_parts(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
     let files = job.files.clone();
-    let into = job.target.to_owned();
-    let place = job.error_context.to_owned();
+    let target_directory = job.target.to_owned();
+    let error_context = job.error_context.to_owned();
     let limits = job.limits;
     let progress = job.progress.clone();
-    let tarballs = move || {
+    let unpack_tarballs = move || {
         progress.set_total(scan::packed_bytes(&files)?);
         let rules = Rules::new(limits, scan::packed_bytes(&files)?);
-        Tarballs { files, target: into, error_context: place, rules, progress }.unpack()
+        Tarballs { files, target: target_directory, error_context, rules, progress }.unpack()
     };
-    let rest = spawn_blocking("unpack image", tarballs).await??;
-    match rest {
+    let remaining_part = spawn_blocking("unpack image", unpack_tarballs).await??;
+    match remaining_part {
         Remaining::Nothing => Ok(()),
         Remaining::Squashfs(rules) => squashfs::extract(runner, job, rules).await,
         Remaining::Disk(source, rules) => {
             qcow2::unpack(runner, &source, &job.target.join(disk::DISK_FILE), rules).await?;
-            let into = job.target.to_owned();
+            let target_directory = job.target.to_owned();
             // The packed disk of a unified image was unpacked into this directory.
-            let removed = spawn_blocking("remove packed disk", move || {
-                ignore_missing(std::fs::remove_file(into.join(PACKED_DISK)))
+            let removal = spawn_blocking("remove packed disk", move || {
+                ignore_missing(std::fs::remove_file(target_directory.join(PACKED_DISK)))
             });
-            removed.await?.map_err(|error| Error::io(job.error_context, "remove packed disk", error))
+            removal.await?.map_err(|error| Error::io(job.error_context, "remove packed disk", error))
         }
     }
 }
 
-/// Parts that are left for other programs to unpack.
+/// The part of an image that an external program must still unpack. `Rules` holds the image's size limits and the usage
+/// so far.
 enum Remaining {
     Nothing,
     Squashfs(Rules),
@@ -70,6 +71,7 @@ enum Remaining {
     Disk(PathBuf, Rules),
 }
 
+/// The job of unpacking those parts of an image that are tarballs.
 struct Tarballs {
     files: ImageFiles,
     target: PathBuf,
@@ -89,9 +91,9 @@ impl Tarballs {
             .clone()
             .map(|path| scan::detect_format(&path).map(|format| (path, format)))
             .transpose()?;
-        let first = if root.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
+        let first_part = if root.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
         let parts = [
-            Some((self.files.metadata.clone(), first)),
+            Some((self.files.metadata.clone(), first_part)),
             match &root {
                 Some((path, Format::Tar(_))) => Some((path.clone(), ImagePart::Root)),
                 Some((path, Format::Squashfs)) => {
@@ -111,12 +113,12 @@ impl Tarballs {
         if !exists(METADATA)? {
             return Err(Error::invalid("image", "holds no metadata.yaml"));
         }
-        let packed = match root {
+        let packed_disk = match root {
             Some((path, Format::Qcow2)) => Some(path),
             Some((_, Format::Squashfs)) => return Ok(Remaining::Squashfs(self.rules)),
             Some((_, Format::Tar(_))) | None => exists(PACKED_DISK)?.then(|| self.target.join(PACKED_DISK)),
         };
-        match (packed, exists(ROOTFS)?) {
+        match (packed_disk, exists(ROOTFS)?) {
             (Some(_), true) => Err(scan::two_roots_error()),
             (Some(path), false) => {
                 check_architecture(&tree, &self.error_context)?;
@@ -128,30 +130,34 @@ impl Tarballs {
     }
 }
 
-/// A virtual machine needs the architecture of the host.
+/// Refuses a virtual machine image whose architecture differs from the host's.
 fn check_architecture(tree: &Tree, error_context: &str) -> Result<(), Error> {
     let mut file = tree.open_file(METADATA).map_err(|error| Error::io(error_context, "read metadata", error))?;
     let architecture = metadata::read(&mut file)?.architecture;
-    let host = match std::env::consts::ARCH {
+    let host_architecture = match std::env::consts::ARCH {
         "powerpc64" => "ppc64le",
         other => other,
     };
-    if architecture == host {
+    if architecture == host_architecture {
         Ok(())
     } else {
-        Err(Error::unsupported("image", format!("it is for {architecture}, and virtual machines run on {host} here")))
+        Err(Error::unsupported(
+            "image",
+            format!("it is for {architecture}, and virtual machines run on {host_architecture} here"),
+        ))
     }
 }
 
-/// The attributes of a directory that are set last: each new entry changes its time, and its properties may forbid new
-/// entries.
+/// The attributes of a directory that are set last: each new entry changes the modification time, and the immutable or
+/// read-only flag in `properties` would forbid new entries.
 #[derive(Debug, Clone, Copy)]
 struct DeferredAttributes {
+    /// Seconds since the Unix epoch, and nanoseconds.
     modified: (i64, u32),
     properties: Properties,
 }
 
-/// Creates the members of an archive in a directory.
+/// Creates the members (entries) of an archive in a directory.
 #[derive(Debug)]
 pub struct Unpacker<'a> {
     tree: &'a Tree,
@@ -159,13 +165,17 @@ pub struct Unpacker<'a> {
     archive_name: &'static str,
     /// Names the pool in errors.
     pool_name: &'a str,
+    /// Selects which kinds of files and attributes are restored.
     fidelity: Fidelity,
+    /// Directories whose final attributes are not set yet.
     directories: HashMap<PathBuf, DeferredAttributes>,
+    /// Limits the number of Btrfs subvolumes that are created.
     subvolumes: SubvolumeBudget,
     /// Number of device nodes that were left out.
     skipped_devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     has_warned_of_loss: bool,
+    /// Whether the original is deleted afterwards, so that losing an attribute is an error.
     is_move: bool,
     /// Whether a new entry may inherit an ACL from its directory, which would grant what the original did not.
     has_default_acls: bool,
@@ -193,7 +203,7 @@ impl<'a> Unpacker<'a> {
         self.is_move = true;
     }
 
-    /// Creates one member as the rules have decided.
+    /// Creates one member, with the action that the content rules have chosen for it.
     pub fn create_member(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
         match action {
             Action::Skip => Ok(()),
@@ -218,7 +228,7 @@ impl<'a> Unpacker<'a> {
                 let node = self.with_context(path, self.tree.node(path))?;
                 self.with_context(path, node.chown(member.uid, member.gid))?;
                 // The kernel allows only some kinds of attributes on a link.
-                self.attributes(path, member, &mut |name, value| {
+                self.set_xattrs(path, member, &mut |name, value| {
                     if name.as_bytes().starts_with(b"user.") { Ok(()) } else { node.set_xattr(name, value) }
                 })?;
                 self.with_context(path, node.set_modified(member.modified))
@@ -237,7 +247,7 @@ impl<'a> Unpacker<'a> {
     fn set_special_attributes(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
         let node = self.with_context(path, self.tree.node(path))?;
         self.with_context(path, node.chown(member.uid, member.gid))?;
-        let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
+        let mode = self.set_xattrs(path, member, &mut |name, value| node.set_xattr(name, value))?;
         self.with_context(path, node.chmod(mode))?;
         self.with_context(path, node.set_modified(member.modified))
     }
@@ -245,8 +255,8 @@ impl<'a> Unpacker<'a> {
     fn create_file(&mut self, path: &Path, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
         let file = self.create_entry(path, |tree| tree.create(path, 0o600))?;
         let mut write_error = None;
-        let copied = data.for_each_extent(&mut |offset, run| {
-            write_without_zeros(&file, offset, run).map_err(|error| {
+        let copy_result = data.for_each_extent(&mut |offset, chunk| {
+            write_without_zeros(&file, offset, chunk).map_err(|error| {
                 write_error = Some(error);
                 io::Error::other("not written")
             })
@@ -254,12 +264,12 @@ impl<'a> Unpacker<'a> {
         if let Some(error) = write_error {
             return self.with_context(path, Err(error));
         }
-        copied.map_err(|error| archive_read_error(self.archive_name, &error))?;
+        copy_result.map_err(|error| archive_read_error(self.archive_name, &error))?;
         self.with_context(path, file.set_len(member.size))?;
-        // The owner first: changing it clears set-uid bits and capabilities.
+        // Set the owner first, because changing it clears set-uid bits and capabilities.
         self.with_context(path, fs::fchown(&file, Some(Uid::from_raw(member.uid)), Some(Gid::from_raw(member.gid))))?;
         let mode = self
-            .attributes(path, member, &mut |name, value| Ok(fs::fsetxattr(&file, name, value, XattrFlags::empty())?))?;
+            .set_xattrs(path, member, &mut |name, value| Ok(fs::fsetxattr(&file, name, value, XattrFlags::empty())?))?;
         self.with_context(path, fs::fchmod(&file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: member.modified.0, tv_nsec: member.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
@@ -282,13 +292,14 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
+    /// The `chattr` flags and Btrfs subvolume status to restore for a member.
     fn properties(&self, member: &Member) -> Properties {
         Properties::decode(if self.fidelity.properties { &member.xattrs } else { &[] })
     }
 
     fn create_directory(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
         let existing = self.tree.exists(path).and_then(|exists| exists.then(|| self.tree.stat(path)).transpose());
-        if self.with_context(path, existing)?.is_none_or(|found| found.kind != NodeKind::Dir) {
+        if self.with_context(path, existing)?.is_none_or(|attributes| attributes.kind != NodeKind::Dir) {
             self.create_entry(path, |tree| tree.mkdir(path, 0o755))?;
         }
         let properties = self.properties(member);
@@ -297,13 +308,13 @@ impl<'a> Unpacker<'a> {
         }
         let node = self.with_context(path, self.tree.node(path))?;
         self.with_context(path, node.chown(member.uid, member.gid))?;
-        let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
+        let mode = self.set_xattrs(path, member, &mut |name, value| node.set_xattr(name, value))?;
         self.with_context(path, node.chmod(mode))?;
         self.directories.insert(path.to_owned(), DeferredAttributes { modified: member.modified, properties });
         Ok(())
     }
 
-    /// Creates an entry, with the parent directories that the image left out, in place of an older one.
+    /// Creates an entry by calling `make`. Creates missing parent directories, and replaces an existing entry.
     fn create_entry<T>(&mut self, path: &Path, make: impl Fn(&Tree) -> io::Result<T>) -> Result<T, Error> {
         match make(self.tree) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -311,7 +322,7 @@ impl<'a> Unpacker<'a> {
                 self.with_context(path, self.tree.remove(path))?;
                 self.directories.remove(path);
             }
-            made => return self.with_context(path, made),
+            result => return self.with_context(path, result),
         }
         let ancestors: Vec<_> =
             path.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty()).collect();
@@ -325,11 +336,11 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Sets the extended attributes of a member. Returns its mode, restricted if an ACL could not be stored.
-    fn attributes(
+    fn set_xattrs(
         &mut self,
         path: &Path,
         member: &Member,
-        set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
+        set_xattr: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
     ) -> Result<u32, Error> {
         let is_wanted = self.fidelity.xattr;
         let mut mode = member.mode;
@@ -338,7 +349,7 @@ impl<'a> Unpacker<'a> {
         }
         self.has_default_acls |= member.xattrs.iter().any(|(name, _)| name == b"system.posix_acl_default");
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
-            match set(OsStr::from_bytes(name), value) {
+            match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     mode &= acl::mode_limit(name, value);
                     self.handle_loss(path, Loss::Xattr(name))?;
@@ -360,16 +371,19 @@ impl<'a> Unpacker<'a> {
         self.skipped_devices > 0
     }
 
-    /// Completes the directories that do not contain `next`. An archive in depth-first order never returns to them, so
-    /// only a few have to be remembered.
-    pub fn complete_directories_outside(&mut self, next: &Path) -> Result<(), Error> {
+    /// Sets the final attributes of the directories that do not contain `next_path`. An archive in depth-first order
+    /// never returns to those directories, so only a few have to be remembered.
+    pub fn complete_directories_outside(&mut self, next_path: &Path) -> Result<(), Error> {
         // Bytes are compared: in a deep tree, comparing components would take most of the time.
-        let holds_next = |directory: &Path| {
-            matches!(next.as_os_str().as_bytes().strip_prefix(directory.as_os_str().as_bytes()), Some([] | [b'/', ..]))
+        let contains_next_path = |directory: &Path| {
+            matches!(
+                next_path.as_os_str().as_bytes().strip_prefix(directory.as_os_str().as_bytes()),
+                Some([] | [b'/', ..])
+            )
         };
-        let finished: Vec<PathBuf> =
-            self.directories.keys().filter(|directory| !holds_next(directory)).cloned().collect();
-        self.complete_directories(finished)
+        let finished_directories: Vec<PathBuf> =
+            self.directories.keys().filter(|directory| !contains_next_path(directory)).cloned().collect();
+        self.complete_directories(finished_directories)
     }
 
     /// Sets the final attributes of directories, children before their parents.
@@ -391,7 +405,7 @@ impl<'a> Unpacker<'a> {
         self.subvolumes.flattened
     }
 
-    /// Completes the directories.
+    /// Sets the final attributes of all remaining directories.
     pub fn finish(mut self) -> Result<(), Error> {
         self.complete_directories(self.directories.keys().cloned().collect())?;
         if self.skipped_devices > 0 {
@@ -423,10 +437,10 @@ pub fn is_harmless_device((kind, number): (NodeKind, u64)) -> bool {
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))
 }
 
-/// Zeros are left as a hole; `set_len` sets the length of the file.
-pub fn write_without_zeros(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
-    let mut data = sparse::split_at_zeros(offset, run, sparse::PAGE_BYTES).filter(|(.., zeros)| !zeros);
-    data.try_for_each(|(at, run, _)| file.write_all_at(run, at))
+/// Writes `data` at `offset`, but leaves pages of zeros as holes. The caller must set the length of the file.
+pub fn write_without_zeros(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
+    let mut chunks = sparse::split_at_zeros(offset, data, sparse::PAGE_BYTES).filter(|(.., is_zeros)| !is_zeros);
+    chunks.try_for_each(|(chunk_offset, chunk, _)| file.write_all_at(chunk, chunk_offset))
 }
 
 #[cfg(test)]

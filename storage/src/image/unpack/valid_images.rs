@@ -26,9 +26,9 @@ mknod rootfs/lib/udev/devices/null c 1 3; ln rootfs/lib/udev/devices/null rootfs
 printf middle | dd of=rootfs/var/log/lastlog bs=1M seek=2 2> dd.log; truncate -s 5M rootfs/var/log/lastlog
 ";
 
-const ALL: &str = "metadata.yaml templates rootfs";
+const ALL_PARTS: &str = "metadata.yaml templates rootfs";
 
-/// Commands that write the image to `$OUT`, by the program that they need. `$ALL` are the image's parts.
+/// Pairs of a required program and a shell command that writes the image to `$OUT`. `$ALL` lists the image's parts.
 const ARCHIVES: &[(&str, &str)] = &[
     ("tar", "tar -cf $OUT $ALL"),
     ("tar", "tar -cf $OUT ."),
@@ -95,7 +95,7 @@ const ARCHIVES: &[(&str, &str)] = &[
 ];
 
 /// Like [`ARCHIVES`], for split images, whose second file is `$OUT.root`.
-const SPLIT: &[(&str, &str)] = &[
+const SPLIT_ARCHIVES: &[(&str, &str)] = &[
     ("tar", "tar -cJf $OUT metadata.yaml templates; tar -C rootfs -cJf $OUT.root ."),
     ("tar", "tar -cf $OUT metadata.yaml templates; cd rootfs; tar -czf $OUT.root *"),
     ("tar", "tar -cf $OUT metadata.yaml templates; tar -P --transform='s,^rootfs,,S' -cf $OUT.root rootfs/*"),
@@ -104,59 +104,70 @@ const SPLIT: &[(&str, &str)] = &[
 
 async fn sh(directory: &Path, out: &Path, script: &str) -> String {
     let command = Invocation::new("sh").args(["-ec", script]).directory(directory);
-    let command = command.env("OUT", out.to_string_lossy()).env("ALL", ALL);
+    let command = command.env("OUT", out.to_string_lossy()).env("ALL", ALL_PARTS);
     HostRunner.run(command).await.unwrap_or_else(|error| panic!("{script}: {error}")).text()
 }
 
-/// Everything in a tree that an image keeps, but the times of directories, which the scripts change.
+/// Describes each file of a tree with the attributes that an image preserves. Omits the times of directories, which the
+/// scripts change.
 fn describe_tree(tree: &Path) -> Vec<String> {
-    let mut all = Vec::new();
-    let mut show = |path: &Path, node: &Node, visit: Visit| {
-        let found = node.attributes();
-        let content = match found.kind {
-            NodeKind::File if found.size > 10 << 20 => format!("{} bytes, {}", found.size, found.modified.0),
+    let mut lines = Vec::new();
+    let mut describe_node = |path: &Path, node: &Node, visit: Visit| {
+        let attributes = node.attributes();
+        let content = match attributes.kind {
+            NodeKind::File if attributes.size > 10 << 20 => {
+                format!("{} bytes, {}", attributes.size, attributes.modified.0)
+            }
             NodeKind::File => {
-                format!("{:x}, {}", crc32fast::hash(&std::fs::read(tree.join(path))?), found.modified.0)
+                format!("{:x}, {}", crc32fast::hash(&std::fs::read(tree.join(path))?), attributes.modified.0)
             }
             NodeKind::Symlink => format!("{:?}", node.link_target()?),
             NodeKind::Dir | NodeKind::Fifo => String::new(),
             NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => return Ok(()),
         };
         if visit == Visit::Enter {
-            all.push(format!("{path:?} {:?} {:o} {}:{} {content}", found.kind, found.mode, found.uid, found.gid));
+            lines.push(format!(
+                "{path:?} {:?} {:o} {}:{} {content}",
+                attributes.kind, attributes.mode, attributes.uid, attributes.gid
+            ));
         }
         Ok::<_, io::Error>(())
     };
-    Tree::open(tree).unwrap().walk(&mut show).unwrap();
-    all
+    Tree::open(tree).unwrap().walk(&mut describe_node).unwrap();
+    lines
 }
 
-/// Makes an image, imports and unpacks it, and compares.
+/// Makes an image with `script`, imports and unpacks it, and compares the result with the original tree.
 async fn check_accepted(script: &str, is_split: bool) -> Result<(), Error> {
     let dir = tempfile::tempdir().unwrap();
-    let [from, into, out] = ["from", "into", "image"].map(|name| dir.path().join(name));
-    std::fs::create_dir(&from).unwrap();
-    std::fs::create_dir(&into).unwrap();
-    sh(&from, &out, &format!("{MAKE_TREE_SCRIPT}\n{script}")).await;
+    let [source_tree, unpacked_tree, image_path] = ["from", "into", "image"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&source_tree).unwrap();
+    std::fs::create_dir(&unpacked_tree).unwrap();
+    sh(&source_tree, &image_path, &format!("{MAKE_TREE_SCRIPT}\n{script}")).await;
     let store = ImageStore::new(dir.path().join("store"));
     let mut import = store.begin_import().await.unwrap();
-    import.write(&std::fs::read(&out).unwrap()).await.unwrap();
+    import.write(&std::fs::read(&image_path).unwrap()).await.unwrap();
     if is_split {
         import.start_rootfs().await.unwrap();
         import.write(&std::fs::read(dir.path().join("image.root")).unwrap()).await.unwrap();
     }
     let info = import.finish(None).await?;
-    let expect = if script.contains("riscv64") { ("riscv64", None) } else { ("x86_64", Some("22.10")) };
-    assert_eq!((info.architecture.as_str(), info.properties.get("release").map(String::as_str)), expect, "{script}");
+    let expected = if script.contains("riscv64") { ("riscv64", None) } else { ("x86_64", Some("22.10")) };
+    assert_eq!((info.architecture.as_str(), info.properties.get("release").map(String::as_str)), expected, "{script}");
     let files: ImageFiles = store.get(&info.fingerprint).await.unwrap().unwrap();
     let limits = Limits { bytes: 256 << 20, ..Limits::default() };
-    let job =
-        UnpackJob { error_context: "pool test", files: &files, target: &into, limits, progress: &Progress::new() };
+    let job = UnpackJob {
+        error_context: "pool test",
+        files: &files,
+        target: &unpacked_tree,
+        limits,
+        progress: &Progress::new(),
+    };
     unpack(&HostRunner, job).await?;
     for part in ["rootfs", "templates"] {
-        assert_eq!(describe_tree(&into.join(part)), describe_tree(&from.join(part)), "{script}");
+        assert_eq!(describe_tree(&unpacked_tree.join(part)), describe_tree(&source_tree.join(part)), "{script}");
     }
-    let devices = sh(&into, &out, "find . -type b -o -type c").await;
+    let devices = sh(&unpacked_tree, &image_path, "find . -type b -o -type c").await;
     assert_eq!(devices, "", "{script}");
     Ok(())
 }
@@ -166,30 +177,32 @@ async fn honest_images_are_accepted() {
     if !nix::unistd::geteuid().is_root() {
         return basalt_facility::skip(module_path!(), "owners can only be set by root");
     }
-    let all = ARCHIVES.iter().map(|archive| (archive, false)).chain(SPLIT.iter().map(|archive| (archive, true)));
-    let mut refused = Vec::new();
-    for ((program, script), is_split) in all {
+    let cases =
+        ARCHIVES.iter().map(|archive| (archive, false)).chain(SPLIT_ARCHIVES.iter().map(|archive| (archive, true)));
+    let mut failures = Vec::new();
+    for ((program, script), is_split) in cases {
         if HostRunner.run(Invocation::new("which").arg(*program)).await.is_err() {
             basalt_facility::skip(module_path!(), &format!("{program} is not installed"));
         } else if let Err(error) = check_accepted(script, is_split).await {
-            refused.push(format!("{script}: {error}"));
+            failures.push(format!("{script}: {error}"));
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]
 async fn a_later_volume_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
-    let noise = "head -c 300000 /dev/urandom > noise; ";
+    let make_random_file = "head -c 300000 /dev/urandom > noise; ";
     for format in ["gnu", "posix"] {
-        let split = format!("{noise} tar --format={format} -M -L 100 -cf a -f b -f c -f d noise; cat b > $OUT");
-        let out = dir.path().join(format);
-        sh(dir.path(), &out, &split).await;
+        let script =
+            format!("{make_random_file} tar --format={format} -M -L 100 -cf a -f b -f c -f d noise; cat b > $OUT");
+        let image_path = dir.path().join(format);
+        sh(dir.path(), &image_path, &script).await;
         let store = ImageStore::new(dir.path().join("store"));
         let mut import = store.begin_import().await.unwrap();
-        import.write(&std::fs::read(&out).unwrap()).await.unwrap();
-        let refused = import.finish(None).await.unwrap_err().to_string();
-        assert!(refused.contains("multi-volume"), "{format}: {refused}");
+        import.write(&std::fs::read(&image_path).unwrap()).await.unwrap();
+        let message = import.finish(None).await.unwrap_err().to_string();
+        assert!(message.contains("multi-volume"), "{format}: {message}");
     }
 }
