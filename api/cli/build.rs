@@ -1,5 +1,6 @@
-//! Sets `BASALT_VERSION`: the version, and for a release build in a git clone also the commit, as in `0.2.0+1a2b3c4`.
-//! Other builds leave it out, so that a commit does not rebuild the programs and their tests. `basaltd` uses this too.
+//! Sets `BASALT_VERSION` to the package version. A release build in a git clone appends the commit, as in
+//! `0.2.0+1a2b3c4`. Other builds omit the commit, so that committing does not rebuild the programs and their tests.
+//! `basaltd` uses this script too.
 
 use std::env::var;
 use std::path::Path;
@@ -12,7 +13,7 @@ pub(crate) fn main() {
 
 fn commit() -> Option<String> {
     var("PROFILE").ok().filter(|profile| profile == "release")?;
-    // A source archive may have been unpacked in the clone of something else.
+    // Checks that git tracks this file: a source archive may have been unpacked inside an unrelated clone.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     for name in ["HEAD", "refs/heads", "reftable"] {
         // A missing path would count as changed in every build.

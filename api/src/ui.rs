@@ -1,7 +1,7 @@
-//! Serves the web console and the manual at `/ui/`, from a directory that its build has written.
+//! Serves the web console and the manual at `/ui/`, from the directory that holds the console's build output.
 //!
-//! Only the files in the directory's manifest are served, so a request never chooses a path. Nothing is kept in memory:
-//! a directory that is installed or upgraded later takes effect with the next request.
+//! Only the files listed in the directory's manifest are served, so a request cannot reach other paths. Nothing is
+//! cached: a console that is installed or upgraded later takes effect with the next request.
 
 pub(crate) mod headers;
 
@@ -19,7 +19,7 @@ use serde::Deserialize;
 use crate::{gzip, reply};
 
 const ROOT: &str = "/ui/";
-/// The page for every path that names no file: the console reads the path itself.
+/// The page served for every path that names no file: the console's script does the routing.
 const INDEX: &str = "index.html";
 /// The page for every path of the manual that names no file.
 const MANUAL_INDEX: &str = "manual/index.html";
@@ -55,15 +55,18 @@ async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next)
 }
 
 fn is_browser(headers: &HeaderMap) -> bool {
-    headers.get_all(ACCEPT).iter().any(|accepted| accepted.to_str().is_ok_and(|kinds| kinds.contains("text/html")))
+    headers
+        .get_all(ACCEPT)
+        .iter()
+        .any(|accept_header| accept_header.to_str().is_ok_and(|media_types| media_types.contains("text/html")))
 }
 
 async fn respond_with_page(directory: &Path, name: &str, use_gzip: bool) -> Response {
     let Some(manifest) = read_manifest(directory).await else {
         return not_found(HTML, include_str!("ui/missing.html"));
     };
-    let name = match manifest.files.iter().find(|listed| *listed == name) {
-        Some(listed) => Some(listed.as_str()),
+    let name = match manifest.files.iter().find(|listed_name| *listed_name == name) {
+        Some(listed_name) => Some(listed_name.as_str()),
         // A page of the previous release requests this asset. The 404 makes that page offer a reload.
         None if name.starts_with(HASHED_DIRECTORY) => None,
         None if Path::new(name).starts_with("manual") => Some(MANUAL_INDEX),
@@ -81,8 +84,9 @@ async fn read_manifest(directory: &Path) -> Option<Manifest> {
 }
 
 async fn respond_with_file(directory: &Path, name: &str, use_gzip: bool) -> Option<Response> {
-    let compressed = if use_gzip { tokio::fs::read(directory.join(format!("{name}.gz"))).await.ok() } else { None };
-    let mut response = match compressed {
+    let compressed_content =
+        if use_gzip { tokio::fs::read(directory.join(format!("{name}.gz"))).await.ok() } else { None };
+    let mut response = match compressed_content {
         Some(bytes) => ([(CONTENT_ENCODING, "gzip")], reply::raw(media_type(name), bytes)).into_response(),
         None => reply::raw(media_type(name), tokio::fs::read(directory.join(name)).await.ok()?),
     };

@@ -1,8 +1,8 @@
 //! Requests that are served before this host is in a cluster.
 //!
-//! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and
-//! its first change creates a cluster with this host as the only member. All other changes are refused until there is a
-//! cluster: a mistyped command must not prevent the host from joining one.
+//! `incus admin init` expects a server that works before it is configured. Its reads are therefore answered from an
+//! empty state, and its first change creates a cluster with this host as the only member. All other changes are refused
+//! until there is a cluster: a mistyped command must not prevent the host from joining one.
 
 use axum::extract::Request;
 use basalt_model::NodeId;
@@ -27,8 +27,8 @@ pub(crate) fn is_served(api: &Api, request: &Request) -> bool {
     has_not_joined && is_local && is_setup_request
 }
 
-/// Whether `incus admin init` or `lxd init` may send the request as its first change. Which one comes first depends on
-/// the answers or the preseed; only the default project and its profile exist by then.
+/// Whether `incus admin init` or `lxd init` may send the request as its first change. Which request comes first depends
+/// on the user's answers or the preseed file; only the default project and its profile exist at that point.
 pub(crate) fn creates_cluster(method: &Method, path: &str, headers: &HeaderMap) -> bool {
     let is_first_change = match method.as_str() {
         "PUT" => ["/1.0", "/1.0/projects/default", "/1.0/profiles/default"].contains(&path),

@@ -12,6 +12,7 @@ use crate::error::Error;
 pub(crate) enum VolumePath {
     /// The root volume of the instance with this name.
     Instance(String),
+    /// A custom volume in a storage pool.
     Pool(VolumeParams),
 }
 
@@ -20,7 +21,7 @@ impl VolumePath {
     pub(crate) fn find<'a>(&self, call: &'a Call) -> Result<Volume<'a>, Error> {
         let id: VolumeId = match self {
             VolumePath::Instance(name) => call.find_instance(name)?.id.into(),
-            VolumePath::Pool(place) => find::custom(call, place)?.id,
+            VolumePath::Pool(params) => find::custom(call, params)?.id,
         };
         call.view.volume(id).ok_or_else(|| Error::NotFound("Storage volume".into()))
     }

@@ -28,7 +28,8 @@ fn manual_hint() -> String {
 /// Hint for `--restricted`, an option of the LXD and Incus clients.
 const RESTRICTED_HINT: &str = "`--projects NAME` restricts the client to these projects, and needs no other option";
 
-/// Commands of LXD's and Incus's clients that have another name, meaning or options here.
+/// Hints for commands of the LXD and Incus clients that have another name, meaning or options here: the command's first
+/// words, and the hint.
 const COMMAND_HINTS: &[(&str, &str)] = &[
     ("init", "`basalt create IMAGE [NAME]` creates an instance; `basalt init` creates a cluster"),
     ("snapshot", "`basalt snapshot create INSTANCE [NAME]` takes a snapshot"),
@@ -47,9 +48,9 @@ const COMMAND_HINTS: &[(&str, &str)] = &[
 ];
 
 impl Cli {
-    /// Parses the command line. Prints the help or an error instead if that was asked for or necessary.
+    /// Parses the command line. If help was requested or parsing fails, prints the message and returns the exit code.
     pub(crate) fn read(program: &mut clap::Command, words: &[OsString]) -> Result<Self, ExitCode> {
-        let parsed = program.try_get_matches_from_mut(words).and_then(|matches| {
+        let parse_result = program.try_get_matches_from_mut(words).and_then(|matches| {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
             if cli.selection.names_project
@@ -59,7 +60,7 @@ impl Cli {
             }
             Ok(cli)
         });
-        parsed.map_err(|mut error| {
+        parse_result.map_err(|mut error| {
             let is_unknown = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument].contains(&error.kind());
             let hint = if is_unknown { command_hint(words) } else { None };
             if hint.is_some() {

@@ -43,9 +43,9 @@ const COMMANDS: &[(&str, &str)] = &[
 /// The last words of read-only commands. They accept `--project`, because their result is the same in every project.
 const READ_ONLY_VERBS: [&str; 5] = ["get", "info", "list", "list-tokens", "show"];
 
-/// Returns the refusal of `--project`, if the command would ignore it.
+/// Returns the error message for `--project`, if the command would ignore the option.
 pub(crate) fn project_option_error(matches: &ArgMatches) -> Option<String> {
-    let commands = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
+    let commands = std::iter::successors(matches.subcommand(), |(_, submatches)| submatches.subcommand());
     let words: Vec<&str> = commands.map(|(name, _)| name).collect();
     error_for_command(&words)
 }
@@ -55,12 +55,12 @@ fn error_for_command(words: &[&str]) -> Option<String> {
         return None;
     }
     let line = words.join(" ");
-    let (_, next_step) = COMMANDS.iter().find(|(start, _)| begins_with(&line, start))?;
-    Some(format!("--project does not limit `basalt {line}`: {next_step}"))
+    let (_, advice) = COMMANDS.iter().find(|(prefix, _)| begins_with(&line, prefix))?;
+    Some(format!("--project does not limit `basalt {line}`: {advice}"))
 }
 
-fn begins_with(line: &str, start: &str) -> bool {
-    format!("{line} ").starts_with(&format!("{start} "))
+fn begins_with(line: &str, prefix: &str) -> bool {
+    format!("{line} ").starts_with(&format!("{prefix} "))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Sessions with the screen of a guest. Each connection of a viewer has its own websocket, all with the same secret. A
-//! SPICE viewer opens several connections, a VNC viewer only one.
+//! Sessions with the graphical screen of a guest. Each connection of a viewer has its own websocket, and all use the
+//! secret of the operation's stream `0`. A SPICE viewer opens several connections, a VNC viewer only one.
 //!
 //! ```text
 //!   viewer ───── 0 ──> SPICE      the first connection, then one for the picture, one for the keyboard, ...
@@ -24,7 +24,7 @@ use super::fd::Fd;
 use super::socket;
 use crate::error::Error;
 
-/// Most connections at once. Viewers need about ten.
+/// Maximum number of concurrent connections. Viewers need about ten.
 const MAX_CONNECTIONS: usize = 32;
 
 /// Parameters of a session with the screen.
@@ -33,42 +33,44 @@ pub(crate) struct Session {
     pub(crate) screen_socket: PathBuf,
     pub(crate) connections: mpsc::Receiver<WebSocket>,
     pub(crate) control: oneshot::Receiver<WebSocket>,
-    /// Cancelled when another session takes the screen, or the client may no longer use it.
+    /// Cancelled when another session takes the screen, or the client loses its permission.
     pub(crate) session_ended: CancellationToken,
 }
 
 /// Runs one session until the client closes its control socket, or another session takes over.
 pub(crate) async fn run(session: Session) -> Result<Map<String, Value>, Error> {
-    let Session { screen_socket: screen, mut connections, control, session_ended: taken } = session;
-    let control = wait_for_control_close(control);
-    tokio::pin!(control);
-    let mut open = FuturesUnordered::new();
+    let Session { screen_socket, mut connections, control, session_ended } = session;
+    let control_closed = wait_for_control_close(control);
+    tokio::pin!(control_closed);
+    let mut relays = FuturesUnordered::new();
     // All arms are cancel-safe.
-    let ended = loop {
+    let result = loop {
         tokio::select! {
-            () = taken.cancelled() => break Ok(()),
-            ended = &mut control => break ended,
-            Some(socket) = connections.recv(), if open.len() < MAX_CONNECTIONS => open.push(relay_connection(screen.clone(), socket)),
-            Some(()) = open.next() => {}
+            () = session_ended.cancelled() => break Ok(()),
+            result = &mut control_closed => break result,
+            Some(socket) = connections.recv(), if relays.len() < MAX_CONNECTIONS => {
+                relays.push(relay_connection(screen_socket.clone(), socket));
+            }
+            Some(()) = relays.next() => {}
         }
     };
-    taken.cancel();
-    ended.map(|()| Map::new())
+    session_ended.cancel();
+    result.map(|()| Map::new())
 }
 
 /// Waits until the client has closed the control socket.
 async fn wait_for_control_close(control: oneshot::Receiver<WebSocket>) -> Result<(), Error> {
-    let attached = tokio::time::timeout(ATTACH_DEADLINE, control).await;
-    let socket = attached.ok().and_then(Result::ok).ok_or_else(not_attached_error)?;
+    let attach_result = tokio::time::timeout(ATTACH_DEADLINE, control).await;
+    let socket = attach_result.ok().and_then(Result::ok).ok_or_else(not_attached_error)?;
     socket::wait_until_closed(socket).await;
     Ok(())
 }
 
 /// Copies one connection of a viewer until either side has closed it.
-async fn relay_connection(screen: PathBuf, socket: WebSocket) {
+async fn relay_connection(screen_socket: PathBuf, socket: WebSocket) {
     let (mut sink, stream) = socket::split(socket);
-    let connected = UnixStream::connect(screen).await.and_then(UnixStream::into_std);
-    let guest = match connected.and_then(|connected| Fd::new(OwnedFd::from(connected))) {
+    let connection = UnixStream::connect(screen_socket).await.and_then(UnixStream::into_std);
+    let guest = match connection.and_then(|connection| Fd::new(OwnedFd::from(connection))) {
         Ok(guest) => Arc::new(guest),
         Err(error) => {
             tracing::debug!(%error, "cannot connect to the screen of a guest");

@@ -1,5 +1,5 @@
 //! Copies data between a websocket and a guest's stream. Data is sent in binary frames. An empty text frame, called a
-//! barrier, ends a direction.
+//! barrier, marks the end of the data in one direction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +23,12 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Time that a closed socket waits for the client to close its side. Closing at once with unread data would reset the
 /// connection, and the client could lose the end of the output.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Payload of the ping that follows the last output. Its pong shows that the client has read all of it.
+/// Payload of the ping that follows the last output. Its pong acknowledges that the client has read all output.
 const LAST_PING_PAYLOAD: Bytes = Bytes::from_static(b"end");
-/// Interval between the frames that follow that ping. Over TLS, pylxd processes the rest of a record only when another
-/// one arrives.
+/// Interval between the filler frames that follow the last ping. Over TLS, pylxd processes the rest of a TLS record
+/// only when another record arrives.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
-/// Limits the delay for a client that reads the output only after the operation has ended.
+/// Maximum wait for the acknowledgement. Some clients read the output only after the operation has ended.
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn split(socket: WebSocket) -> (Sink, Stream) {
@@ -44,12 +44,13 @@ pub(crate) enum CopyOutcome {
     Disconnected,
 }
 
-/// Copies a guest's output to a socket until it ends, or soon after `exited` is cancelled. Then ends the direction.
+/// Copies a guest's output to a socket until the output ends, or until shortly after `exited` is cancelled. Then sends
+/// the barrier and closes the socket.
 ///
-/// Cancels `output_complete` before that: a client may close the socket as soon as it sees the end, long before the
-/// program exits. This does not count as disconnecting.
+/// Cancels `output_complete` before the barrier: a client may close the socket as soon as it sees the barrier, long
+/// before the program exits, and this must not count as a disconnection.
 ///
-/// With `ack`, which [`read_ack`] cancels, the direction ends only after the client has read the output.
+/// If `ack` is given, the barrier is sent only after `read_ack` has cancelled it, or after `ACK_TIMEOUT`.
 pub(crate) async fn copy_output(
     from: Arc<Fd>,
     mut to: impl futures_util::Sink<Message> + Unpin,
@@ -57,14 +58,14 @@ pub(crate) async fn copy_output(
     output_complete: &CancellationToken,
     ack: Option<&CancellationToken>,
 ) -> CopyOutcome {
-    let mut has_sent = false;
+    let mut has_sent_output = false;
     let mut output = Output::new(from, exited);
     let mut buffer = vec![0u8; CHUNK_BYTES];
     let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         // Cancel-safe: an interrupted read loses no data.
-        let read = tokio::select! {
-            read = output.read(&mut buffer) => read,
+        let read_result = tokio::select! {
+            read_result = output.read(&mut buffer) => read_result,
             _ = ping.tick() => {
                 if to.send(Message::Ping(Bytes::new())).await.is_err() {
                     return CopyOutcome::Disconnected;
@@ -72,33 +73,34 @@ pub(crate) async fn copy_output(
                 continue;
             }
         };
-        match read {
+        match read_result {
             Ok(0) | Err(_) => break,
             Ok(count) => {
                 if to.send(Message::Binary(Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
                     return CopyOutcome::Disconnected;
                 }
-                has_sent = true;
+                has_sent_output = true;
             }
         }
     }
     output_complete.cancel();
-    if has_sent && let Some(ack) = ack {
-        let frames = async {
+    if has_sent_output && let Some(ack) = ack {
+        let send_ack_requests = async {
             let mut frame = Message::Ping(LAST_PING_PAYLOAD);
             while to.send(frame).await.is_ok() {
-                // A pong gets no response. pylxd would respond to more pings in one thread while another closes the
-                // socket, which corrupts its TLS session.
+                // The filler frames are pongs, which need no response. pylxd would answer further pings in one thread
+                // while another closes the socket, which corrupts its TLS session.
                 frame = Message::Pong(Bytes::new());
                 tokio::time::sleep(ACK_INTERVAL).await;
             }
         };
-        ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, frames)).await;
+        ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, send_ack_requests)).await;
     }
     send_barrier_and_close(&mut to).await
 }
 
-/// Reads an output socket until the client has disconnected. Cancels `ack` when it has read all output, or is gone.
+/// Reads an output socket until the client disconnects. Cancels `ack` when the client has read all output or has
+/// disconnected.
 pub(crate) async fn read_ack(mut from: Stream, ack: CancellationToken) {
     while let Some(Ok(message)) = from.next().await {
         match message {
@@ -110,7 +112,7 @@ pub(crate) async fn read_ack(mut from: Stream, ack: CancellationToken) {
     ack.cancel();
 }
 
-/// Ends a direction: sends the barrier, then closes.
+/// Sends the barrier, then closes the socket.
 pub(crate) async fn send_barrier_and_close(to: &mut (impl futures_util::Sink<Message> + Unpin)) -> CopyOutcome {
     if to.send(Message::Text("".into())).await.is_err() {
         return CopyOutcome::Disconnected;
@@ -125,7 +127,7 @@ pub(crate) async fn copy_input(mut from: Stream, to: Arc<Fd>) -> CopyOutcome {
         match message {
             Message::Binary(bytes) => {
                 if to.write_all(&bytes).await.is_err() {
-                    // The guest no longer reads; the rest is discarded.
+                    // The guest has closed its input; the remaining data is discarded.
                     break;
                 }
             }
@@ -153,15 +155,15 @@ async fn drain(from: &mut Stream) -> CopyOutcome {
     CopyOutcome::Disconnected
 }
 
-/// Waits until the client has closed a socket that transfers no data. Pings detect when the client is gone.
+/// Waits until the client has closed a socket that transfers no data. Pings detect a lost connection.
 pub(crate) async fn wait_until_closed(socket: WebSocket) {
     let (mut sink, mut stream) = split(socket);
-    let closed = drain(&mut stream);
-    tokio::pin!(closed);
+    let client_close = drain(&mut stream);
+    tokio::pin!(client_close);
     let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         tokio::select! {
-            _ = &mut closed => return,
+            _ = &mut client_close => return,
             _ = ping.tick() => if sink.send(Message::Ping(Bytes::new())).await.is_err() { return },
         }
     }

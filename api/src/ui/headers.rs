@@ -23,8 +23,8 @@ pub(super) fn add_to_page(mut response: Response) -> Response {
     response
 }
 
-/// Adds the headers of the API's responses. These share their origin with the console, and may hold whatever a guest has
-/// written: a browser must neither run nor store them.
+/// Adds the security headers of API responses. They share their origin with the console and may contain whatever a
+/// guest has written, so a browser must neither execute nor cache them.
 pub(crate) fn add_to_api_response(headers: &mut HeaderMap) {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -1,4 +1,4 @@
-//! `basalt audit`.
+//! `basalt audit`: prints the audit log.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "WORDS")]
     search: Option<String>,
     /// Number of records
-    #[arg(short = 'n', long, value_name = "COUNT", default_value = "100", value_parser = count)]
+    #[arg(short = 'n', long, value_name = "COUNT", default_value = "100", value_parser = parse_positive_count)]
     limit: usize,
     /// Print all records
     #[arg(short, long, conflicts_with = "limit")]
@@ -46,10 +46,10 @@ pub(crate) struct Audit {
 }
 
 /// Columns of CSV: the fields of a record.
-const CSV_FIELDS: &str = "id time member kind identity name method role address verb route project object action keys \
+const CSV_FIELD_NAMES: &str = "id time member kind identity name method role address verb route project object action keys \
                       program status error operation detail count credential owner description";
 
-fn count(text: &str) -> Result<usize, &'static str> {
+fn parse_positive_count(text: &str) -> Result<usize, &'static str> {
     text.parse().ok().filter(|count| *count > 0).ok_or("must be a whole number from 1")
 }
 
@@ -57,17 +57,17 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
     let client = context.client()?;
     let path = query_path(&args, &client, context.explicit_project());
     let client = client.in_project(None);
-    let mut printer = Printer { output: args.output, printed_count: 0, buffered: Vec::new() };
-    let mut remaining = if args.all { usize::MAX } else { args.limit };
+    let mut printer = Printer { output: args.output, printed_count: 0, buffered_records: Vec::new() };
+    let mut remaining_records = if args.all { usize::MAX } else { args.limit };
     let mut cursor = None;
-    let mut missing = BTreeSet::new();
-    while remaining > 0 {
-        let limit = remaining.min(MAX_LIMIT).to_string();
+    let mut missing_record_warnings = BTreeSet::new();
+    while remaining_records > 0 {
+        let limit = remaining_records.min(MAX_LIMIT).to_string();
         let page: Page = client
             .get(path.clone().with_query("limit", &limit).with_optional_query("cursor", cursor.as_deref()))
             .await?;
-        remaining = remaining.saturating_sub(page.records.len());
-        missing.extend(page.missing.iter().map(missing_records_warning));
+        remaining_records = remaining_records.saturating_sub(page.records.len());
+        missing_record_warnings.extend(page.missing.iter().map(missing_records_warning));
         printer.add(page.records)?;
         if page.cursor.is_empty() {
             break;
@@ -75,8 +75,8 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
         cursor = Some(page.cursor);
     }
     printer.finish()?;
-    // Also with --quiet: an export must not look complete.
-    missing.into_iter().for_each(output::eprint_line);
+    // Printed even with --quiet: an incomplete export must not look complete.
+    missing_record_warnings.into_iter().for_each(output::eprint_line);
     Ok(())
 }
 
@@ -93,11 +93,11 @@ fn query_path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
         .with_optional_query("object", instance.as_deref().or(args.object.as_deref()))
 }
 
-/// Converts an age into a time. The server checks any other text.
+/// Converts an age such as `2h` into a time in RFC 3339. Other text is returned unchanged, for the server to check.
 fn absolute_time(text: &str, now: OffsetDateTime) -> String {
-    let subtract_age = |(unit, seconds): (char, i64)| {
+    let subtract_age = |(unit, unit_seconds): (char, i64)| {
         let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
-        now.checked_sub(Duration::seconds(i64::from(count) * seconds))?.format(&Rfc3339).ok()
+        now.checked_sub(Duration::seconds(i64::from(count) * unit_seconds))?.format(&Rfc3339).ok()
     };
     [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)]
         .into_iter()
@@ -117,7 +117,7 @@ struct Printer {
     output: Output,
     printed_count: usize,
     /// Records buffered for the formats that cannot be printed page by page.
-    buffered: Vec<Record>,
+    buffered_records: Vec<Record>,
 }
 
 impl Printer {
@@ -131,7 +131,7 @@ impl Printer {
                 format!("{}{}", if self.printed_count == 0 { "[" } else { ",\n" }, objects.join(",\n"))
             }
             Format::Table | Format::Yaml | Format::Compact | Format::BareTable | Format::BareCompact => {
-                self.buffered.extend(records);
+                self.buffered_records.extend(records);
                 return Ok(());
             }
         };
@@ -142,7 +142,7 @@ impl Printer {
     fn finish(self) -> Result<()> {
         match (self.output.format, self.printed_count) {
             (Format::HeadedCsv, 0) => output::print(&csv_table(&[])?.render_csv_with_headings()),
-            (_, 0) => self.output.print_list(&self.buffered, || summary_table(&self.buffered)),
+            (_, 0) => self.output.print_list(&self.buffered_records, || summary_table(&self.buffered_records)),
             (Format::Json, _) => output::print("]\n"),
             _ => Ok(()),
         }
@@ -155,16 +155,16 @@ fn escape_line_breaks(text: &str) -> String {
 }
 
 fn csv_table(records: &[Record]) -> Result<Table> {
-    let mut table = Table::new(CSV_FIELDS.split(' ').map(str::to_uppercase));
+    let mut table = Table::new(CSV_FIELD_NAMES.split(' ').map(str::to_uppercase));
     for record in records {
         let object = serde_json::to_value(record)?;
-        let cell = |name: &str| match &object[name] {
+        let format_cell = |name: &str| match &object[name] {
             Value::Null => String::new(),
             Value::String(text) => escape_line_breaks(text),
             Value::Array(_) => escape_line_breaks(&record.keys.join(" ")),
             other => other.to_string(),
         };
-        table.add_row(CSV_FIELDS.split(' ').map(cell));
+        table.add_row(CSV_FIELD_NAMES.split(' ').map(format_cell));
     }
     Ok(table)
 }
@@ -195,7 +195,8 @@ fn caller_text(record: &Record) -> String {
     if record.credential.is_empty() { name.clone() } else { format!("{name} ({})", record.credential) }
 }
 
-/// Servers of release 0.1.0 send no description.
+/// Returns the record's description. Falls back to its action or verb, because servers of release 0.1.0 send no
+/// description.
 fn action_text(record: &Record) -> &str {
     [&record.description, &record.action].into_iter().find(|text| !text.is_empty()).unwrap_or(&record.verb)
 }

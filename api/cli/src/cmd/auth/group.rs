@@ -1,4 +1,4 @@
-//! `basalt auth group`.
+//! `basalt auth group`: manages groups, which grant permissions to their identities.
 
 use anyhow::{Result, ensure};
 use basalt_client::{Method, Path};
@@ -73,25 +73,29 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let project = context.explicit_project();
             ensure!(role.is_some() || project.is_none(), "--project needs --role, such as `--role operator`");
             let permission = role.map(|role| Permission::new(project, &role));
-            let granted = permission.as_ref().map_or_else(|| "no role".to_owned(), describe);
+            let role_text = permission.as_ref().map_or_else(|| "no role".to_owned(), describe);
             let group = Group { name, description, permissions: permission.into_iter().collect(), ..Group::default() };
             client.apply(Method::POST, groups_path(), Some(&group)).await?;
-            context.report(format!("Created group {}, with {granted}", group.name))
+            context.report(format!("Created group {}, with {role_text}", group.name))
         }
         Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
         Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,
         Command::Rename(rename) => rename.run(&client, path).await,
         Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Permission(Change::Add(Grant { group, permission })) => {
-            let added = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
-            Ok(client.apply(Method::PATCH, path(&group), Some(&added)).await?)
+            let patch = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
+            Ok(client.apply(Method::PATCH, path(&group), Some(&patch)).await?)
         }
         Command::Permission(Change::Remove(Grant { group, permission })) => {
-            let removed = parse(context, &permission)?;
-            let mut current = client.get_tagged::<GroupPut>(path(&group)).await?;
-            ensure!(current.value.permissions.contains(&removed), "group {group} does not have {}", describe(&removed));
-            current.value.permissions.retain(|permission| *permission != removed);
-            Ok(client.replace(path(&group), &current.value, current.etag.as_deref()).await?)
+            let removed_permission = parse(context, &permission)?;
+            let mut tagged_group = client.get_tagged::<GroupPut>(path(&group)).await?;
+            ensure!(
+                tagged_group.value.permissions.contains(&removed_permission),
+                "group {group} does not have {}",
+                describe(&removed_permission)
+            );
+            tagged_group.value.permissions.retain(|permission| *permission != removed_permission);
+            Ok(client.replace(path(&group), &tagged_group.value, tagged_group.etag.as_deref()).await?)
         }
     }
 }
@@ -104,8 +108,8 @@ fn table(groups: &[Group]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "PERMISSIONS", "IDENTITIES"]);
     for group in groups {
         let permissions: Vec<String> = group.permissions.iter().map(describe).collect();
-        let members = group.identities.values().map(Vec::len).sum::<usize>().to_string();
-        table.add_row([&group.name, &group.description, &permissions.join("\n"), &members]);
+        let identity_count = group.identities.values().map(Vec::len).sum::<usize>().to_string();
+        table.add_row([&group.name, &group.description, &permissions.join("\n"), &identity_count]);
     }
     table
 }

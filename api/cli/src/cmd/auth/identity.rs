@@ -1,4 +1,4 @@
-//! `basalt auth identity`.
+//! `basalt auth identity`: manages the identities that may use the API, and their groups.
 
 use std::path::PathBuf;
 
@@ -49,14 +49,14 @@ pub(crate) enum Change {
     /// Add an identity to a group
     Add {
         #[command(flatten)]
-        named: IdentityArgs,
+        identity: IdentityArgs,
         group: String,
     },
     /// Remove an identity from a group
     #[command(visible_alias = "rm")]
     Remove {
         #[command(flatten)]
-        named: IdentityArgs,
+        identity: IdentityArgs,
         group: String,
     },
 }
@@ -80,26 +80,30 @@ impl IdentityArgs {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let patch = async |named: &IdentityArgs, change: IdentityPut| -> Result<()> {
-        Ok(client.apply(Method::PATCH, named.path()?, Some(&change)).await?)
+    let patch = async |args: &IdentityArgs, change: IdentityPut| -> Result<()> {
+        Ok(client.apply(Method::PATCH, args.path()?, Some(&change)).await?)
     };
     match command {
         Command::List(list) => list.run(&client, Path::of("auth/identities"), table).await,
         Command::Info => object::show::<Current>(&client, Path::of("auth/identities/current")).await,
-        Command::Show(named) => object::show::<Identity>(&client, named.path()?).await,
+        Command::Show(args) => object::show::<Identity>(&client, args.path()?).await,
         Command::Create { identity, file, groups } => create(context, &identity, file, groups).await,
-        Command::Disable(named) => patch(&named, IdentityPut { disabled: Some(true), ..IdentityPut::default() }).await,
-        Command::Enable(named) => patch(&named, IdentityPut { disabled: Some(false), ..IdentityPut::default() }).await,
-        Command::Delete(named) => object::delete(context, named.path()?, &format!("identity {}", named.identity)).await,
-        Command::Group(Change::Add { named, group }) => {
-            patch(&named, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
+        Command::Disable(args) => patch(&args, IdentityPut { disabled: Some(true), ..IdentityPut::default() }).await,
+        Command::Enable(args) => patch(&args, IdentityPut { disabled: Some(false), ..IdentityPut::default() }).await,
+        Command::Delete(args) => object::delete(context, args.path()?, &format!("identity {}", args.identity)).await,
+        Command::Group(Change::Add { identity: args, group }) => {
+            patch(&args, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
         }
-        Command::Group(Change::Remove { named, group }) => {
-            let current = client.get_tagged::<Identity>(named.path()?).await?;
-            ensure!(current.value.groups.contains(&group), "{} is not in group {group}", named.identity);
-            let groups = Some(current.value.groups.into_iter().filter(|other| *other != group).collect());
+        Command::Group(Change::Remove { identity: args, group }) => {
+            let tagged_identity = client.get_tagged::<Identity>(args.path()?).await?;
+            ensure!(tagged_identity.value.groups.contains(&group), "{} is not in group {group}", args.identity);
+            let groups = Some(tagged_identity.value.groups.into_iter().filter(|name| *name != group).collect());
             Ok(client
-                .replace(named.path()?, &IdentityPut { groups, ..IdentityPut::default() }, current.etag.as_deref())
+                .replace(
+                    args.path()?,
+                    &IdentityPut { groups, ..IdentityPut::default() },
+                    tagged_identity.etag.as_deref(),
+                )
                 .await?)
         }
     }
@@ -124,6 +128,7 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
     context.report(format!("Created identity {identity}"))
 }
 
+/// Returns the text of the STATE column. The maker of an API token is the identity that created it.
 pub(super) fn state_text(identity: &Identity) -> &'static str {
     let expiry = identity.expires_at.as_deref().filter(|time| !output::format_date_time(time).is_empty());
     let expiry = expiry.and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());

@@ -1,4 +1,4 @@
-//! `basalt auth login`.
+//! `basalt auth login`: lists and ends login sessions.
 
 use anyhow::Result;
 use basalt_client::{Method, Path};
@@ -26,13 +26,13 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let logins = Path::of("auth/logins");
+    let logins_path = Path::of("auth/logins");
     match command {
         Command::List { all, list } => {
-            list.run(&client, logins.with_optional_query("all", all.then_some("true")), table).await
+            list.run(&client, logins_path.with_optional_query("all", all.then_some("true")), table).await
         }
         Command::End { id } => {
-            client.apply(Method::DELETE, logins.segment(&id), None::<&()>).await?;
+            client.apply(Method::DELETE, logins_path.segment(&id), None::<&()>).await?;
             context.report(format!("Ended login {id}"))
         }
     }

@@ -1,4 +1,4 @@
-//! `basalt auth permission`, and permissions as arguments.
+//! `basalt auth permission`, and the parsing and formatting of permissions.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;
@@ -21,10 +21,11 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, Command::List { output }: Command) -> Result<()> {
     let client = context.client()?.in_project(context.explicit_project());
-    let all: Vec<PermissionInfo> = client.get(Path::of("auth/permissions").with_query("recursion", "1")).await?;
-    output.print_list(&all, || {
+    let permissions: Vec<PermissionInfo> =
+        client.get(Path::of("auth/permissions").with_query("recursion", "1")).await?;
+    output.print_list(&permissions, || {
         let mut table = Table::new(["ON", "ROLE", "GROUPS"]);
-        for PermissionInfo { permission, groups } in &all {
+        for PermissionInfo { permission, groups } in &permissions {
             table.add_row([scope_text(permission), permission.entitlement.clone(), groups.join("\n")]);
         }
         table

@@ -1,4 +1,4 @@
-//! `basalt auth identity-provider-group`.
+//! `basalt auth identity-provider-group`: maps groups of the OpenID Connect provider to the cluster's groups.
 
 use anyhow::{Result, ensure};
 use basalt_client::{Method, Path};
@@ -64,14 +64,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             object::delete(context, path(&name), &format!("identity provider group {name}")).await
         }
         Command::Group(Change::Add { name, group }) => {
-            let added = ProviderGroup { groups: vec![group], ..ProviderGroup::default() };
-            Ok(client.apply(Method::PATCH, path(&name), Some(&added)).await?)
+            let patch = ProviderGroup { groups: vec![group], ..ProviderGroup::default() };
+            Ok(client.apply(Method::PATCH, path(&name), Some(&patch)).await?)
         }
         Command::Group(Change::Remove { name, group }) => {
-            let mut current = client.get_tagged::<ProviderGroup>(path(&name)).await?;
-            ensure!(current.value.groups.contains(&group), "{name} is not mapped to group {group}");
-            current.value.groups.retain(|other| *other != group);
-            Ok(client.replace(path(&name), &current.value, current.etag.as_deref()).await?)
+            let mut tagged_mapping = client.get_tagged::<ProviderGroup>(path(&name)).await?;
+            ensure!(tagged_mapping.value.groups.contains(&group), "{name} is not mapped to group {group}");
+            tagged_mapping.value.groups.retain(|mapped_group| *mapped_group != group);
+            Ok(client.replace(path(&name), &tagged_mapping.value, tagged_mapping.etag.as_deref()).await?)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `basalt auth token`.
+//! `basalt auth token`: manages API tokens.
 
 use anyhow::Result;
 use basalt_client::Path;
@@ -58,10 +58,10 @@ fn table(tokens: &[Identity]) -> Table {
     let mut table = Table::new(["NAME", "GROUPS", "SUBNETS", "EXPIRES AT", "MADE BY", "STATE"]);
     for token in tokens {
         let state = super::identity::state_text(token).to_owned();
-        let Identity { name, groups, subnets, expires_at, maker, .. } = token.clone();
+        let Identity { name, groups, subnets, expires_at, maker: creator, .. } = token.clone();
         let subnets = subnets.unwrap_or_default().join("\n");
         let expiry = expiry_text(&expires_at.unwrap_or_default());
-        table.add_row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default(), state]);
+        table.add_row([name, groups.join("\n"), subnets, expiry, creator.unwrap_or_default(), state]);
     }
     table
 }

@@ -1,4 +1,4 @@
-//! `basalt auth user`.
+//! `basalt auth user`: manages local users, their passwords and their second factor (TOTP).
 
 use anyhow::{Context as _, Result, ensure};
 use basalt_client::{Method, Path};
@@ -55,11 +55,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::EnableTotp => {
             let mut request = TotpPost { password: read_secret("Password")?, ..TotpPost::default() };
-            let offered: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
+            let secret_response: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
             (request.totp_secret, request.code) =
-                enrol_totp(offered.totp.context("the server has offered no secret")?)?;
-            let enrolled: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
-            print_recovery_codes(&enrolled.recovery_codes)
+                enrol_totp(secret_response.totp.context("the server has offered no secret")?)?;
+            let enrolment_response: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
+            print_recovery_codes(&enrolment_response.recovery_codes)
         }
         Command::DisableTotp => {
             let password = read_secret("Password")?;
