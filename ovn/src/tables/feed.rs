@@ -70,7 +70,7 @@ struct Column {
     name: Name,
     default: Datum,
     /// Whether the column holds at most one value.
-    single: bool,
+    is_single: bool,
 }
 
 /// The request for one table: `{"columns": [..], "where": [..]}`
@@ -249,7 +249,7 @@ fn modify(row: &mut Row, columns: &[Column], differences: Row) {
     for (name, difference) in differences {
         let Ok(index) = columns.binary_search_by(|c| c.name.cmp(&name)) else { continue };
         if let (Some(column), Some(value)) = (columns.get(index), row.get_mut(&name)) {
-            value.apply_difference(difference, column.single);
+            value.apply_difference(difference, column.is_single);
         }
     }
 }
