@@ -1,12 +1,12 @@
 //! Traces a packet: runs `ovn-trace`, and translates its output to plain steps.
 //!
 //! ```text
-//!  port, addresses, protocol --argv--> ovn-trace --detailed --> text --read--> steps, and the end
-//!                                 rules of ours by match and priority --'
+//!  port, addresses, protocol --argv--> ovn-trace --detailed --> text --read--> steps, and the outcome
+//!                           Basalt's ACL rules, by match and priority --'
 //! ```
 //! The program simulates the current logical flows of the southbound database; no packet is sent. It traces the first
-//! packet of a connection. The same text always gives the same steps. Output that is not recognised is not in the
-//! steps, only in the raw text.
+//! packet of a connection. The same text always gives the same steps. Output that is not recognised appears only in the
+//! raw text, not in the steps.
 
 mod names;
 pub mod packet;
@@ -49,15 +49,15 @@ pub struct Packet {
     /// The destination hardware address that the guest would use.
     pub next_hop_mac: Mac,
     pub from: IpAddr,
-    /// Of the same family.
+    /// The destination, of the same address family as `from`.
     pub to: IpAddr,
     pub payload: Payload,
 }
 
-/// What finally happens to a packet.
+/// What finally happens to the packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PacketOutcome {
-    /// An interface receives it.
+    /// The interface with this logical port receives the packet.
     Delivered { port: String },
     /// It leaves through the uplink with this `localnet` port.
     LeftThroughUplink { port: String },
@@ -89,18 +89,20 @@ pub struct PacketPath {
 
 /// The arguments of `ovn-trace` for a packet, except for those that select the database.
 pub fn arguments(packet: &Packet) -> Vec<String> {
-    let Packet { port, mac, next_hop_mac: next, from, to, .. } = packet;
+    let Packet { port, mac, next_hop_mac, from, to, .. } = packet;
     let (family, icmp) = if from.is_ipv4() { ("ip4", "icmp4.type == 8") } else { ("ip6", "icmp6.type == 128") };
     let payload = match packet.payload {
         Payload::Echo => icmp.to_owned(),
         // The first packet of a connection: SYN.
-        Payload::Tcp(to) => format!("tcp.src == {SOURCE_PORT} && tcp.dst == {to} && tcp.flags == 2"),
-        Payload::Udp(to) => format!("udp.src == {SOURCE_PORT} && udp.dst == {to}"),
+        Payload::Tcp(destination_port) => {
+            format!("tcp.src == {SOURCE_PORT} && tcp.dst == {destination_port} && tcp.flags == 2")
+        }
+        Payload::Udp(destination_port) => format!("udp.src == {SOURCE_PORT} && udp.dst == {destination_port}"),
     };
     let flow = format!(
-        "inport == \"{port}\" && eth.src == {mac} && eth.dst == {next} && {family}.src == {from} && {family}.dst == {to} \
-         && ip.ttl == 64 && {payload}"
+        "inport == \"{port}\" && eth.src == {mac} && eth.dst == {next_hop_mac} && {family}.src == {from} \
+        && {family}.dst == {to} && ip.ttl == 64 && {payload}"
     );
-    let new = std::iter::repeat_n("--ct=new".to_owned(), CONNTRACK_PASSES);
-    std::iter::once("--detailed".to_owned()).chain(new).chain([packet.switch.clone(), flow]).collect()
+    let conntrack_options = std::iter::repeat_n("--ct=new".to_owned(), CONNTRACK_PASSES);
+    std::iter::once("--detailed".to_owned()).chain(conntrack_options).chain([packet.switch.clone(), flow]).collect()
 }

@@ -1,5 +1,5 @@
-//! The Open vSwitch of this host (database `Open_vSwitch`): its identity in OVN, its bridges, and the ports of our
-//! instances.
+//! The Open vSwitch of this host (database `Open_vSwitch`): its identity in OVN, its bridges, and the ports of Basalt's
+//! instances ("our ports").
 //!
 //! ```text
 //! bind_port --one transaction--> Interface{iface-id} + Port + Bridge.ports --> ovs-vswitchd attaches the device
@@ -11,8 +11,8 @@
 //! A device, and a logical port, is bound only once: binding it elsewhere removes the old binding in the same
 //! transaction.
 //!
-//! On failure either nothing was written, or the next call finds what was. Waits end at their deadline, with the state
-//! that the switch reports.
+//! After a failure, either nothing was written, or the next call sees what was written. A wait that reaches its
+//! deadline returns the state that the switch reports.
 
 mod error;
 mod plan;
@@ -36,13 +36,14 @@ pub use plan::ports;
 
 /// The key in `external_ids` that marks our ports; its value is the logical port's name.
 pub const PORT_TAG: &str = "basalt_port";
+/// The monitored tables, each with its columns.
 const TABLES: &[(&str, &[&str])] = &[
     ("Open_vSwitch", &["bridges", "external_ids", "ovs_version", "next_cfg", "cur_cfg"]),
     ("Bridge", &["name", "datapath_type", "ports", "fail_mode"]),
     ("Port", &["name", "interfaces"]),
     ("Interface", &["name", "external_ids", "ofport", "error", "admin_state"]),
 ];
-/// How often a change is attempted when others write at the same time.
+/// How often a change is attempted when other clients write at the same time.
 const MAX_ATTEMPTS: usize = 4;
 /// How long loading the tables may take.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,7 +88,7 @@ pub enum Datapath {
 /// One of our ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BoundPort {
-    /// The bridge that it is on; `None` if somebody removed it.
+    /// The bridge that the port is on; `None` if another client removed the port from its bridge.
     pub bridge: Option<String>,
     /// The network device.
     pub interface: String,
@@ -95,7 +96,7 @@ pub struct BoundPort {
     pub iface_id: String,
     /// The port number on the bridge; `None` until the switch has attached the device.
     pub ofport: Option<i64>,
-    /// Why the switch could not attach it.
+    /// Why the switch could not attach the device.
     pub error: Option<String>,
     /// Whether the device is administratively down.
     pub is_down: bool,
@@ -106,7 +107,7 @@ pub struct BoundPort {
 impl Datapath {
     fn as_str(self) -> &'static str {
         match self {
-            // In the schema an empty value means this too, and tools write either.
+            // In the schema, an empty value also means `system`, and tools write either.
             Datapath::System => "system",
             Datapath::Netdev => "netdev",
         }
@@ -116,8 +117,9 @@ impl Datapath {
 impl Switch {
     /// The options for a session with the switch's database.
     pub fn options() -> SessionOptions {
-        let needs = TABLES.iter().map(|(t, columns)| ((*t).into(), columns.iter().map(|c| Name::from(*c)).collect()));
-        SessionOptions { required_columns: needs.collect(), ..SessionOptions::new("Open_vSwitch") }
+        let required_columns =
+            TABLES.iter().map(|(t, columns)| ((*t).into(), columns.iter().map(|c| Name::from(*c)).collect()));
+        SessionOptions { required_columns: required_columns.collect(), ..SessionOptions::new("Open_vSwitch") }
     }
 
     /// Connects in the background. The remote is usually `unix:/run/openvswitch/db.sock`.
@@ -149,14 +151,14 @@ impl Switch {
         plan::facts(&tables).ok_or(Error::Uninitialised)
     }
 
-    /// Our ports, including leftovers.
+    /// Our ports, including those of instances that are gone.
     pub async fn ports(&self) -> Result<Vec<BoundPort>, Error> {
         Ok(ports(&*self.tables("list its ports").await?))
     }
 
     /// Sets keys in the host's `external_ids`, and removes those without a value; other keys stay.
-    pub async fn set_external_ids(&self, wanted: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
-        self.plan_and_write("set its external ids", |tables| plan::set_external(tables, wanted)).await.map(drop)
+    pub async fn set_external_ids(&self, values: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
+        self.plan_and_write("set its external ids", |tables| plan::set_external(tables, values)).await.map(drop)
     }
 
     /// Maps an uplink to a bridge, or removes its mapping; other mappings stay.
@@ -177,11 +179,13 @@ impl Switch {
     /// # Errors
     /// The switch cannot be reached, refuses, or does not apply the change before the deadline.
     pub async fn ensure_bridge(&self, name: &str, datapath: Datapath, deadline: Duration) -> Result<(), Error> {
-        let until = Instant::now() + deadline;
-        let doing = "ensure a bridge";
-        let wrote = self.plan_and_write(doing, |tables| plan::ensure_bridge(tables, name, datapath)).await?;
-        match wrote {
-            Some(number) => self.wait_until_applied(number, until.saturating_duration_since(Instant::now())).await,
+        let expires_at = Instant::now() + deadline;
+        let action = "ensure a bridge";
+        let written_cfg = self.plan_and_write(action, |tables| plan::ensure_bridge(tables, name, datapath)).await?;
+        match written_cfg {
+            Some(cfg_number) => {
+                self.wait_until_applied(cfg_number, expires_at.saturating_duration_since(Instant::now())).await
+            }
             None => Ok(()),
         }
     }
@@ -194,23 +198,24 @@ impl Switch {
     /// Attaches a device to a bridge, as this logical port.
     ///
     /// # Errors
-    /// The switch cannot be reached, refuses, has no such bridge, or somebody else uses the device.
+    /// The switch cannot be reached, refuses, or has no such bridge, or the device is a port that Basalt does not
+    /// manage.
     pub async fn bind_port(&self, bridge: &str, interface: &str, iface_id: &str) -> Result<(), Error> {
-        let bound = plan::Binding { bridge, interface, iface_id };
-        let wrote = self.plan_and_write("bind a port", |tables| plan::bind(tables, &bound)).await?;
-        if wrote.is_some() {
+        let binding = plan::Binding { bridge, interface, iface_id };
+        let written_cfg = self.plan_and_write("bind a port", |tables| plan::bind(tables, &binding)).await?;
+        if written_cfg.is_some() {
             info!(bridge, interface, iface_id, "port bound");
         }
         Ok(())
     }
 
-    /// Detaches a device of ours from its bridge; succeeds if it is not attached.
+    /// Detaches a device from its bridge; succeeds if it is not attached.
     ///
     /// # Errors
-    /// The switch cannot be reached, refuses, or somebody else uses the device.
+    /// The switch cannot be reached or refuses, or the device is a port that Basalt does not manage.
     pub async fn unbind_port(&self, interface: &str) -> Result<(), Error> {
-        let wrote = self.plan_and_write("unbind a port", |tables| plan::unbind(tables, interface)).await?;
-        if wrote.is_some() {
+        let written_cfg = self.plan_and_write("unbind a port", |tables| plan::unbind(tables, interface)).await?;
+        if written_cfg.is_some() {
             info!(interface, "port unbound");
         }
         Ok(())
@@ -220,19 +225,23 @@ impl Switch {
     ///
     /// # Errors
     /// The port is not up before the deadline, for example because the switch cannot attach the device;
-    /// [`Error::NotUp`] indicates how far it got.
+    /// [`Error::NotUp`] describes the state that the port has reached.
     pub async fn wait_until_port_up(&self, iface_id: &str, deadline: Duration) -> Result<(), Error> {
-        let mut seen = None;
-        let mut watch = self.watch();
-        let found = watch.wait_for(deadline, |tables| {
+        let mut last_port_state = None;
+        let mut monitor = self.watch();
+        let wait = monitor.wait_for(deadline, |tables| {
             let port = plan::ports_of(tables, iface_id).into_iter().next();
-            let up = port.as_ref().is_some_and(|p| p.installed && p.error.is_none());
-            seen = port;
-            up.then_some(())
+            let is_up = port.as_ref().is_some_and(|p| p.installed && p.error.is_none());
+            last_port_state = port;
+            is_up.then_some(())
         });
-        match found.await.map_err(|source| Error::Session { doing: "wait for a port", source })? {
+        match wait.await.map_err(|source| Error::Session { doing: "wait for a port", source })? {
             Some(()) => Ok(()),
-            None => Err(Error::NotUp { iface_id: iface_id.to_owned(), deadline, why: plan::why_not_up(seen.as_ref()) }),
+            None => Err(Error::NotUp {
+                iface_id: iface_id.to_owned(),
+                deadline,
+                why: plan::why_not_up(last_port_state.as_ref()),
+            }),
         }
     }
 
@@ -241,65 +250,66 @@ impl Switch {
     /// # Errors
     /// The switch cannot be reached, or does not confirm before the deadline.
     pub async fn probe(&self, deadline: Duration) -> Result<(), Error> {
-        let nothing = |_: &Tables| Ok(vec![Operation::select("Open_vSwitch", Vec::new(), &["cur_cfg"])]);
-        let number = self.plan_and_write("probe it", nothing).await?;
-        self.wait_until_applied(number.unwrap_or_default(), deadline).await
+        let plan_read_only = |_: &Tables| Ok(vec![Operation::select("Open_vSwitch", Vec::new(), &["cur_cfg"])]);
+        let cfg_number = self.plan_and_write("probe it", plan_read_only).await?;
+        self.wait_until_applied(cfg_number.unwrap_or_default(), deadline).await
     }
 
-    async fn tables(&self, doing: &'static str) -> Result<Arc<Tables>, Error> {
-        self.watch().wait_until_loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing, source })
+    async fn tables(&self, action: &'static str) -> Result<Arc<Tables>, Error> {
+        self.watch().wait_until_loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing: action, source })
     }
 
-    /// Plans a change from the current tables and writes it; retried if the tables were out of date. Returns the number
-    /// of the configuration that includes it, or `None` if there was nothing to write.
+    /// Plans a change from the current tables and writes it; retries if the tables were out of date. Returns the number
+    /// of the configuration (`next_cfg`) that includes the change, or `None` if there was nothing to write. `action`
+    /// describes the change in error messages.
     async fn plan_and_write(
         &self,
-        doing: &'static str,
+        action: &'static str,
         plan: impl Fn(&Tables) -> Result<Vec<Operation>, Error>,
     ) -> Result<Option<i64>, Error> {
         let mut attempts = 0;
         loop {
-            let tables = self.tables(doing).await?;
+            let tables = self.tables(action).await?;
             let mut operations = plan(&tables)?;
             if operations.is_empty() {
                 return Ok(None);
             }
-            let number = operations.len() + 1;
+            let select_index = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
             attempts += 1;
             match self.session.transact_on_link(tables.epoch(), operations).await {
-                Ok(results) => return Ok(Some(next_cfg_of(&results, number))),
-                // The update with the other change arrives before this refusal, so the tables are current.
+                Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
+                // The update with the other client's change arrives before this refusal, so the tables are current.
                 Err(error) if attempts < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
-                    debug!(doing, %error, "conflicting change; retrying");
+                    debug!(doing = action, %error, "conflicting change; retrying");
                 }
-                // The link that the tables came from is gone; wait for those of the next one.
+                // The connection that the tables came from is lost; wait for the tables of the next connection.
                 Err(error @ SessionError::NotSent { .. }) if attempts < MAX_ATTEMPTS => {
-                    let connected = self.session.wait_until_connected(LOAD_TIMEOUT).await;
-                    connected.map_err(|_| Error::Session { doing, source: error })?;
-                    self.wait_for_reload(doing, tables.epoch()).await?;
+                    let connection = self.session.wait_until_connected(LOAD_TIMEOUT).await;
+                    connection.map_err(|_| Error::Session { doing: action, source: error })?;
+                    self.wait_for_reload(action, tables.epoch()).await?;
                 }
-                Err(source) => return Err(Error::Session { doing, source }),
+                Err(source) => return Err(Error::Session { doing: action, source }),
             }
         }
     }
 
-    /// Waits for tables from a later link.
-    async fn wait_for_reload(&self, doing: &'static str, epoch: u64) -> Result<(), Error> {
-        let mut watch = self.watch();
-        let found = watch.wait_for(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
-        found.map(drop).map_err(|source| Error::Session { doing, source })
+    /// Waits for tables from a connection whose number is higher than `epoch`.
+    async fn wait_for_reload(&self, action: &'static str, epoch: u64) -> Result<(), Error> {
+        let mut monitor = self.watch();
+        let result = monitor.wait_for(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
+        result.map(drop).map_err(|source| Error::Session { doing: action, source })
     }
 
     /// Waits until the daemon has applied a configuration.
-    async fn wait_until_applied(&self, number: i64, deadline: Duration) -> Result<(), Error> {
-        let mut watch = self.watch();
-        let found = watch.wait_for(deadline, |tables| {
+    async fn wait_until_applied(&self, cfg_number: i64, deadline: Duration) -> Result<(), Error> {
+        let mut monitor = self.watch();
+        let wait = monitor.wait_for(deadline, |tables| {
             let root = tables.table("Open_vSwitch").values().next()?;
-            let done = root.get("cur_cfg").and_then(Datum::as_integer)?;
-            (done >= number).then_some(())
+            let applied_cfg = root.get("cur_cfg").and_then(Datum::as_integer)?;
+            (applied_cfg >= cfg_number).then_some(())
         });
-        match found.await.map_err(|source| Error::Session { doing: "wait for the switch", source })? {
+        match wait.await.map_err(|source| Error::Session { doing: "wait for the switch", source })? {
             Some(()) => Ok(()),
             None => Err(Error::NotApplied { deadline }),
         }
@@ -307,13 +317,13 @@ impl Switch {
 }
 
 /// `next_cfg` as read at the end of the transaction.
-fn next_cfg_of(results: &[OpResult], at: usize) -> i64 {
-    let rows = results.get(at).map_or(&[][..], OpResult::rows);
+fn next_cfg_of(results: &[OpResult], select_index: usize) -> i64 {
+    let rows = results.get(select_index).map_or(&[][..], OpResult::rows);
     rows.first().and_then(|row| row.get("next_cfg")).and_then(Datum::as_integer).unwrap_or_default()
 }
 
 /// The first row with this name; in tables with unique names there is at most one.
 fn find_by_name<'a>(table: &'a Table, name: &str) -> Option<(uuid::Uuid, &'a crate::ovsdb::value::Row)> {
-    let is = |row: &crate::ovsdb::value::Row| row.get("name").and_then(Datum::as_str) == Some(name);
-    table.iter().find(|(_, row)| is(row)).map(|(id, row)| (*id, row.as_ref()))
+    let has_name = |row: &crate::ovsdb::value::Row| row.get("name").and_then(Datum::as_str) == Some(name);
+    table.iter().find(|(_, row)| has_name(row)).map(|(id, row)| (*id, row.as_ref()))
 }

@@ -1,4 +1,4 @@
-//! Framing: a stream of JSON texts without separators (RFC 7047, section 4).
+//! Framing of the OVSDB protocol: a stream of JSON texts without separators (RFC 7047, section 4).
 //!
 //! ```text
 //! bytes --read_into--> buffer --scan once, resumable--> whole objects --parse--> Message
@@ -44,7 +44,7 @@ pub struct Decoder {
     /// The position up to which the buffer has been scanned.
     scan_position: usize,
     depth: usize,
-    string: StringState,
+    string_state: StringState,
 }
 
 /// Whether the scan is inside a string.
@@ -58,7 +58,7 @@ enum StringState {
 impl Decoder {
     /// A decoder for messages of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Decoder { buffer: BytesMut::new(), limit, scan_position: 0, depth: 0, string: StringState::Outside }
+        Decoder { buffer: BytesMut::new(), limit, scan_position: 0, depth: 0, string_state: StringState::Outside }
     }
 
     /// The buffer to read more bytes into.
@@ -75,8 +75,8 @@ impl Decoder {
     /// The text of the next complete object; `None` if more has to be read.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.depth == 0 {
-            let blank = self.buffer.iter().take_while(|b| b.is_ascii_whitespace()).count();
-            bytes::Buf::advance(&mut self.buffer, blank);
+            let whitespace_length = self.buffer.iter().take_while(|b| b.is_ascii_whitespace()).count();
+            bytes::Buf::advance(&mut self.buffer, whitespace_length);
             match self.buffer.first() {
                 None => return Ok(None),
                 Some(b'{') => {}
@@ -101,13 +101,13 @@ impl Decoder {
 
     /// Continues to the end of the object, or of the buffer.
     fn scan(&mut self) {
-        // Local variables, because this loop runs for each byte received.
+        // The state is kept in local variables for speed, because this loop runs for each byte received.
         let mut depth = self.depth;
-        let mut string = self.string;
-        let mut at = self.scan_position;
-        for byte in &self.buffer[at..] {
-            at += 1;
-            match (string, byte) {
+        let mut string_state = self.string_state;
+        let mut position = self.scan_position;
+        for byte in &self.buffer[position..] {
+            position += 1;
+            match (string_state, byte) {
                 (StringState::Outside, b'{' | b'[') => depth += 1,
                 (StringState::Outside, b'}' | b']') => {
                     depth -= 1;
@@ -115,15 +115,15 @@ impl Decoder {
                         break;
                     }
                 }
-                (StringState::Outside, b'"') | (StringState::AfterBackslash, _) => string = StringState::Inside,
-                (StringState::Inside, b'"') => string = StringState::Outside,
-                (StringState::Inside, b'\\') => string = StringState::AfterBackslash,
+                (StringState::Outside, b'"') | (StringState::AfterBackslash, _) => string_state = StringState::Inside,
+                (StringState::Inside, b'"') => string_state = StringState::Outside,
+                (StringState::Inside, b'\\') => string_state = StringState::AfterBackslash,
                 (StringState::Outside | StringState::Inside, _) => {}
             }
         }
         self.depth = depth;
-        self.string = string;
-        self.scan_position = at;
+        self.string_state = string_state;
+        self.scan_position = position;
     }
 
     /// The number of buffered bytes.
@@ -171,22 +171,24 @@ impl Message {
     /// Parses a frame.
     pub fn parse(frame: &Bytes) -> Result<Self, WireError> {
         let envelope: Envelope<'_> = serde_json::from_slice(frame).map_err(|e| WireError::Malformed(e.to_string()))?;
-        let part = |raw: Option<&RawValue>| match raw {
-            Some(raw) => frame.slice_ref(raw.get().as_bytes()),
+        let slice_of_frame = |raw_value: Option<&RawValue>| match raw_value {
+            Some(raw_value) => frame.slice_ref(raw_value.get().as_bytes()),
             None => Bytes::from_static(b"null"),
         };
         match (envelope.method, envelope.id) {
             (Some(method), None) => {
-                Ok(Message::Notification { method: method.into_owned(), params: part(envelope.params) })
+                Ok(Message::Notification { method: method.into_owned(), params: slice_of_frame(envelope.params) })
             }
-            (Some(method), id) => {
-                Ok(Message::Request { id: part(id), method: method.into_owned(), params: part(envelope.params) })
-            }
+            (Some(method), id) => Ok(Message::Request {
+                id: slice_of_frame(id),
+                method: method.into_owned(),
+                params: slice_of_frame(envelope.params),
+            }),
             (None, Some(id)) => {
                 let id = id.get().parse().map_err(|_| WireError::Malformed(format!("unexpected request id {id}")))?;
                 let outcome = match envelope.error {
-                    None => Ok(part(envelope.result)),
-                    error => Err(part(error)),
+                    None => Ok(slice_of_frame(envelope.result)),
+                    error => Err(slice_of_frame(error)),
                 };
                 Ok(Message::Reply { id, outcome })
             }

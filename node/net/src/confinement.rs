@@ -1,4 +1,5 @@
-//! The desired confinement of the guests of restricted projects on the bridges of this host.
+//! The desired confinement of the guests of restricted projects ("confined guests") on the bridges of this host: the
+//! destinations that these guests may reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,13 +17,14 @@ pub struct Policy {
     pub bridges: BTreeMap<IfName, Bridge>,
     /// An unchanged group keeps its `Arc` from one policy to the next, so that it is compared by pointer.
     pub groups: BTreeMap<GroupId, Arc<Group>>,
-    /// Interfaces of guests that are known not to be confined. Any other interface keeps its rules while it is on a
-    /// bridge: its guest may still be running.
+    /// Interfaces of guests that are known not to be confined. Any other interface keeps its firewall rules while it is
+    /// on a bridge, because its guest may still be running.
     pub unconfined_interfaces: BTreeSet<IfName>,
-    /// The subnets that are not the internet. Those of this host's own interfaces are added.
+    /// The subnets that do not count as the internet. The subnets of this host's own interfaces are protected too.
     pub protected_subnets: Vec<IpNet>,
-    /// `HOST:PORT` of the TCP listeners that trust members. No guest of any project reaches them.
+    /// `HOST:PORT` of the TCP listeners that trust members. No guest of any project may reach them.
     pub cluster_endpoints: BTreeSet<String>,
+    /// The ports that members publish, which confined guests may reach.
     pub services: Vec<Service>,
     /// A TCP port that confined guests may reach on every address of this host.
     pub web_port: Option<u16>,
@@ -31,9 +33,9 @@ pub struct Policy {
 /// A managed bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bridge {
-    /// Whether there are machines on it that the cluster does not manage, as on a LAN.
+    /// Whether the bridge has machines that the cluster does not manage, as on a LAN.
     pub has_other_machines: bool,
-    /// The name servers that it announces instead of its own.
+    /// The name servers that the bridge announces instead of its own.
     pub name_servers: Vec<IpAddr>,
     pub domain: Option<DnsName>,
 }
@@ -53,16 +55,16 @@ pub type ResolverPorts = BTreeMap<GroupId, u16>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
     pub ports: Vec<Port>,
-    /// Interfaces on the same bridge, of any host.
+    /// The interfaces on the same bridge, of any host, that the group may reach.
     pub peers: BTreeSet<HwAddr>,
-    /// Addresses of guests on any bridge.
+    /// The addresses of guests, on any bridge, that the group may reach.
     pub addresses: BTreeSet<IpAddr>,
     pub subnets: Vec<IpNet>,
     /// The interfaces whose DNS queries the group's resolver answers.
     pub dns_clients: BTreeSet<HwAddr>,
     /// The only instance names that the group's resolver knows, below the bridge's domain.
     pub names: Vec<(DnsName, IpAddr)>,
-    /// Whether one of the `clients` may be running.
+    /// Whether the guest of one of the `dns_clients` may be running.
     pub is_active: bool,
 }
 
@@ -87,7 +89,7 @@ pub struct Sources {
 /// How much of the host is compared with the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckScope {
-    /// The host is assumed to be as it was left. The cost follows the size of the change.
+    /// The host is assumed to be as the last pass left it, so the cost is proportional to the size of the change.
     Changes,
     /// The host's addresses, bridges and resolvers are inspected.
     Everything,

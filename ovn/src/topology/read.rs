@@ -1,4 +1,5 @@
-//! Reads logical networks from the replicated state.
+//! Reads logical networks from the replicated state into `Facts`, the input from which the northbound rows are
+//! generated.
 
 mod objects;
 mod tenants;
@@ -22,26 +23,26 @@ const LEASE_SECONDS: u32 = 3600;
 /// network assigns.
 pub fn read(state: &ClusterState) -> Facts {
     let chassis = gateway_chassis(state);
-    let logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
+    let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
     let mut networks: BTreeMap<u32, Network> =
-        state.networks.values().filter(logical).map(|n| (n.number, network(state, n, &chassis))).collect();
-    let mut owners = tenants::ProjectsByPort::new();
+        state.networks.values().filter(is_logical).map(|n| (n.number, network(state, n, &chassis))).collect();
+    let mut projects_by_port = tenants::ProjectsByPort::new();
     for port in port::all_logical_ports(state) {
         if let Some(net) = networks.get_mut(&port.network.number)
             && let Some(interface) = read_port(state, &port)
         {
-            owners.insert(interface.key.clone(), &port.instance.project);
+            projects_by_port.insert(interface.key.clone(), &port.instance.project);
             net.ports.push(interface);
         }
     }
-    let logical = state.networks.values().filter(logical);
-    let peers: Vec<_> = logical.map(|n| (n.number, objects::peers(state, n, &networks))).collect();
+    let logical_networks = state.networks.values().filter(is_logical);
+    let peers: Vec<_> = logical_networks.map(|n| (n.number, objects::peers(state, n, &networks))).collect();
     for (number, peers) in peers {
         if let Some(net) = networks.get_mut(&number) {
             net.peers = peers;
         }
     }
-    for (number, confinement) in tenants::read(state, &networks, &owners) {
+    for (number, confinement) in tenants::read(state, &networks, &projects_by_port) {
         if let Some(net) = networks.get_mut(&number) {
             net.confinement = confinement;
         }
@@ -52,10 +53,11 @@ pub fn read(state: &ClusterState) -> Facts {
 /// Returns the chassis that can be gateways. Members with the OVN role are preferred, and among them those that are not
 /// evacuated. A preference that no member meets is ignored.
 fn gateway_chassis(state: &ClusterState) -> Vec<String> {
-    let all: Vec<&Member> = state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
-    let with_role = matching_or_all(all, |member| member.roles.contains(&Role::OvnChassis));
-    let active = matching_or_all(with_role, |member| member.duty == Duty::Active);
-    active.into_iter().filter_map(|member| member.announced.chassis.clone()).collect()
+    let chassis_members: Vec<&Member> =
+        state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
+    let members_with_role = matching_or_all(chassis_members, |member| member.roles.contains(&Role::OvnChassis));
+    let active_members = matching_or_all(members_with_role, |member| member.duty == Duty::Active);
+    active_members.into_iter().filter_map(|member| member.announced.chassis.clone()).collect()
 }
 
 /// Chassis through which a network can reach its uplink, the preferred one first; none for an isolated network.
@@ -63,15 +65,15 @@ pub fn gateways(state: &ClusterState, network: &model::Network) -> Vec<String> {
     if network.uplink().is_none() {
         return Vec::new();
     }
-    let mut ranked = gateway_priorities(&model::northbound_prefix(network.number), gateway_chassis(state));
-    ranked.sort_by_key(|(_, priority)| std::cmp::Reverse(*priority));
-    ranked.into_iter().map(|(name, _)| name).collect()
+    let mut priorities = gateway_priorities(&model::northbound_prefix(network.number), gateway_chassis(state));
+    priorities.sort_by_key(|(_, priority)| std::cmp::Reverse(*priority));
+    priorities.into_iter().map(|(name, _)| name).collect()
 }
 
-/// The members that match, or all if none does.
-fn matching_or_all(all: Vec<&Member>, fits: impl Fn(&Member) -> bool) -> Vec<&Member> {
-    let some: Vec<&Member> = all.iter().copied().filter(|member| fits(member)).collect();
-    if some.is_empty() { all } else { some }
+/// The members for which `is_preferred` holds, or all members if there are none.
+fn matching_or_all(members: Vec<&Member>, is_preferred: impl Fn(&Member) -> bool) -> Vec<&Member> {
+    let preferred_members: Vec<&Member> = members.iter().copied().filter(|member| is_preferred(member)).collect();
+    if preferred_members.is_empty() { members } else { preferred_members }
 }
 
 fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -> Network {
@@ -99,30 +101,31 @@ fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -
     }
 }
 
-/// Name servers on an uplink; a bridge of ours serves DNS itself.
+/// The name servers of an uplink. A managed bridge serves DNS on its own addresses.
 fn resolvers(uplink: &model::Network) -> Vec<IpAddr> {
     match uplink.kind {
         NetworkKind::Bridge => {
-            let v4 = uplink.subnet4().map(|net| IpAddr::V4(net.addr()));
-            v4.into_iter().chain(uplink.subnet6().map(|net| IpAddr::V6(net.addr()))).collect()
+            let address4 = uplink.subnet4().map(|net| IpAddr::V4(net.addr()));
+            address4.into_iter().chain(uplink.subnet6().map(|net| IpAddr::V6(net.addr()))).collect()
         }
         NetworkKind::Physical | NetworkKind::Ovn => uplink::DNS_NAMESERVERS.of(&uplink.config).unwrap_or_default(),
     }
 }
 
 fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis: &[String]) -> UplinkConnection {
-    let next4 = uplink.subnet4();
-    let next6 = uplink.subnet6();
-    let at4 = network.router.ipv4.zip(next4);
-    let at6 = network.router.ipv6.zip(next6);
-    let addresses4 = at4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
-    let addresses6 = at6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
-    let snat4 = if network.has_nat(true) { network.subnet4().zip(at4) } else { None };
-    let snat6 = if network.has_nat(false) { network.subnet6().zip(at6) } else { None };
+    let uplink_subnet4 = uplink.subnet4();
+    let uplink_subnet6 = uplink.subnet6();
+    // For each address family: the router's address on the uplink, and the uplink's gateway with its prefix length.
+    let attachment4 = network.router.ipv4.zip(uplink_subnet4);
+    let attachment6 = network.router.ipv6.zip(uplink_subnet6);
+    let addresses4 = attachment4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
+    let addresses6 = attachment6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
+    let snat4 = if network.has_nat(true) { network.subnet4().zip(attachment4) } else { None };
+    let snat6 = if network.has_nat(false) { network.subnet6().zip(attachment6) } else { None };
     let snat4 = snat4.map(|(net, (ip, _))| (IpNet::V4(net.trunc()), IpAddr::V4(ip)));
     let snat6 = snat6.map(|(net, (ip, _))| (IpNet::V6(net.trunc()), IpAddr::V6(ip)));
-    let hop4 = at4.map(|(_, net)| IpAddr::V4(net.addr()));
-    let hop6 = at6.map(|(_, net)| IpAddr::V6(net.addr()));
+    let hop4 = attachment4.map(|(_, net)| IpAddr::V4(net.addr()));
+    let hop6 = attachment6.map(|(_, net)| IpAddr::V6(net.addr()));
     UplinkConnection {
         uplink: uplink.name.to_string(),
         addresses: addresses4.into_iter().chain(addresses6).collect(),
@@ -133,9 +136,9 @@ fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis:
 }
 
 fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
-    let assigned = port.address.filter(|assigned| port.network.has_id(&assigned.network));
-    let ipv4 = assigned.and_then(|assigned| assigned.ipv4);
-    let ipv6 = assigned.and_then(|assigned| assigned.ipv6);
+    let assignment = port.address.filter(|assignment| port.network.has_id(&assignment.network));
+    let ipv4 = assignment.and_then(|assignment| assignment.ipv4);
+    let ipv6 = assignment.and_then(|assignment| assignment.ipv6);
     let lacks_address =
         port.network.subnet4().is_some() && ipv4.is_none() || port.network.subnet6().is_some() && ipv6.is_none();
     if lacks_address {
@@ -158,8 +161,8 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
     })
 }
 
-/// Addresses for which the router answers on the uplink (`ovn.ingress_mode`): those not hidden by NAT, and external
-/// routes.
+/// The addresses for which the router answers ARP and neighbour solicitations on the uplink (`ovn.ingress_mode`): the
+/// interface's addresses that are not hidden by NAT, and its external routes.
 fn proxied_addresses_of(
     state: &ClusterState,
     port: &port::Port<'_>,
@@ -171,19 +174,20 @@ fn proxied_addresses_of(
     if !uplink.is_some_and(listen::uses_l2_proxy) {
         return BTreeSet::new();
     }
-    let visible4 = if network.has_nat(true) { None } else { ipv4.map(IpAddr::V4) };
-    let visible6 = if network.has_nat(false) { None } else { ipv6.map(IpAddr::V6) };
-    let external = port.logical.external_routes.iter().flat_map(listen::proxied_addresses);
-    visible4.into_iter().chain(visible6).chain(external).collect()
+    let unmasked_address4 = if network.has_nat(true) { None } else { ipv4.map(IpAddr::V4) };
+    let unmasked_address6 = if network.has_nat(false) { None } else { ipv6.map(IpAddr::V6) };
+    let external_addresses = port.logical.external_routes.iter().flat_map(listen::proxied_addresses);
+    unmasked_address4.into_iter().chain(unmasked_address6).chain(external_addresses).collect()
 }
 
-/// Returns the chassis where the instance may be connected: its owner and the target of its migration. The target comes
-/// first as soon as the guest is paused for the cutover, so that OVN has switched over when it resumes.
+/// Returns the chassis where the instance may be connected: those of its owner and of the target of its migration. The
+/// target comes first as soon as the guest is paused for the cutover, so that OVN has switched over when the guest
+/// resumes.
 fn allowed_chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let owner = instance.placement.owner().map(|(node, _)| node);
-    let moving = instance.placement.moving();
-    let mut nodes: Vec<_> = owner.into_iter().chain(moving.and_then(|migration| migration.to)).collect();
-    if moving.and_then(Move::stage).is_some_and(LiveStage::is_guest_halted) {
+    let migration = instance.placement.moving();
+    let mut nodes: Vec<_> = owner.into_iter().chain(migration.and_then(|migration| migration.to)).collect();
+    if migration.and_then(Move::stage).is_some_and(LiveStage::is_guest_halted) {
         nodes.reverse();
     }
     nodes.dedup();

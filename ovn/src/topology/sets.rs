@@ -9,15 +9,16 @@ use basalt_model::acl::{ParsedRule, Subject};
 use super::facts::{AccessList, AddressSet, Facts, Network};
 use crate::nb::{Rows, Table};
 
+/// Each address family's name in OVN, and whether it is IPv4.
 const FAMILIES: [(&str, bool); 2] = [("ip4", true), ("ip6", false)];
 
-/// Adds the address sets that a network's lists refer to.
+/// Adds the address sets that a network's access control lists refer to.
 pub(super) fn add<'a>(rows: &mut Rows, facts: &Facts, net: &Network, lists: impl Iterator<Item = &'a AccessList>) {
-    let used: BTreeSet<&SetName> =
+    let used_sets: BTreeSet<&SetName> =
         lists.flat_map(|list| &list.rules).flat_map(|rule| referenced_sets(&rule.terms)).collect();
-    for set in used.into_iter().filter_map(|name| facts.sets.get(&net.name.in_same_project(name.clone()))) {
-        for (family, v4) in FAMILIES {
-            let nets: Vec<String> = subnets_of_family(set, v4).collect();
+    for set in used_sets.into_iter().filter_map(|name| facts.sets.get(&net.name.in_same_project(name.clone()))) {
+        for (family, is_ipv4) in FAMILIES {
+            let nets: Vec<String> = subnets_of_family(set, is_ipv4).collect();
             if !nets.is_empty() {
                 rows.add(Table::AddressSet, net.key(&format!("set/{}-{family}", set.number)))
                     .set_text("name", row_name(set, net, family))
@@ -39,8 +40,8 @@ fn referenced_sets(terms: &ParsedRule) -> impl Iterator<Item = &SetName> {
     })
 }
 
-fn subnets_of_family(set: &AddressSet, v4: bool) -> impl Iterator<Item = String> {
-    set.nets.iter().filter(move |net| net.addr().is_ipv4() == v4).map(ToString::to_string)
+fn subnets_of_family(set: &AddressSet, is_ipv4: bool) -> impl Iterator<Item = String> {
+    set.nets.iter().filter(move |net| net.addr().is_ipv4() == is_ipv4).map(ToString::to_string)
 }
 
 /// Returns the name of the address set's row. It has no `-`, which would end the name in a match expression.
@@ -49,8 +50,9 @@ fn row_name(set: &AddressSet, net: &Network, family: &str) -> String {
 }
 
 /// Matches a packet's `src` or `dst` against the set: one match for each address family in the set.
-pub(super) fn matches(facts: &Facts, net: &Network, name: &SetName, end: &str) -> Vec<String> {
+pub(super) fn matches(facts: &Facts, net: &Network, name: &SetName, side: &str) -> Vec<String> {
     let Some(set) = facts.sets.get(&net.name.in_same_project(name.clone())) else { return Vec::new() };
-    let there = FAMILIES.into_iter().filter(|(_, v4)| subnets_of_family(set, *v4).next().is_some());
-    there.map(|(family, _)| format!("{family}.{end} == ${}", row_name(set, net, family))).collect()
+    let present_families =
+        FAMILIES.into_iter().filter(|(_, is_ipv4)| subnets_of_family(set, *is_ipv4).next().is_some());
+    present_families.map(|(family, _)| format!("{family}.{side} == ${}", row_name(set, net, family))).collect()
 }

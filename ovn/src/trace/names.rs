@@ -1,4 +1,4 @@
-//! Display names for ports, datapaths and rules.
+//! Display names for the ports, datapaths and ACL rules in a packet trace.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ struct Rule {
 }
 
 impl Names {
-    /// Derives names from the facts and their rows. The caller adds `ports`, because it knows which ones the user may
-    /// see.
+    /// Derives names from the network configuration `facts` and its northbound rows. The caller fills in `ports`,
+    /// because it knows which ports the user may see.
     pub fn new(facts: &Facts, rows: &Rows) -> Self {
         let mut datapaths = BTreeMap::new();
         for net in &facts.networks {
@@ -39,12 +39,12 @@ impl Names {
         }
         let rules = rows.iter().filter(|(id, _)| id.table == Table::Acl);
         let rules = rules.filter_map(|(id, row)| {
-            let plain = |column: &str| match row.value(column) {
+            let column_value = |column: &str| match row.value(column) {
                 Some(Value::Plain(datum)) => Some(datum),
                 Some(Value::Refs(_)) | None => None,
             };
-            let priority = plain("priority").and_then(Datum::as_integer)? + ACL_PRIORITY_OFFSET;
-            let condition = plain("match").and_then(Datum::as_str)?.to_owned();
+            let priority = column_value("priority").and_then(Datum::as_integer)? + ACL_PRIORITY_OFFSET;
+            let condition = column_value("match").and_then(Datum::as_str)?.to_owned();
             Some(Rule { priority, condition, name: rule_name(facts, &id.key)? })
         });
         let mut rules: Vec<Rule> = rules.collect();
@@ -65,8 +65,8 @@ impl Names {
 
     /// The rule that a flow was generated from.
     pub(super) fn rule(&self, priority: i64, condition: &str) -> Option<&str> {
-        let is = |rule: &&Rule| rule.priority == priority && condition.contains(&rule.condition);
-        self.rules.iter().find(is).map(|rule| rule.name.as_str())
+        let matches_flow = |rule: &&Rule| rule.priority == priority && condition.contains(&rule.condition);
+        self.rules.iter().find(matches_flow).map(|rule| rule.name.as_str())
     }
 }
 
@@ -74,16 +74,16 @@ impl Names {
 fn rule_name(facts: &Facts, key: &str) -> Option<String> {
     let mut parts = key.split('/').skip(1);
     match (parts.next()?, parts.next()?, parts.next()) {
-        ("acl", number, Some(word)) => {
+        ("acl", number, Some(direction)) => {
             let number: u32 = number.parse().ok()?;
             let list = facts.lists.values().find(|list| list.number == number)?;
-            Some(format!("ACL {}, {word} rule {}", list.name, parts.next()?))
+            Some(format!("ACL {}, {direction} rule {}", list.name, parts.next()?))
         }
         ("acl-default", _, Some(_)) => {
-            let word = parts.next()?;
-            Some(format!("no rule matches; the default is security.acls.default.{word}.action"))
+            let direction = parts.next()?;
+            Some(format!("no rule matches; the default is security.acls.default.{direction}.action"))
         }
-        ("acl-baseline", word, _) => Some(format!("always allowed ({word})")),
+        ("acl-baseline", label, _) => Some(format!("always allowed ({label})")),
         ("isolated", ..) => Some("security.port_isolation of both interfaces".into()),
         _ => None,
     }

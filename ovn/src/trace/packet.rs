@@ -6,7 +6,7 @@ use super::{Packet, Payload};
 use crate::topology::Facts;
 use crate::topology::facts::Network;
 
-/// Why there is no such packet.
+/// Why no packet can be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PacketError {
     /// The request is invalid.
@@ -17,17 +17,19 @@ pub enum PacketError {
 
 /// The packet that the interface with this logical port would send.
 pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result<Packet, PacketError> {
-    let found = facts.networks.iter().find_map(|net| Some((net, net.ports.iter().find(|p| p.name == port)?)));
-    let unready = || PacketError::Invalid("instance: its interface has no address yet, or is not placed".into());
-    let (net, from) = found.ok_or_else(unready)?;
+    let network_and_port =
+        facts.networks.iter().find_map(|net| Some((net, net.ports.iter().find(|p| p.name == port)?)));
+    let not_ready_error =
+        || PacketError::Invalid("instance: its interface has no address yet, or is not placed".into());
+    let (net, sender) = network_and_port.ok_or_else(not_ready_error)?;
     let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
-    let source = if to.is_ipv4() { from.ipv4.map(IpAddr::V4) } else { from.ipv6.map(IpAddr::V6) };
+    let source = if to.is_ipv4() { sender.ipv4.map(IpAddr::V4) } else { sender.ipv6.map(IpAddr::V6) };
     let source = source
         .ok_or_else(|| PacketError::Invalid(format!("address: the interface has no {family} address to send from")))?;
     if source == to {
         return Err(PacketError::Invalid(format!("address: {to} is the interface's own")));
     }
-    let next = next_hop_mac(net, to).ok_or_else(|| {
+    let destination_mac = next_hop_mac(net, to).ok_or_else(|| {
         if is_in_subnets(net, to) {
             PacketError::NoNeighbour(format!(
                 "no interface of network {} has {to}, so nothing responds at that address",
@@ -38,24 +40,32 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
         }
     })?;
     let switch = format!("{}-ls-int", net.prefix());
-    Ok(Packet { port: port.to_owned(), switch, mac: from.mac, next_hop_mac: next, from: source, to, payload })
+    Ok(Packet {
+        port: port.to_owned(),
+        switch,
+        mac: sender.mac,
+        next_hop_mac: destination_mac,
+        from: source,
+        to,
+        payload,
+    })
 }
 
-fn is_in_subnets(net: &Network, to: IpAddr) -> bool {
-    net.subnets().any(|subnet| subnet.contains(&to))
+fn is_in_subnets(net: &Network, address: IpAddr) -> bool {
+    net.subnets().any(|subnet| subnet.contains(&address))
 }
 
 /// The hardware address that the guest would send the packet to.
-fn next_hop_mac(net: &Network, to: IpAddr) -> Option<basalt_model::Mac> {
-    let router = match to {
+fn next_hop_mac(net: &Network, destination: IpAddr) -> Option<basalt_model::Mac> {
+    let router = match destination {
         IpAddr::V4(_) => net.gateway4.map(|gateway| IpAddr::V4(gateway.addr())),
         IpAddr::V6(_) => net.gateway6.map(|gateway| IpAddr::V6(gateway.addr())),
     };
-    if !is_in_subnets(net, to) || router == Some(to) {
+    if !is_in_subnets(net, destination) || router == Some(destination) {
         return router.map(|_| net.mac);
     }
-    let has = |port: &&crate::topology::facts::Port| {
-        port.ipv4.map(IpAddr::V4) == Some(to) || port.ipv6.map(IpAddr::V6) == Some(to)
+    let has_destination_address = |port: &&crate::topology::facts::Port| {
+        port.ipv4.map(IpAddr::V4) == Some(destination) || port.ipv6.map(IpAddr::V6) == Some(destination)
     };
-    net.ports.iter().find(has).map(|port| port.mac)
+    net.ports.iter().find(has_destination_address).map(|port| port.mac)
 }

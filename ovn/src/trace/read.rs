@@ -17,8 +17,8 @@ struct Flow {
     priority: i64,
 }
 
-/// Parses an output up to the packet's end. If there are several copies, as of a broadcast, the first that arrives
-/// counts.
+/// Parses the output of `ovn-trace` up to the packet's outcome. If the packet is copied, as in a broadcast, the first
+/// copy that arrives counts.
 pub fn read(text: &str, names: &Names) -> PacketPath {
     let mut reader = Reader {
         names,
@@ -31,13 +31,13 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         is_for_router: false,
     };
     for line in text.lines() {
-        if let Some(end) = reader.parse_line(line.trim()) {
-            return PacketPath { steps: reader.steps, end };
+        if let Some(outcome) = reader.parse_line(line.trim()) {
+            return PacketPath { steps: reader.steps, end: outcome };
         }
     }
     // The packet reached no destination: the last matching flow dropped it.
-    let by = reader.dropped_by();
-    PacketPath { steps: reader.steps, end: PacketOutcome::Dropped { by } }
+    let cause = reader.dropped_by();
+    PacketPath { steps: reader.steps, end: PacketOutcome::Dropped { by: cause } }
 }
 
 struct Reader<'a> {
@@ -46,13 +46,13 @@ struct Reader<'a> {
     datapath: String,
     flow: Flow,
     steps: Vec<Step>,
-    /// The next hop whose hardware address is being resolved. From then on the trace follows that request, not the
-    /// packet.
+    /// The next hop whose hardware address is being resolved. Once this is set, the trace follows the ARP request or
+    /// neighbour solicitation, not the packet.
     unresolved_neighbour: Option<String>,
     /// The next hop chosen by the router.
     hop: Option<String>,
-    /// The last matching rule of an access list. Newer versions match rules in one table, and apply the verdict in the
-    /// next.
+    /// The last matching rule of an access list. Newer versions of OVN match rules in one table, and apply the verdict
+    /// in the next.
     rule: Option<String>,
     /// Whether the router has answered the packet. From then on the trace follows the reply.
     is_for_router: bool,
@@ -60,7 +60,8 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn parse_line(&mut self, line: &str) -> Option<PacketOutcome> {
-        if let Some(header) = ["ingress(", "egress(", "multicast("].iter().find_map(|word| line.strip_prefix(word)) {
+        if let Some(header) = ["ingress(", "egress(", "multicast("].iter().find_map(|prefix| line.strip_prefix(prefix))
+        {
             self.enter_datapath(header);
             return None;
         }
@@ -87,8 +88,8 @@ impl Reader<'_> {
         }
     }
 
-    fn add_step(&mut self, what: impl Into<String>) {
-        let step = Step { datapath: self.names.datapath(&self.datapath), description: what.into() };
+    fn add_step(&mut self, description: impl Into<String>) {
+        let step = Step { datapath: self.names.datapath(&self.datapath), description: description.into() };
         if self.steps.last() != Some(&step) {
             self.steps.push(step);
         }
@@ -105,8 +106,8 @@ impl Reader<'_> {
         }
         if line == "drop;" {
             // One dropped copy of a broadcast says nothing about the others.
-            let broadcast = self.unresolved_neighbour.is_some();
-            return (!broadcast).then(|| PacketOutcome::Dropped { by: self.dropped_by() });
+            let is_broadcast = self.unresolved_neighbour.is_some();
+            return (!is_broadcast).then(|| PacketOutcome::Dropped { by: self.dropped_by() });
         }
         self.record_action(line);
         None
@@ -114,7 +115,7 @@ impl Reader<'_> {
 
     /// Records the actions that are worth a step of their own.
     fn record_action(&mut self, line: &str) {
-        let value = |name: &str| line.strip_prefix(name)?.strip_prefix(" = ")?.strip_suffix(';');
+        let assigned_value = |name: &str| line.strip_prefix(name)?.strip_prefix(" = ")?.strip_suffix(';');
         let table = self.flow.table.as_str();
         match table {
             "ls_in_acl" | "ls_out_acl" if line.starts_with("reg0[1] =") || line == "next;" => {
@@ -126,15 +127,15 @@ impl Reader<'_> {
                 self.is_for_router = true;
             }
             "lr_in_ip_routing" => {
-                if let Some(hop) = value("reg0").or_else(|| value("xxreg0")) {
+                if let Some(hop) = assigned_value("reg0").or_else(|| assigned_value("xxreg0")) {
                     self.hop = (hop.parse::<std::net::IpAddr>().is_ok()).then(|| hop.to_owned());
                 }
-                if let Some(port) = value("outport") {
+                if let Some(port) = assigned_value("outport") {
                     let port = port.trim_matches('"');
-                    let to = if port.ends_with("-lr-lrp-ext") { "to the uplink" } else { "inside" };
-                    let peer = if port.contains("-lr-lrp-peer-") { "to a peer" } else { to };
+                    let local_direction = if port.ends_with("-lr-lrp-ext") { "to the uplink" } else { "inside" };
+                    let direction = if port.contains("-lr-lrp-peer-") { "to a peer" } else { local_direction };
                     let hop = self.hop.as_ref().map(|hop| format!(", next hop {hop}")).unwrap_or_default();
-                    self.add_step(format!("is routed {peer}{hop}"));
+                    self.add_step(format!("is routed {direction}{hop}"));
                 }
             }
             _ => {}
@@ -143,10 +144,10 @@ impl Reader<'_> {
             let backends = rest.split([')', ';']).next().unwrap_or_default();
             self.add_step(format!("is load-balanced across {backends}"));
         }
-        for word in ["ct_snat_in_czone(", "ct_snat(", "ct_dnat_in_czone(", "ct_dnat("] {
-            if let Some(address) = line.strip_prefix(word).and_then(|rest| rest.split([')', ',']).next()) {
-                let end = if word.starts_with("ct_snat") { "source" } else { "destination" };
-                self.add_step(format!("its {end} becomes {address} (NAT)"));
+        for action_prefix in ["ct_snat_in_czone(", "ct_snat(", "ct_dnat_in_czone(", "ct_dnat("] {
+            if let Some(address) = line.strip_prefix(action_prefix).and_then(|rest| rest.split([')', ',']).next()) {
+                let side = if action_prefix.starts_with("ct_snat") { "source" } else { "destination" };
+                self.add_step(format!("its {side} becomes {address} (NAT)"));
             }
         }
         if line.starts_with("arp {") || line.starts_with("nd_ns {") {
@@ -180,21 +181,23 @@ impl Reader<'_> {
 
     /// Describes the last matching flow, which dropped the packet.
     fn dropped_by(&self) -> String {
-        let at = self.names.datapath(&self.datapath);
+        let datapath = self.names.datapath(&self.datapath);
         match (self.flow.table.as_str(), &self.rule) {
             ("", _) => "the southbound database does not know the port".into(),
-            (table, Some(rule)) if is_acl(table) => format!("{at}: {rule}"),
+            (table, Some(rule)) if is_acl(table) => format!("{datapath}: {rule}"),
             ("ls_in_check_port_sec" | "ls_in_apply_port_sec", _) => {
-                format!("{at}: port security: the interface has no such address (security.mac_filtering)")
+                format!("{datapath}: port security: the interface has no such address (security.mac_filtering)")
             }
             ("ls_out_check_port_sec" | "ls_out_apply_port_sec", _) => {
-                format!("{at}: port security: the receiving interface has no such address")
+                format!("{datapath}: port security: the receiving interface has no such address")
             }
-            ("ls_in_l2_lkup" | "ls_in_l2_unknown", _) => format!("{at}: unknown destination hardware address"),
-            ("lr_in_ip_routing" | "lr_in_ip_routing_ecmp", _) => format!("{at}: no route to the destination"),
-            ("lr_in_policy", _) => format!("{at}: the source address is not in this network"),
-            ("lr_in_admission", _) => format!("{at}: the packet is not addressed to the router"),
-            (table, _) => format!("{at}: table {table}: {} (priority {})", self.flow.condition, self.flow.priority),
+            ("ls_in_l2_lkup" | "ls_in_l2_unknown", _) => format!("{datapath}: unknown destination hardware address"),
+            ("lr_in_ip_routing" | "lr_in_ip_routing_ecmp", _) => format!("{datapath}: no route to the destination"),
+            ("lr_in_policy", _) => format!("{datapath}: the source address is not in this network"),
+            ("lr_in_admission", _) => format!("{datapath}: the packet is not addressed to the router"),
+            (table, _) => {
+                format!("{datapath}: table {table}: {} (priority {})", self.flow.condition, self.flow.priority)
+            }
         }
     }
 }
@@ -215,9 +218,9 @@ fn parse_flow(line: &str) -> Option<Flow> {
     Some(Flow { table, condition: condition.to_owned(), priority })
 }
 
-/// The quoted text after `after`.
-fn quoted<'a>(text: &'a str, after: &str) -> Option<&'a str> {
-    let (_, rest) = text.split_once(&format!("{after}\""))?;
+/// The quoted text that follows `prefix`.
+fn quoted<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(&format!("{prefix}\""))?;
     rest.split('"').next()
 }
 

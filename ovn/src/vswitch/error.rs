@@ -1,4 +1,4 @@
-//! Errors of the host's switch.
+//! Errors of operations on this host's Open vSwitch.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub enum Error {
     /// The bridge does not exist.
     #[error("Open vSwitch: there is no bridge {bridge}; ovn-controller creates the integration bridge when it runs")]
     NoBridge { bridge: String },
-    /// Somebody else uses the device.
+    /// The device is a port that Basalt does not manage.
     #[error("Open vSwitch: interface {interface} is already a port that Basalt does not manage; it was not changed")]
     Foreign { interface: String },
     /// The name cannot be part of a bridge mapping.
@@ -37,7 +37,7 @@ pub enum Error {
         iface_id: String,
         /// The time limit.
         deadline: Duration,
-        /// How far it got.
+        /// The state that the port has reached.
         why: String,
     },
 }

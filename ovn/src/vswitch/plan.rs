@@ -1,5 +1,5 @@
-//! Plans changes of the switch's database from its current tables: pure functions. An empty plan means that there is
-//! nothing to change.
+//! Pure functions that plan changes of the Open vSwitch database from its current tables. An empty plan means that
+//! there is nothing to change.
 
 use std::collections::BTreeMap;
 
@@ -44,58 +44,63 @@ fn mappings(text: &str) -> BTreeMap<String, String> {
 pub(super) fn facts(tables: &Tables) -> Option<SwitchSettings> {
     let (_, row) = root(tables).ok()?;
     let external_ids = string_map(row.get("external_ids"));
-    let set = |key: &str| external_ids.get(key).cloned();
+    let setting = |key: &str| external_ids.get(key).cloned();
     Some(SwitchSettings {
-        system_id: set("system-id"),
-        encap_type: set("ovn-encap-type"),
-        encap_ip: set("ovn-encap-ip"),
-        remote: set("ovn-remote"),
-        integration_bridge: set("ovn-bridge").unwrap_or_else(|| "br-int".to_owned()),
-        mappings: set(MAPPINGS_KEY).map(|text| mappings(&text)).unwrap_or_default(),
+        system_id: setting("system-id"),
+        encap_type: setting("ovn-encap-type"),
+        encap_ip: setting("ovn-encap-ip"),
+        remote: setting("ovn-remote"),
+        integration_bridge: setting("ovn-bridge").unwrap_or_else(|| "br-int".to_owned()),
+        mappings: setting(MAPPINGS_KEY).map(|text| mappings(&text)).unwrap_or_default(),
         version: row.get("ovs_version").and_then(Datum::as_str).map(str::to_owned),
         external_ids,
     })
 }
 
-/// Our ports.
+/// The ports that Basalt created.
 pub fn ports(tables: &Tables) -> Vec<BoundPort> {
-    bound_ports(tables, |external| external.get(PORT_TAG).is_some())
+    bound_ports(tables, |external_ids| external_ids.get(PORT_TAG).is_some())
 }
 
-/// The ports bound to one logical port, by us or others.
+/// The ports bound to one logical port, by Basalt or by other clients.
 pub(super) fn ports_of(tables: &Tables, iface_id: &str) -> Vec<BoundPort> {
-    bound_ports(tables, |external| external.get("iface-id") == Some(iface_id))
+    bound_ports(tables, |external_ids| external_ids.get("iface-id") == Some(iface_id))
 }
 
-fn bound_ports(tables: &Tables, wanted: impl Fn(&Datum) -> bool) -> Vec<BoundPort> {
-    let none = Datum::empty();
-    let mut found = Vec::new();
+fn bound_ports(tables: &Tables, is_selected: impl Fn(&Datum) -> bool) -> Vec<BoundPort> {
+    let empty_ids = Datum::empty();
+    let mut selected_ports = Vec::new();
     for row in tables.table("Interface").values() {
-        let external = row.get("external_ids").unwrap_or(&none);
+        let external_ids = row.get("external_ids").unwrap_or(&empty_ids);
         let Some(interface) = row.get("name").and_then(Datum::as_str) else { continue };
-        if !wanted(external) {
+        if !is_selected(external_ids) {
             continue;
         }
-        let text = |column: &str| row.get(column).and_then(Datum::as_str).filter(|t| !t.is_empty()).map(str::to_owned);
+        let non_empty_text =
+            |column: &str| row.get(column).and_then(Datum::as_str).filter(|t| !t.is_empty()).map(str::to_owned);
         let port = find_by_name(tables.table("Port"), interface).map(|(id, _)| id);
         let bridge = port.and_then(|port| bridge_of(tables, port)).and_then(|(_, row)| row.get("name"));
-        found.push(BoundPort {
+        selected_ports.push(BoundPort {
             bridge: bridge.and_then(Datum::as_str).map(str::to_owned),
             interface: interface.to_owned(),
-            iface_id: external.get("iface-id").or_else(|| external.get(PORT_TAG)).unwrap_or_default().to_owned(),
+            iface_id: external_ids
+                .get("iface-id")
+                .or_else(|| external_ids.get(PORT_TAG))
+                .unwrap_or_default()
+                .to_owned(),
             // -1 stands for a failure, which is in `error`.
             ofport: row.get("ofport").and_then(Datum::as_integer).filter(|n| *n > 0),
-            error: text("error"),
+            error: non_empty_text("error"),
             is_down: row.get("admin_state").and_then(Datum::as_str) == Some("down"),
-            installed: external.get("ovn-installed") == Some("true"),
+            installed: external_ids.get("ovn-installed") == Some("true"),
         });
     }
-    found
+    selected_ports
 }
 
 fn bridge_of(tables: &Tables, port: Uuid) -> Option<(Uuid, &Row)> {
-    let has = |row: &Row| row.get("ports").is_some_and(|ports| ports.uuids().any(|p| p == port));
-    tables.table("Bridge").iter().find(|(_, row)| has(row)).map(|(id, row)| (*id, row.as_ref()))
+    let has_port = |row: &Row| row.get("ports").is_some_and(|ports| ports.uuids().any(|p| p == port));
+    tables.table("Bridge").iter().find(|(_, row)| has_port(row)).map(|(id, row)| (*id, row.as_ref()))
 }
 
 /// Explains why a port is not up.
@@ -114,53 +119,55 @@ pub(super) fn why_not_up(port: Option<&BoundPort>) -> String {
     }
 }
 
+/// Sets keys in the root row's `external_ids`, and removes the keys whose value is `None`.
 pub(super) fn set_external(
     tables: &Tables,
-    wanted: &BTreeMap<String, Option<String>>,
+    values: &BTreeMap<String, Option<String>>,
 ) -> Result<Vec<Operation>, Error> {
     let (id, row) = root(tables)?;
-    let current = string_map(row.get("external_ids"));
-    let differing: BTreeMap<&String, &Option<String>> =
-        wanted.iter().filter(|(key, value)| current.get(*key) != value.as_ref()).collect();
-    if differing.is_empty() {
+    let current_values = string_map(row.get("external_ids"));
+    let changes: BTreeMap<&String, &Option<String>> =
+        values.iter().filter(|(key, value)| current_values.get(*key) != value.as_ref()).collect();
+    if changes.is_empty() {
         return Ok(Vec::new());
     }
     // `insert` does not overwrite existing keys, so they are deleted first.
-    let old = Mutation::delete("external_ids", Datum::set(differing.keys().map(|k| k.as_str())));
-    let new = differing.iter().filter_map(|(k, v)| Some((k.as_str(), v.as_deref()?)));
-    let new = Mutation::insert("external_ids", Datum::map(new));
-    Ok(vec![Operation::mutate("Open_vSwitch", id, vec![old, new])])
+    let deletion = Mutation::delete("external_ids", Datum::set(changes.keys().map(|k| k.as_str())));
+    let new_pairs = changes.iter().filter_map(|(k, v)| Some((k.as_str(), v.as_deref()?)));
+    let insertion = Mutation::insert("external_ids", Datum::map(new_pairs));
+    Ok(vec![Operation::mutate("Open_vSwitch", id, vec![deletion, insertion])])
 }
 
 pub(super) fn set_mapping(tables: &Tables, uplink: &str, bridge: Option<&str>) -> Result<Vec<Operation>, Error> {
     let (id, row) = root(tables)?;
     let text = row.get("external_ids").and_then(|ids| ids.get(MAPPINGS_KEY)).unwrap_or_default();
-    let mut all = mappings(text);
-    let before = match bridge {
-        Some(bridge) => all.insert(uplink.to_owned(), bridge.to_owned()),
-        None => all.remove(uplink),
+    let mut bridges_by_uplink = mappings(text);
+    let previous_bridge = match bridge {
+        Some(bridge) => bridges_by_uplink.insert(uplink.to_owned(), bridge.to_owned()),
+        None => bridges_by_uplink.remove(uplink),
     };
-    if before.as_deref() == bridge {
+    if previous_bridge.as_deref() == bridge {
         return Ok(Vec::new());
     }
-    let text = all.iter().map(|(uplink, bridge)| format!("{uplink}:{bridge}")).collect::<Vec<_>>().join(",");
-    let wanted = BTreeMap::from([(MAPPINGS_KEY.to_owned(), Some(text).filter(|t| !t.is_empty()))]);
+    let text =
+        bridges_by_uplink.iter().map(|(uplink, bridge)| format!("{uplink}:{bridge}")).collect::<Vec<_>>().join(",");
+    let new_values = BTreeMap::from([(MAPPINGS_KEY.to_owned(), Some(text).filter(|t| !t.is_empty()))]);
     // The new value is derived from the old one, so the transaction must fail if that has changed meanwhile.
-    let same = row.get("external_ids").map(|ids| Row::from([("external_ids".into(), ids.clone())]));
-    let mut operations = vec![Operation::guard("Open_vSwitch", id, same.unwrap_or_default())];
-    operations.extend(set_external(tables, &wanted)?);
+    let expected_columns = row.get("external_ids").map(|ids| Row::from([("external_ids".into(), ids.clone())]));
+    let mut operations = vec![Operation::guard("Open_vSwitch", id, expected_columns.unwrap_or_default())];
+    operations.extend(set_external(tables, &new_values)?);
     Ok(operations)
 }
 
 pub(super) fn ensure_bridge(tables: &Tables, name: &str, datapath: Datapath) -> Result<Vec<Operation>, Error> {
     let (id, _) = root(tables)?;
     if let Some((bridge, row)) = find_by_name(tables.table("Bridge"), name) {
-        let current = row.get("datapath_type").and_then(Datum::as_str).unwrap_or_default();
-        return Ok(if current == datapath.as_str() || (current.is_empty() && datapath == Datapath::System) {
+        let current_type = row.get("datapath_type").and_then(Datum::as_str).unwrap_or_default();
+        return Ok(if current_type == datapath.as_str() || (current_type.is_empty() && datapath == Datapath::System) {
             Vec::new()
         } else {
-            let wanted = Row::from([("datapath_type".into(), datapath.as_str().into())]);
-            vec![Operation::update("Bridge", bridge, wanted)]
+            let new_columns = Row::from([("datapath_type".into(), datapath.as_str().into())]);
+            vec![Operation::update("Bridge", bridge, new_columns)]
         });
     }
     if find_by_name(tables.table("Port"), name).is_some() {
@@ -188,34 +195,36 @@ pub(super) fn remove_bridge(tables: &Tables, name: &str) -> Result<Vec<Operation
     Ok(vec![Operation::mutate("Open_vSwitch", id, vec![Mutation::delete("bridges", bridge)])])
 }
 
-fn new_row_reference(row: &str) -> Datum {
-    Atom::Named(row.to_owned()).into()
+fn new_row_reference(uuid_name: &str) -> Datum {
+    Atom::Named(uuid_name.to_owned()).into()
 }
 
-pub(super) fn bind(tables: &Tables, wanted: &Binding<'_>) -> Result<Vec<Operation>, Error> {
-    let (bridge, row) = find_by_name(tables.table("Bridge"), wanted.bridge)
-        .ok_or_else(|| Error::NoBridge { bridge: wanted.bridge.to_owned() })?;
+pub(super) fn bind(tables: &Tables, binding: &Binding<'_>) -> Result<Vec<Operation>, Error> {
+    let (bridge, row) = find_by_name(tables.table("Bridge"), binding.bridge)
+        .ok_or_else(|| Error::NoBridge { bridge: binding.bridge.to_owned() })?;
     let mut operations = Vec::new();
-    let mut bound = false;
-    if let Some((port, _)) = find_by_name(tables.table("Port"), wanted.interface) {
-        let here = row.get("ports").is_some_and(|ports| ports.uuids().any(|p| p == port));
-        match bound_logical_port(tables, wanted.interface)? {
-            Some(iface_id) if here && iface_id == wanted.iface_id => bound = true,
+    let mut is_bound = false;
+    if let Some((port, _)) = find_by_name(tables.table("Port"), binding.interface) {
+        let is_on_bridge = row.get("ports").is_some_and(|ports| ports.uuids().any(|p| p == port));
+        match bound_logical_port(tables, binding.interface)? {
+            Some(iface_id) if is_on_bridge && iface_id == binding.iface_id => is_bound = true,
             Some(_) | None => operations.extend(detach(tables, port)),
         }
     }
-    // If another of our devices has the same logical port, it is a leftover: ovn-controller would claim both
-    // alternately.
-    for other in ports(tables).iter().filter(|p| p.iface_id == wanted.iface_id && p.interface != wanted.interface) {
-        if let Some((port, _)) = find_by_name(tables.table("Port"), &other.interface) {
+    // Another of Basalt's devices with the same logical port is stale and must go: ovn-controller would bind the
+    // logical port to both devices alternately.
+    for stale_port in
+        ports(tables).iter().filter(|p| p.iface_id == binding.iface_id && p.interface != binding.interface)
+    {
+        if let Some((port, _)) = find_by_name(tables.table("Port"), &stale_port.interface) {
             operations.extend(detach(tables, port));
         }
     }
-    if !bound {
-        let external = Datum::map([("iface-id", wanted.iface_id), (PORT_TAG, wanted.iface_id)]);
-        let interface = Row::from([("name".into(), wanted.interface.into()), ("external_ids".into(), external)]);
+    if !is_bound {
+        let external_ids = Datum::map([("iface-id", binding.iface_id), (PORT_TAG, binding.iface_id)]);
+        let interface = Row::from([("name".into(), binding.interface.into()), ("external_ids".into(), external_ids)]);
         let port = Row::from([
-            ("name".into(), wanted.interface.into()),
+            ("name".into(), binding.interface.into()),
             ("interfaces".into(), new_row_reference("interface")),
         ]);
         operations.push(Operation::insert_named("Interface", "interface", interface));
@@ -235,10 +244,10 @@ pub(super) fn unbind(tables: &Tables, interface: &str) -> Result<Vec<Operation>,
     Ok(detach(tables, port))
 }
 
-/// The logical port that a port of ours is bound to.
+/// The logical port that an interface is bound to. Fails if Basalt does not manage the interface.
 fn bound_logical_port<'a>(tables: &'a Tables, interface: &str) -> Result<Option<&'a str>, Error> {
-    let external = find_by_name(tables.table("Interface"), interface).and_then(|(_, row)| row.get("external_ids"));
-    match external.filter(|ids| ids.get(PORT_TAG).is_some()) {
+    let external_ids = find_by_name(tables.table("Interface"), interface).and_then(|(_, row)| row.get("external_ids"));
+    match external_ids.filter(|ids| ids.get(PORT_TAG).is_some()) {
         Some(ids) => Ok(ids.get("iface-id")),
         None => Err(Error::Foreign { interface: interface.to_owned() }),
     }
@@ -255,14 +264,14 @@ fn detach(tables: &Tables, port: Uuid) -> Vec<Operation> {
 /// Increments the configuration number for the daemon, and reads it back: two operations that must come last.
 pub(super) fn increment_next_cfg(tables: &Tables) -> Result<[Operation; 2], Error> {
     let (id, _) = root(tables)?;
-    let next = Mutation { column: "next_cfg".into(), mutator: Mutator::Add, value: 1.into() };
+    let increment = Mutation { column: "next_cfg".into(), mutator: Mutator::Add, value: 1.into() };
     Ok([
-        Operation::mutate("Open_vSwitch", id, vec![next]),
+        Operation::mutate("Open_vSwitch", id, vec![increment]),
         Operation::select("Open_vSwitch", Vec::new(), &["next_cfg"]),
     ])
 }
 
-/// Whether somebody else has just created a row with the same name.
+/// Whether another client has just created a row with the same name.
 pub(super) fn is_duplicate(error: &SessionError) -> bool {
     error.refusal().is_some_and(|r| r.error == "constraint violation" && r.details.contains("same value"))
 }

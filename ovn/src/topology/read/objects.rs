@@ -24,11 +24,11 @@ pub(super) fn sets(state: &ClusterState) -> BTreeMap<SetKey, AddressSet> {
 }
 
 fn access_list(acl: &Acl) -> AccessList {
-    let ingress = acl.ingress.len();
-    let enabled = acl.rules().enumerate().filter(|(_, (_, rule))| rule.state != RuleState::Disabled);
-    let rules = enabled.filter_map(|(at, (direction, rule))| {
+    let ingress_count = acl.ingress.len();
+    let enabled_rules = acl.rules().enumerate().filter(|(_, (_, rule))| rule.state != RuleState::Disabled);
+    let rules = enabled_rules.filter_map(|(position, (direction, rule))| {
         Some(AccessRule {
-            index: if at < ingress { at } else { at - ingress },
+            index: if position < ingress_count { position } else { position - ingress_count },
             direction,
             action: rule.action,
             logged: rule.state == RuleState::Logged,
@@ -38,56 +38,64 @@ fn access_list(acl: &Acl) -> AccessList {
     AccessList { name: acl.id(), number: acl.number, rules: rules.collect() }
 }
 
-/// The lists and defaults of an interface and its network; `None` without any list.
+/// The access control lists and default actions of an interface and its network; `None` if neither has a list.
 pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
-    let (of_network, inherited) = port.network.acls();
-    let own = port.logical.defaults;
-    let of_port = port.logical.acls.iter().map(|name| port.network.in_same_project(name.clone()));
-    let lists: BTreeSet<AclKey> = of_network.into_iter().chain(of_port).collect();
-    let action = |own: Option<Action>, inherited: Option<Action>| own.or(inherited).unwrap_or(Action::Reject);
-    let logged = |own: Option<bool>, inherited: Option<bool>| own.or(inherited).unwrap_or(false);
+    let (network_lists, network_defaults) = port.network.acls();
+    let port_defaults = port.logical.defaults;
+    let port_lists = port.logical.acls.iter().map(|name| port.network.in_same_project(name.clone()));
+    let lists: BTreeSet<AclKey> = network_lists.into_iter().chain(port_lists).collect();
     (!lists.is_empty()).then(|| PortAcls {
         lists,
-        ingress: (action(own.ingress, inherited.ingress), logged(own.ingress_logged, inherited.ingress_logged)),
-        egress: (action(own.egress, inherited.egress), logged(own.egress_logged, inherited.egress_logged)),
+        ingress: (
+            port_defaults.ingress.or(network_defaults.ingress).unwrap_or(Action::Reject),
+            port_defaults.ingress_logged.or(network_defaults.ingress_logged).unwrap_or(false),
+        ),
+        egress: (
+            port_defaults.egress.or(network_defaults.egress).unwrap_or(Action::Reject),
+            port_defaults.egress_logged.or(network_defaults.egress_logged).unwrap_or(false),
+        ),
     })
 }
 
 /// The forwards and load balancers of a network.
 pub(super) fn listeners(network: &model::Network, uplink: &model::Network) -> Vec<Listener> {
-    let answered = listen::uses_l2_proxy(uplink);
-    let one = |(protocol, port, ip, to)| (protocol, port, vec![(ip, to)]);
+    let answers_neighbour_requests = listen::uses_l2_proxy(uplink);
+    let with_single_target = |(protocol, port, ip, target_port)| (protocol, port, vec![(ip, target_port)]);
     let forwards = network.forwards.values().map(|forward| Listener {
         address: forward.listen,
         default_target: forward.default_target(),
-        ports: forward.port_mappings().into_iter().map(one).collect(),
+        ports: forward.port_mappings().into_iter().map(with_single_target).collect(),
         health_check: None,
-        answers_neighbour_requests: answered,
+        answers_neighbour_requests,
     });
     let balancers = network.balancers.values().map(|balancer| Listener {
         address: balancer.listen,
         default_target: None,
         ports: balancer.port_mappings(),
         health_check: balancer.health_check(),
-        answers_neighbour_requests: answered,
+        answers_neighbour_requests,
     });
     forwards.chain(balancers).collect()
 }
 
 /// The peerings that are configured on both sides.
-pub(super) fn peers(state: &ClusterState, network: &model::Network, known: &BTreeMap<u32, Network>) -> Vec<Peering> {
-    let peering = |own: &peer::Peer| {
-        let other = known.get(&peer::established_target(state, network, own)?.number)?;
-        let routes: BTreeSet<_> = other.ports.iter().flat_map(|port| port.routes.iter().copied()).collect();
+pub(super) fn peers(
+    state: &ClusterState,
+    network: &model::Network,
+    networks_by_number: &BTreeMap<u32, Network>,
+) -> Vec<Peering> {
+    let to_peering = |local_peer: &peer::Peer| {
+        let other_network = networks_by_number.get(&peer::established_target(state, network, local_peer)?.number)?;
+        let routes: BTreeSet<_> = other_network.ports.iter().flat_map(|port| port.routes.iter().copied()).collect();
         Some(Peering {
-            name: own.name.clone(),
-            number: other.number,
-            gateway4: other.gateway4.map(|net| net.addr()),
-            gateway6: other.gateway6.map(|net| net.addr()),
-            subnets: other.subnets().chain(routes).collect(),
+            name: local_peer.name.clone(),
+            number: other_network.number,
+            gateway4: other_network.gateway4.map(|net| net.addr()),
+            gateway6: other_network.gateway6.map(|net| net.addr()),
+            subnets: other_network.subnets().chain(routes).collect(),
         })
     };
-    network.peers.values().filter_map(peering).collect()
+    network.peers.values().filter_map(to_peering).collect()
 }
 
 impl Listener {

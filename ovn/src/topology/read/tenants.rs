@@ -1,4 +1,5 @@
-//! Reads the confinement of the restricted projects on a logical network.
+//! Reads the confinement of the restricted projects on each logical network: which destinations their ("confined")
+//! interfaces may reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,37 +20,38 @@ pub(super) type ProjectsByPort<'a> = BTreeMap<String, &'a ProjectName>;
 pub(super) fn read(
     state: &ClusterState,
     networks: &BTreeMap<u32, Network>,
-    owners: &ProjectsByPort<'_>,
+    projects_by_port: &ProjectsByPort<'_>,
 ) -> BTreeMap<u32, Confinement> {
-    let mut found = BTreeMap::new();
-    let mut shared = None;
+    let mut confinements = BTreeMap::new();
+    let mut common_parts = None;
     for (number, net) in networks {
         let Some(network) = state.networks.get(&net.name) else { continue };
-        let mut confined = tenant_confinement(state, network, net, networks, owners);
-        if confined.tenants.is_empty() {
+        let mut network_confinement = tenant_confinement(state, network, net, networks, projects_by_port);
+        if network_confinement.tenants.is_empty() {
             continue;
         }
-        let shared = shared.get_or_insert_with(|| cluster_confinement(state));
-        let mut protected = [shared.protected.clone(), confinement::subnets_protected_by(network)].concat();
-        protected.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
-        confined.protected = IpNet::aggregate(&protected);
-        confined.router_listeners.clone_from(&shared.router_listeners);
-        confined.services.clone_from(&shared.services);
-        found.insert(*number, confined);
+        let common_parts = common_parts.get_or_insert_with(|| cluster_confinement(state));
+        let mut protected_subnets =
+            [common_parts.protected.clone(), confinement::subnets_protected_by(network)].concat();
+        protected_subnets.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
+        network_confinement.protected = IpNet::aggregate(&protected_subnets);
+        network_confinement.router_listeners.clone_from(&common_parts.router_listeners);
+        network_confinement.services.clone_from(&common_parts.services);
+        confinements.insert(*number, network_confinement);
     }
-    found
+    confinements
 }
 
 /// Returns the parts that are the same for all networks.
 fn cluster_confinement(state: &ClusterState) -> Confinement {
-    let protected = confinement::protected_subnets(state);
-    let is_protected = |address: &IpAddr| protected.iter().any(|subnet| subnet.contains(address));
+    let protected_subnets = confinement::protected_subnets(state);
+    let is_protected = |address: &IpAddr| protected_subnets.iter().any(|subnet| subnet.contains(address));
     let router_listeners = confinement::router_listeners(state).into_iter().filter(is_protected).map(IpNet::from);
     let services = confinement::services(state).into_iter().filter(|service| is_protected(&service.address));
     Confinement {
         router_listeners: router_listeners.collect(),
         services: services.collect(),
-        protected,
+        protected: protected_subnets,
         ..Confinement::default()
     }
 }
@@ -59,52 +61,53 @@ fn tenant_confinement(
     network: &model::Network,
     net: &Network,
     networks: &BTreeMap<u32, Network>,
-    owners: &ProjectsByPort<'_>,
+    projects_by_port: &ProjectsByPort<'_>,
 ) -> Confinement {
-    let own = by_project(&net.ports, owners);
-    let peered = net.peers.iter().filter_map(|peer| networks.get(&peer.number)).flat_map(|peer| &peer.ports);
-    let peered = by_project(peered, owners);
+    let local_ports = by_project(&net.ports, projects_by_port);
+    let peer_ports = net.peers.iter().filter_map(|peer| networks.get(&peer.number)).flat_map(|peer| &peer.ports);
+    let peer_ports = by_project(peer_ports, projects_by_port);
     let mut confinement = Confinement::default();
-    let mut known_to_all: BTreeSet<&ProjectName> = own.keys().copied().collect();
-    for (project, ports) in &own {
-        let Some(confined) = confinement::of(state, project) else { continue };
-        known_to_all.retain(|other| confined.projects.contains(*other));
-        let mut reachable = confined.subnets;
-        for other in &confined.projects {
-            for port in own.get(other).into_iter().flatten() {
-                reachable.extend(subnets(port));
-                reachable.extend(eui64(LINK_LOCAL, port.mac).map(|address| IpNet::from(IpAddr::V6(address))));
+    let mut projects_visible_to_all: BTreeSet<&ProjectName> = local_ports.keys().copied().collect();
+    for (project, ports) in &local_ports {
+        let Some(project_confinement) = confinement::of(state, project) else { continue };
+        projects_visible_to_all.retain(|other_project| project_confinement.projects.contains(*other_project));
+        let mut reachable_subnets = project_confinement.subnets;
+        for other_project in &project_confinement.projects {
+            for port in local_ports.get(other_project).into_iter().flatten() {
+                reachable_subnets.extend(subnets(port));
+                reachable_subnets.extend(eui64(LINK_LOCAL, port.mac).map(|address| IpNet::from(IpAddr::V6(address))));
             }
-            reachable.extend(peered.get(other).into_iter().flatten().flat_map(|port| subnets(port)));
+            reachable_subnets
+                .extend(peer_ports.get(other_project).into_iter().flatten().flat_map(|port| subnets(port)));
         }
-        // The owners of both networks have agreed to a peering.
+        // The projects of both networks have agreed to a peering.
         if network.project == **project {
-            reachable.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
+            reachable_subnets.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
         }
         confinement.tenants.push(Tenant {
             project: (*project).clone(),
             ports: ports.iter().map(|port| port.key.clone()).collect(),
-            reachable: IpNet::aggregate(&reachable),
+            reachable: IpNet::aggregate(&reachable_subnets),
         });
     }
-    // OVN gives all interfaces of a switch the same DNS answers, so it may only have the names that every tenant may
-    // resolve.
-    let hidden = own.iter().filter(|(project, _)| !known_to_all.contains(**project));
-    confinement.ports_without_dns = hidden.flat_map(|(_, ports)| ports).map(|port| port.key.clone()).collect();
+    // OVN gives all interfaces of a switch the same DNS answers, so the switch may only have records that every tenant
+    // may resolve.
+    let hidden_projects = local_ports.iter().filter(|(project, _)| !projects_visible_to_all.contains(**project));
+    confinement.ports_without_dns = hidden_projects.flat_map(|(_, ports)| ports).map(|port| port.key.clone()).collect();
     confinement
 }
 
 fn by_project<'a>(
     ports: impl IntoIterator<Item = &'a Port>,
-    owners: &ProjectsByPort<'a>,
+    projects_by_port: &ProjectsByPort<'a>,
 ) -> BTreeMap<&'a ProjectName, Vec<&'a Port>> {
-    let mut by_project: BTreeMap<&ProjectName, Vec<&Port>> = BTreeMap::new();
+    let mut ports_by_project: BTreeMap<&ProjectName, Vec<&Port>> = BTreeMap::new();
     for port in ports {
-        if let Some(project) = owners.get(&port.key) {
-            by_project.entry(*project).or_default().push(port);
+        if let Some(project) = projects_by_port.get(&port.key) {
+            ports_by_project.entry(*project).or_default().push(port);
         }
     }
-    by_project
+    ports_by_project
 }
 
 /// Returns the addresses of an interface, and the subnets that are routed to it.
