@@ -1,6 +1,6 @@
-//! Images and aliases.
-//!
-//! All projects that have an image share its files, so holders are recorded for the fingerprint.
+//! Applies the commands for images and their aliases.
+//! \n A holder is a member that stores the files of an image. All projects that have an image share its files, so all
+//! images with the same fingerprint have the same holders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,9 @@ use crate::instance::{Instance, Origin};
 use crate::level::LEVEL_10;
 use crate::{AliasKey, AliasName, ClusterState, Fingerprint, ImageKey, NodeId, ProjectName, Rejected, Timestamp};
 
-/// Maximum number of images that a refusal lists, and the number of fingerprint digits for an image without an alias.
+/// Maximum number of images that a refusal lists.
 const MAX_LISTED_IMAGES: usize = 10;
+/// Number of fingerprint digits that are shown for an image without an alias.
 const SHORT_FINGERPRINT_LENGTH: usize = 12;
 
 impl Change for ImageCommand {
@@ -76,14 +77,14 @@ impl Change for ImageCommand {
 
     fn feature_level(&self) -> u32 {
         // Members of level 1 only know images of the default project.
-        let of = |project: &ProjectName| 1 + u32::from(!project.is_default());
+        let level_for = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
             ImageCommand::Add(image) if image.tenant.is_some() => LEVEL_10,
             ImageCommand::Add(image) if image.needs_level_2() => 2,
-            ImageCommand::Add(image) => of(&image.project),
-            ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => of(&id.project),
-            ImageCommand::SetAlias { alias, .. } => of(&alias.project),
-            ImageCommand::RemoveAlias(id) | ImageCommand::RenameAlias { name: id, .. } => of(&id.project),
+            ImageCommand::Add(image) => level_for(&image.project),
+            ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => level_for(&id.project),
+            ImageCommand::SetAlias { alias, .. } => level_for(&alias.project),
+            ImageCommand::RemoveAlias(id) | ImageCommand::RenameAlias { name: id, .. } => level_for(&id.project),
             ImageCommand::AddHolder { .. } | ImageCommand::DropHolder { .. } => 1,
             ImageCommand::Edit { .. } | ImageCommand::Expire { .. } => 2,
         }
@@ -106,10 +107,10 @@ impl Change for ImageCommand {
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let known = |node: &NodeId| state.members.contains_key(node);
-        let mut holders = BTreeMap::new();
+        let is_member = |node: &NodeId| state.members.contains_key(node);
+        let mut holders_by_fingerprint = BTreeMap::new();
         for (id, image) in state.images.iter() {
-            if image.holders.is_empty() || !image.holders.iter().all(known) {
+            if image.holders.is_empty() || !image.holders.iter().all(is_member) {
                 violations.push(format!("image {id} is held by nobody, or by a stranger"));
             }
             if *id != image.id() {
@@ -118,7 +119,7 @@ impl Change for ImageCommand {
             if let Err(why) = own::check(state, &image.project) {
                 violations.push(format!("image {id} may not be where it is: {why}"));
             }
-            if *holders.entry(&image.fingerprint).or_insert(&image.holders) != &image.holders {
+            if *holders_by_fingerprint.entry(&image.fingerprint).or_insert(&image.holders) != &image.holders {
                 violations.push(format!("image {id} has the files of another, and other holders"));
             }
         }
@@ -142,21 +143,26 @@ fn remove_if_unused(state: &mut ClusterState, id: &ImageKey) -> Outcome {
     let origin = Origin::Image(id.name.clone());
     let is_being_created =
         |i: &&Instance| i.spec.origin == origin && i.report.is_none() && state.image_project(&i.project) == id.project;
-    if let Some(waiting) = state.instances.values().find(is_being_created) {
-        return Err(Rejected::Busy(format!("instance {} is being created from this image", waiting.name)));
+    if let Some(new_instance) = state.instances.values().find(is_being_created) {
+        return Err(Rejected::Busy(format!("instance {} is being created from this image", new_instance.name)));
     }
     remove_with_aliases(state, id);
     Ok(())
 }
 
 /// Updates the last use of the image that an instance of a project is being created from.
-pub(super) fn record_use(state: &mut ClusterState, project: &ProjectName, fingerprint: &Fingerprint, at: Timestamp) {
+pub(super) fn record_use(
+    state: &mut ClusterState,
+    project: &ProjectName,
+    fingerprint: &Fingerprint,
+    used_at: Timestamp,
+) {
     let id = state.image_key(project, fingerprint);
     // Members of level 1 do not store this, and replicas must not differ.
     if state.feature_level >= 2
         && let Some(image) = state.images.get_mut(&id)
     {
-        image.last_used_at = image.last_used_at.max(at);
+        image.last_used_at = image.last_used_at.max(used_at);
     }
 }
 
@@ -180,25 +186,25 @@ fn set_holders(state: &mut ClusterState, fingerprint: &Fingerprint, holders: &BT
 pub(super) fn check_no_only_copy(state: &ClusterState, node: NodeId) -> Outcome {
     let can_download_again = |image: &Image| image.cached && image.update_source.is_some();
     let is_lost = |image: &&Image| image.holders.iter().all(|holder| *holder == node) && !can_download_again(image);
-    let lost: Vec<&Image> = state.images.values().filter(is_lost).collect();
-    if lost.is_empty() {
+    let lost_images: Vec<&Image> = state.images.values().filter(is_lost).collect();
+    if lost_images.is_empty() {
         return Ok(());
     }
-    let name = |image: &&Image| {
+    let describe_image = |image: &&Image| {
         let name = match state.aliases.values().find(|alias| alias.image() == image.id()) {
             Some(alias) => alias.name.as_str(),
             None => &image.fingerprint.as_str()[..SHORT_FINGERPRINT_LENGTH],
         };
         format!("{name} (project {})", image.project)
     };
-    let mut names: Vec<String> = lost.iter().take(MAX_LISTED_IMAGES).map(name).collect();
-    if lost.len() > MAX_LISTED_IMAGES {
-        names.push(format!("and {} more", lost.len() - MAX_LISTED_IMAGES));
+    let mut names: Vec<String> = lost_images.iter().take(MAX_LISTED_IMAGES).map(describe_image).collect();
+    if lost_images.len() > MAX_LISTED_IMAGES {
+        names.push(format!("and {} more", lost_images.len() - MAX_LISTED_IMAGES));
     }
     Err(Rejected::Busy(format!(
         "the member has the only copy of {} image(s): {}. Copy them to another cluster with `image copy`, or raise \
          cluster.images_minimal_replica and wait until other members have copies, or use --force to lose them",
-        lost.len(),
+        lost_images.len(),
         names.join(", ")
     )))
 }
@@ -209,8 +215,8 @@ fn check_member_exists(state: &ClusterState, node: NodeId) -> Outcome {
 
 fn add(state: &mut ClusterState, image: &Image) -> Outcome {
     own::check(state, &image.project)?;
-    if let Some(gone) = image.tenant.as_ref().filter(|tenant| !state.projects.contains_key(*tenant)) {
-        return Err(not_found("project", gone));
+    if let Some(missing_project) = image.tenant.as_ref().filter(|tenant| !state.projects.contains_key(*tenant)) {
+        return Err(not_found("project", missing_project));
     }
     if state.images.contains_key(&image.id()) {
         return Err(already_exists("image", &image.fingerprint));
@@ -222,12 +228,12 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
         check_member_exists(state, *holder)?;
     }
     let mut holders = image.holders.clone();
-    if let Some(same) = state.image_with(&image.fingerprint) {
+    if let Some(existing_image) = state.image_with(&image.fingerprint) {
         // The fingerprint covers the bytes of all files together: the same bytes, split differently, are another image.
-        if same.format != image.format {
+        if existing_image.format != image.format {
             return Err(invalid("fingerprint", "the cluster has these bytes as an image that is divided otherwise"));
         }
-        holders.extend(&same.holders);
+        holders.extend(&existing_image.holders);
     }
     state.images.insert(image.id(), image.clone());
     set_holders(state, &image.fingerprint, &holders);
@@ -253,12 +259,12 @@ fn set_alias(state: &mut ClusterState, alias: &Alias, replace: bool) -> Outcome 
 
 fn rename_alias(state: &mut ClusterState, id: &AliasKey, to: &AliasName) -> Outcome {
     let Some(alias) = state.aliases.get(id).cloned() else { return Err(not_found("image alias", &id.name)) };
-    let renamed = Alias { name: to.clone(), ..alias };
-    if state.aliases.contains_key(&renamed.id()) {
+    let renamed_alias = Alias { name: to.clone(), ..alias };
+    if state.aliases.contains_key(&renamed_alias.id()) {
         return Err(already_exists("image alias", to));
     }
     state.aliases.remove(id);
-    state.aliases.insert(renamed.id(), renamed);
+    state.aliases.insert(renamed_alias.id(), renamed_alias);
     Ok(())
 }
 
@@ -273,9 +279,9 @@ pub(super) fn check_feature_change(
     }
     let instance = state.instances.values().find(|i| i.project == *project);
     let instance = instance.map(|i| format!("instance {}", i.name));
-    let image = || state.images_of(project).next().map(|image| format!("image {}", image.fingerprint));
-    match instance.or_else(image) {
-        Some(holder) => Err(Rejected::Busy(format!("{} cannot be changed: the project has {holder}", own::FEATURE))),
+    let describe_image = || state.images_of(project).next().map(|image| format!("image {}", image.fingerprint));
+    match instance.or_else(describe_image) {
+        Some(object) => Err(Rejected::Busy(format!("{} cannot be changed: the project has {object}", own::FEATURE))),
         None => Ok(()),
     }
 }
@@ -298,9 +304,11 @@ pub(super) fn rename_project(state: &mut ClusterState, name: &ProjectName, to: &
 
 /// Updates the images that a tenant has added, after its project was renamed or removed.
 pub(super) fn change_tenant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
-    let added: Vec<Image> = state.images.values().filter(|i| i.tenant.as_ref() == Some(name)).cloned().collect();
-    for image in added {
-        // The tenant chose the server, and without its project nothing would restrict later downloads.
+    let tenant_images: Vec<Image> =
+        state.images.values().filter(|i| i.tenant.as_ref() == Some(name)).cloned().collect();
+    for image in tenant_images {
+        // The tenant chose the image server. Once its project is removed, nothing would restrict later downloads, so
+        // automatic updates end.
         let auto_update = image.auto_update && to.is_some();
         state.images.insert(image.id(), Image { tenant: to.cloned(), auto_update, ..image });
     }

@@ -1,4 +1,4 @@
-//! Instances.
+//! Applies the commands for instances. Most of them are delegated to the sibling modules.
 
 mod invariant;
 
@@ -32,16 +32,17 @@ impl Change for InstanceCommand {
             }
             InstanceCommand::UpdateSpec { id, expect, spec } => update_spec(state, *id, *expect, spec),
             InstanceCommand::Rename { id, name } => rename(state, *id, name),
-            InstanceCommand::SetRun { id, intent, restart, stop, at } => {
-                set_run(state, *id, *intent, *restart, *stop, *at)
+            InstanceCommand::SetRun { id, intent, restart, stop, at: timestamp } => {
+                set_run(state, *id, *intent, *restart, *stop, *timestamp)
             }
             InstanceCommand::Report { id, report } => {
                 accept_report(state, *id, report).and_then(|()| update_saved_memory_size(state, *id))
             }
             InstanceCommand::Forget { id, epoch } => remove_deleted(state, *id, *epoch),
-            InstanceCommand::SetVolatile { id, epoch, set } => {
+            InstanceCommand::SetVolatile { id, epoch, set: changes } => {
                 let mut instance = find_at_epoch(state, *id, *epoch)?;
-                for (key, value) in set.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
+                for (key, value) in
+                    changes.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
                 {
                     match value {
                         Some(value) => instance.spec.config.insert(key.clone(), value.clone()),
@@ -67,15 +68,15 @@ impl Change for InstanceCommand {
             InstanceCommand::AssignMove { id, target_epoch, node } => {
                 super::relocate::assign_target(state, *id, *target_epoch, *node, "")
             }
-            InstanceCommand::CommitMove { id, target_epoch, at } => {
-                super::relocate::commit(state, *id, *target_epoch, *at)
+            InstanceCommand::CommitMove { id, target_epoch, at: timestamp } => {
+                super::relocate::commit(state, *id, *target_epoch, *timestamp)
             }
             InstanceCommand::AbortMove { id, target_epoch, reason } => {
                 super::relocate::abort(state, *id, *target_epoch, reason)
             }
             InstanceCommand::Evacuate { id, step } => super::evacuation::apply_step(state, *id, step),
-            InstanceCommand::Rebuild { id, spec, snapshots_too, at, expect } => {
-                super::rebuild::begin(state, *id, spec, *snapshots_too, *at, *expect)
+            InstanceCommand::Rebuild { id, spec, snapshots_too, at: timestamp, expect } => {
+                super::rebuild::begin(state, *id, spec, *snapshots_too, *timestamp, *expect)
             }
             InstanceCommand::AbortRebuild { id, report } => super::rebuild::abort(state, *id, report),
             InstanceCommand::Import { instance, snapshots } | InstanceCommand::Recover { instance, snapshots } => {
@@ -88,8 +89,8 @@ impl Change for InstanceCommand {
                 super::refresh::begin_external(state, *id, *request, snapshots, obsolete)
             }
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
-            InstanceCommand::SetRunAndMemory { id, intent, memory, at } => {
-                super::run::set_run_and_memory(state, *id, *intent, *memory, *at)
+            InstanceCommand::SetRunAndMemory { id, intent, memory, at: timestamp } => {
+                super::run::set_run_and_memory(state, *id, *intent, *memory, *timestamp)
             }
         }
     }
@@ -215,10 +216,11 @@ impl Change for InstanceCommand {
     }
 }
 
+/// Creates an instance and tries to place it on `node` in the same command.
 fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Outcome {
-    let is_repeated = state.instances.contains_key(&instance.id);
+    let is_retry = state.instances.contains_key(&instance.id);
     super::create::create(state, instance)?;
-    if !is_repeated {
+    if !is_retry {
         // A refusal changes nothing, and leaves the choice to the placement controller.
         let _ = place_new(state, instance.id, node, "no other member can take it");
     }
@@ -239,9 +241,9 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
     if member.duty != crate::member::Duty::Active {
         return Err(Rejected::Stale(format!("member {} is evacuated", member.name)));
     }
-    if let Some(found) = state.instances.get(&id) {
-        let placed = Instance { placement: Placement::On { node, epoch }, ..found.clone() };
-        super::volume::check_usable(state, &placed, false)?;
+    if let Some(unplaced_instance) = state.instances.get(&id) {
+        let placed_instance = Instance { placement: Placement::On { node, epoch }, ..unplaced_instance.clone() };
+        super::volume::check_usable(state, &placed_instance, false)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     match instance.placement {
@@ -273,8 +275,8 @@ fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generati
 
 fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outcome {
     let old_instance = find_instance_mut(state, id)?.clone();
-    if let Placement::Moving(to) = &old_instance.placement {
-        return Err(to.busy_error(&old_instance.name));
+    if let Placement::Moving(current_move) = &old_instance.placement {
+        return Err(current_move.busy_error(&old_instance.name));
     }
     if old_instance.run.intent != Intent::Stopped && old_instance.phase() != Some(Phase::Stopped) || old_instance.runs()
     {

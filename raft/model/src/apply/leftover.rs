@@ -1,5 +1,5 @@
-//! Instances that are deleted while their member is fenced. Their names and addresses are free at once, and the member
-//! removes their disks when it returns.
+//! Instances that are deleted while their member is fenced. Their names and addresses are released immediately. Their
+//! disks are recorded as leftovers, which the member removes when it returns.
 
 use super::removal::remove;
 use crate::instance::Intent;
@@ -8,9 +8,9 @@ use crate::{ClusterState, InstanceId, NodeId};
 /// Removes a deleted instance if its owner is fenced, and records its disk as a leftover. If the owner is not fenced,
 /// the guest may still be running, so the record stays until the owner has terminated it.
 pub(super) fn remove_if_fenced(state: &mut ClusterState, id: InstanceId) {
-    let deleted = state.instances.get(&id).filter(|instance| instance.run.intent == Intent::Deleted);
-    let owner = deleted.and_then(|instance| Some((instance, instance.placement.owner()?.0)));
-    let Some((instance, node)) = owner.filter(|(_, node)| state.is_fenced(*node)) else { return };
+    let deleted_instance = state.instances.get(&id).filter(|instance| instance.run.intent == Intent::Deleted);
+    let instance_and_owner = deleted_instance.and_then(|instance| Some((instance, instance.placement.owner()?.0)));
+    let Some((instance, node)) = instance_and_owner.filter(|(_, node)| state.is_fenced(*node)) else { return };
     let pool = state.root_pool(&instance.project, &instance.spec);
     remove(state, id);
     if let Some(pool) = pool {

@@ -1,5 +1,5 @@
-//! Parts of a network: forwards, load balancers, peerings. The network as a whole is checked after each addition or
-//! update.
+//! Applies the commands for a network's forwards, load balancers and peerings. The whole network is validated after
+//! each addition or update.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,8 +31,8 @@ fn validate_and_store(state: &mut ClusterState, network: Network) -> Outcome {
 }
 
 /// Removes an entry, which must exist.
-fn remove_entry<K: Ord + ToString, V>(object_type: &str, from: &mut BTreeMap<K, V>, key: &K) -> Outcome {
-    from.remove(key).map(|_| ()).ok_or_else(|| not_found(object_type, key.to_string()))
+fn remove_entry<K: Ord + ToString, V>(object_type: &str, entries: &mut BTreeMap<K, V>, key: &K) -> Outcome {
+    entries.remove(key).map(|_| ()).ok_or_else(|| not_found(object_type, key.to_string()))
 }
 
 /// Returns a network that can have forwards: a bridge or a logical network.
@@ -45,19 +45,19 @@ fn find_forwarding_network(state: &ClusterState, id: &NetworkKey) -> Result<Netw
 
 pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &Forward, expect: Expect) -> Outcome {
     let mut network = find_forwarding_network(state, id)?;
-    let found = network.forwards.get(&forward.listen);
-    let generation = next_generation("network forward", forward.listen, found.map(|f| f.generation), expect)?;
+    let old_forward = network.forwards.get(&forward.listen);
+    let generation = next_generation("network forward", forward.listen, old_forward.map(|f| f.generation), expect)?;
     // A forward that an earlier release stored with a port to its default target may keep that port.
     if state.feature_level >= LEVEL_9
-        && let Some(at) = forward.port_to_default_target()
-        && found.is_none_or(|found| found.port_to_default_target().is_none())
+        && let Some(port_index) = forward.port_to_default_target()
+        && old_forward.is_none_or(|old_forward| old_forward.port_to_default_target().is_none())
     {
         let why = "is the forward's default target, which gets the traffic of all ports that are not listed";
-        return Err(invalid(&format!("ports[{at}].target_address"), why));
+        return Err(invalid(&format!("ports[{port_index}].target_address"), why));
     }
     if network.kind == NetworkKind::Bridge {
-        let taken = |why| Rejected::Taken(format!("listen_address: {why}"));
-        listen::check_free_for_bridge(state, &network, forward).map_err(taken)?;
+        let taken_error = |why| Rejected::Taken(format!("listen_address: {why}"));
+        listen::check_free_for_bridge(state, &network, forward).map_err(taken_error)?;
     }
     network.forwards.insert(forward.listen, Forward { generation, ..forward.clone() });
     validate_and_store(state, network)
@@ -73,8 +73,8 @@ pub(super) fn remove_forward(state: &mut ClusterState, id: &NetworkKey, ip: IpAd
 pub(super) fn put_balancer(state: &mut ClusterState, id: &NetworkKey, balancer: &Balancer, expect: Expect) -> Outcome {
     let mut network = find_logical_network(state, id)?;
     let listen = balancer.listen;
-    let found = network.balancers.get(&listen).map(|b| b.generation);
-    let generation = next_generation("network load balancer", listen, found, expect)?;
+    let old_generation = network.balancers.get(&listen).map(|b| b.generation);
+    let generation = next_generation("network load balancer", listen, old_generation, expect)?;
     network.balancers.insert(listen, Balancer { generation, ..balancer.clone() });
     validate_and_store(state, network)
 }
@@ -88,10 +88,10 @@ pub(super) fn remove_balancer(state: &mut ClusterState, id: &NetworkKey, listen:
 
 pub(super) fn put_peer(state: &mut ClusterState, id: &NetworkKey, peer: &Peer, expect: Expect) -> Outcome {
     let mut network = find_logical_network(state, id)?;
-    let found = network.peers.get(&peer.name);
-    let generation = next_generation("network peer", &peer.name, found.map(|p| p.generation), expect)?;
-    if let Some(found) = found.filter(|found| found.target != peer.target) {
-        return Err(invalid("target_network", format!("cannot be changed; it is {}", found.target)));
+    let old_peer = network.peers.get(&peer.name);
+    let generation = next_generation("network peer", &peer.name, old_peer.map(|p| p.generation), expect)?;
+    if let Some(old_peer) = old_peer.filter(|old_peer| old_peer.target != peer.target) {
+        return Err(invalid("target_network", format!("cannot be changed; it is {}", old_peer.target)));
     }
     network.peers.insert(peer.name.clone(), Peer { generation, ..peer.clone() });
     validate_and_store(state, network)

@@ -6,8 +6,8 @@ use crate::member::Duty;
 use crate::volume::{CustomVolume, Stage};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 
-/// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
-/// longer.
+/// Number of tombstones (records of removed ids) that are kept per kind of object. They stop a retried creation from
+/// reviving a deleted object. A retry arrives within seconds; this many deletions take far longer.
 pub(super) const MAX_TOMBSTONES: u64 = 1024;
 
 pub(super) fn find_instance_mut(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
@@ -22,21 +22,23 @@ pub(super) fn find_at_epoch(
 ) -> Result<InstanceMut<'_>, Rejected> {
     let instance = find_instance_mut(state, id)?;
     match instance.placement.owner() {
-        Some((_, present)) if present == epoch => Ok(instance),
-        Some((_, present)) => Err(Rejected::Stale(format!("instance {id} is at epoch {present}, not {epoch}"))),
+        Some((_, current_epoch)) if current_epoch == epoch => Ok(instance),
+        Some((_, current_epoch)) => {
+            Err(Rejected::Stale(format!("instance {id} is at epoch {current_epoch}, not {epoch}")))
+        }
         None => Err(Rejected::Stale(format!("instance {id} has no home"))),
     }
 }
 
 /// Returns the instance, unless it is being deleted or moved.
 pub(super) fn find_active_instance(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
-    let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    if let Placement::Moving(to) = &found.placement {
-        return Err(to.busy_error(&found.name));
+    let instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
+    if let Placement::Moving(current_move) = &instance.placement {
+        return Err(current_move.busy_error(&instance.name));
     }
-    match found.run.intent {
-        Intent::Deleted => Err(Rejected::Busy(format!("instance {} is being deleted", found.name))),
-        Intent::Stopped | Intent::Running | Intent::Frozen => Ok(found.clone()),
+    match instance.run.intent {
+        Intent::Deleted => Err(Rejected::Busy(format!("instance {} is being deleted", instance.name))),
+        Intent::Stopped | Intent::Running | Intent::Frozen => Ok(instance.clone()),
     }
 }
 
@@ -44,9 +46,9 @@ pub(super) fn find_active_instance(state: &ClusterState, id: InstanceId) -> Resu
 pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removal_count: &mut u64, id: K) {
     *removal_count += 1;
     tombstones.insert(id, *removal_count);
-    let kept_from = removal_count.saturating_sub(MAX_TOMBSTONES);
+    let eviction_threshold = removal_count.saturating_sub(MAX_TOMBSTONES);
     if tombstones.len() as u64 > MAX_TOMBSTONES {
-        tombstones.retain(|_, at| *at > kept_from);
+        tombstones.retain(|_, removal_number| *removal_number > eviction_threshold);
     }
 }
 
@@ -61,14 +63,14 @@ pub(super) fn check_member_active(state: &ClusterState, node: NodeId) -> Outcome
 /// Returns the custom volume, if it is ready and its content is not about to change or to move.
 pub(super) fn find_available_volume(state: &ClusterState, id: VolumeId) -> Result<CustomVolume, Rejected> {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?;
-    let busy = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
+    let busy_error = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
     match &volume.stage {
         Stage::Ready => match state.volume_change_blocker(volume) {
-            Some(why) => busy(why),
+            Some(why) => busy_error(why),
             None => Ok(volume.clone()),
         },
-        Stage::Pending => busy("is not there yet"),
-        Stage::Failed { reason } => busy(&format!("could not be made: {reason}")),
-        Stage::Deleting => busy("is being deleted"),
+        Stage::Pending => busy_error("is not there yet"),
+        Stage::Failed { reason } => busy_error(&format!("could not be made: {reason}")),
+        Stage::Deleting => busy_error("is being deleted"),
     }
 }

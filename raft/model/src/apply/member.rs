@@ -1,4 +1,4 @@
-//! Members and groups.
+//! Applies the commands for cluster members and cluster groups.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,9 @@ use crate::{
 impl Change for MemberCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
-            MemberCommand::Join { token, secret_hash, member, at } => join(state, *token, secret_hash, member, *at),
+            MemberCommand::Join { token, secret_hash, member, at: timestamp } => {
+                join(state, *token, secret_hash, member, *timestamp)
+            }
             MemberCommand::Announce { id, announcement } => {
                 let member = find_member_mut(state, *id)?;
                 member.announced = announcement.as_ref().clone();
@@ -38,8 +40,8 @@ impl Change for MemberCommand {
             }
             MemberCommand::Rename { id, name } => {
                 check_name_free(state, name)?;
-                let former = std::mem::replace(&mut find_member_mut(state, *id)?.name, name.clone());
-                super::renamed::member(state, former, name);
+                let old_name = std::mem::replace(&mut find_member_mut(state, *id)?.name, name.clone());
+                super::renamed::member(state, old_name, name);
                 Ok(())
             }
             MemberCommand::SetDuty { id, duty } => {
@@ -65,8 +67,10 @@ impl Change for MemberCommand {
             }
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
-            MemberCommand::Order { id, order, planned } => super::evacuation::set_order(state, *id, *order, planned),
-            MemberCommand::OrderDone { id, at } => super::evacuation::complete_order(state, *id, *at),
+            MemberCommand::Order { id, order, planned: planned_members } => {
+                super::evacuation::set_order(state, *id, *order, planned_members)
+            }
+            MemberCommand::OrderDone { id, at: timestamp } => super::evacuation::complete_order(state, *id, *timestamp),
         }
     }
 
@@ -124,18 +128,19 @@ impl ClusterState {
     /// instance whose standby copy would be deleted, or whose shared volume would be forgotten. Apply checks this from
     /// feature level 10.
     pub fn check_forced_removal(&self, id: NodeId) -> Result<(), Rejected> {
-        let shared = self
+        let instance_on_shared_pool = self
             .undeleted_instances_on(id)
             .find(|instance| instance.has_root_volume() && self.is_shared_volume(instance.id));
-        if let Some((instance, Member { name, .. })) = shared.zip(self.members.get(&id)) {
+        if let Some((instance, Member { name, .. })) = instance_on_shared_pool.zip(self.members.get(&id)) {
             return Err(Rejected::Taken(format!(
                 "instance {} is in a shared pool, and would be forgotten: once {name} is off and shown as offline, run \
                  `basalt cluster fence {name}` first; or delete the instance",
                 instance.name
             )));
         }
-        let copied = self.undeleted_instances_on(id).find(|instance| self.standbys.contains_key(&instance.id));
-        match copied.zip(self.members.get(&id)) {
+        let instance_with_standby =
+            self.undeleted_instances_on(id).find(|instance| self.standbys.contains_key(&instance.id));
+        match instance_with_standby.zip(self.members.get(&id)) {
             Some((instance, Member { name, .. })) if !self.failover.fenced.contains_key(&id) => {
                 Err(Rejected::Taken(format!(
                     "instance {} would be lost with its standby copy: once {name} is off and shown as offline, run \
@@ -158,7 +163,7 @@ fn check_name_free(state: &ClusterState, name: &MemberName) -> Outcome {
 
 fn check_groups_exist(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
     match groups.iter().find(|g| !state.groups.contains_key(*g)) {
-        Some(missing) => Err(not_found("cluster group", missing)),
+        Some(missing_group) => Err(not_found("cluster group", missing_group)),
         None => Ok(()),
     }
 }
@@ -168,9 +173,9 @@ fn join(
     token: TokenId,
     secret_hash: &Fingerprint,
     member: &Member,
-    at: Timestamp,
+    now: Timestamp,
 ) -> Outcome {
-    let stored_token = super::identity::find_valid_token(state, token, secret_hash, at)?;
+    let stored_token = super::identity::find_valid_token(state, token, secret_hash, now)?;
     match &stored_token.grant {
         Grant::Join(name) if *name == member.name => {}
         Grant::Join(name) => return Err(Rejected::Token(format!("it was made for a member named {name}"))),
@@ -183,17 +188,18 @@ fn join(
     if member.announced.feature_level < state.feature_level {
         return Err(Rejected::FeatureLevel { needs: state.feature_level, at: member.announced.feature_level });
     }
-    // A joiner that died before it learned that it was admitted: the next joiner with the same name replaces it.
+    // A host may have died before it learned that it was admitted. The next host that joins with the same name replaces
+    // it.
     let abandoned_joiner = state.members.values().find(|m| m.name == member.name && m.awaited).map(|m| m.id);
     if abandoned_joiner.is_none() {
         check_name_free(state, &member.name)?;
     }
     check_groups_exist(state, &member.groups)?;
-    if let Some(taken) = state.members.values().filter(|m| Some(m.id) != abandoned_joiner).find(|m| {
+    if let Some(conflicting_member) = state.members.values().filter(|m| Some(m.id) != abandoned_joiner).find(|m| {
         m.announced.api_address == member.announced.api_address
             || m.announced.cluster_address == member.announced.cluster_address
     }) {
-        return Err(Rejected::Busy(format!("member {} already has that address", taken.name)));
+        return Err(Rejected::Busy(format!("member {} already has that address", conflicting_member.name)));
     }
     if let Some(abandoned_joiner) = abandoned_joiner {
         remove(state, abandoned_joiner, true)?;
@@ -216,20 +222,20 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
         return Err(Rejected::Busy("the last member cannot be removed".into()));
     }
     let instances: Vec<_> = state.assigned_to(id).cloned().collect();
-    if let (false, Some(first)) = (force, instances.first()) {
+    if let (false, Some(first_instance)) = (force, instances.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} instance(s), among them {}: move or delete them, or use force to forget them",
             instances.len(),
-            first.name
+            first_instance.name
         )));
     }
     let volumes = state.volumes.values().filter(|volume| volume.owner == id).cloned();
-    let (shared, volumes): (Vec<_>, Vec<_>) = volumes.partition(|volume| state.is_shared_pool(&volume.pool));
-    if let (false, Some(first)) = (force, volumes.first()) {
+    let (shared_volumes, volumes): (Vec<_>, Vec<_>) = volumes.partition(|volume| state.is_shared_pool(&volume.pool));
+    if let (false, Some(first_volume)) = (force, volumes.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} storage volume(s), among them {}: move or delete them, or use force to forget them",
             volumes.len(),
-            first.name
+            first_volume.name
         )));
     }
     if !force && state.feature_level >= LEVEL_9 {
@@ -246,7 +252,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     }
     // Any member can hold shared volumes. If the one chosen here is offline, the leader reassigns them.
     let new_holder = state.members.keys().copied().find(|other| *other != id);
-    for (volume, new_holder) in shared.iter().filter_map(|volume| Some((volume, new_holder?))) {
+    for (volume, new_holder) in shared_volumes.iter().filter_map(|volume| Some((volume, new_holder?))) {
         super::volume::shared::change_holder(state, volume, new_holder);
     }
     record_lost_volumes(state, lost_volumes);
@@ -304,15 +310,15 @@ fn update_group(
 ) -> Outcome {
     let is_first_change = state.feature_level >= LEVEL_11 && state.is_implicit_default_group(name.as_str());
     let config = match state.groups.get(name) {
-        Some(present) => config.unwrap_or(&present.config).clone(),
+        Some(old_group) => config.unwrap_or(&old_group.config).clone(),
         None if is_first_change => config.cloned().unwrap_or_default(),
         None => return Err(not_found("cluster group", name)),
     };
-    if let Some(wanted) = members {
-        if let Some(missing) = wanted.iter().find(|w| !state.members.values().any(|m| m.name == **w)) {
-            return Err(not_found("member", missing));
+    if let Some(member_names) = members {
+        if let Some(unknown_name) = member_names.iter().find(|w| !state.members.values().any(|m| m.name == **w)) {
+            return Err(not_found("member", unknown_name));
         }
-        set_membership(state, name, |member| wanted.contains(&member.name));
+        set_membership(state, name, |member| member_names.contains(&member.name));
     } else if is_first_change {
         set_membership(state, name, |_| true);
     }
@@ -346,12 +352,13 @@ fn remove_group(state: &mut ClusterState, name: &GroupName) -> Outcome {
     Ok(())
 }
 
-/// Sets the members of the group to exactly those that `belongs` selects.
-fn set_membership(state: &mut ClusterState, group: &GroupName, belongs: impl Fn(&Member) -> bool) {
+/// Sets the members of the group to exactly those that `is_in_group` selects.
+fn set_membership(state: &mut ClusterState, group: &GroupName, is_in_group: impl Fn(&Member) -> bool) {
     let members: Vec<_> = state.members.values().cloned().collect();
     for mut member in members {
-        let changed = if belongs(&member) { member.groups.insert(group.clone()) } else { member.groups.remove(group) };
-        if changed {
+        let is_changed =
+            if is_in_group(&member) { member.groups.insert(group.clone()) } else { member.groups.remove(group) };
+        if is_changed {
             state.members.insert(member.id, member);
         }
     }

@@ -1,4 +1,5 @@
-//! Networks.
+//! Applies the commands for networks. Addresses are handled in `address`; forwards, load balancers and peerings in
+//! `listen`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,31 +26,31 @@ impl Change for NetworkCommand {
         match self {
             NetworkCommand::Add(network) => add(state, network),
             NetworkCommand::Update { name, expect, description, config } => {
-                let changed = edited_network(state, name, *expect, description, config)?;
-                update(state, changed, &[])
+                let new_network = edited_network(state, name, *expect, description, config)?;
+                update(state, new_network, &[])
             }
-            NetworkCommand::Span { name, expect, description, config, leased } => {
-                let changed = edited_network(state, name, *expect, description, config)?;
-                update(state, changed, leased)
+            NetworkCommand::Span { name, expect, description, config, leased: leases } => {
+                let new_network = edited_network(state, name, *expect, description, config)?;
+                update(state, new_network, leases)
             }
             NetworkCommand::Rename { name, to } => {
                 let Some(network) = state.networks.get(name).cloned() else {
                     return Err(not_found("network", &name.name));
                 };
                 check_unused(state, name)?;
-                let fresh = name.in_same_project(to.clone());
-                if state.networks.contains_key(&fresh) {
+                let new_key = name.in_same_project(to.clone());
+                if state.networks.contains_key(&new_key) {
                     return Err(already_exists("network", to));
                 }
-                let renamed = Network { name: to.clone(), ..network };
-                tunnel::check(&renamed)?;
-                let mut after = state.clone();
-                after.networks.remove(name);
-                after.networks.insert(fresh.clone(), renamed);
-                address::span::reassign_addresses(&mut after, name, &[])?;
-                address::span::reassign_addresses(&mut after, &fresh, &[])?;
-                super::renamed::network(&mut after, name, to);
-                *state = after;
+                let renamed_network = Network { name: to.clone(), ..network };
+                tunnel::check(&renamed_network)?;
+                let mut new_state = state.clone();
+                new_state.networks.remove(name);
+                new_state.networks.insert(new_key.clone(), renamed_network);
+                address::span::reassign_addresses(&mut new_state, name, &[])?;
+                address::span::reassign_addresses(&mut new_state, &new_key, &[])?;
+                super::renamed::network(&mut new_state, name, to);
+                *state = new_state;
                 Ok(())
             }
             NetworkCommand::Remove(name) => {
@@ -160,11 +161,11 @@ impl Change for NetworkCommand {
             if let Err(why) = check::network(state, network) {
                 violations.push(format!("network {name} may not be as it is: {why}"));
             }
-            let router = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
+            let router_addresses = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
             let uplink = network.uplink().and_then(|u| state.networks.get(&u));
-            for ip in router.into_iter().flatten() {
-                let free = uplink.map(|uplink| check::free_on_uplink(state, uplink, network, ip));
-                if !matches!(free, Some(Ok(()))) {
+            for ip in router_addresses.into_iter().flatten() {
+                let check_result = uplink.map(|uplink| check::free_on_uplink(state, uplink, network, ip));
+                if !matches!(check_result, Some(Ok(()))) {
                     violations.push(format!("the router of network {name} has {ip}, which is not its own"));
                 }
             }
@@ -194,12 +195,12 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     if new_network.kind == NetworkKind::Bridge {
         values::check_changed(state, &new_network, None)?;
     }
-    let mut after = state.clone();
-    after.networks_numbered = number;
-    after.networks.insert(id.clone(), new_network);
+    let mut new_state = state.clone();
+    new_state.networks_numbered = number;
+    new_state.networks.insert(id.clone(), new_network);
     // Interfaces may already refer to this name, as an unmanaged bridge of the host.
-    address::span::reassign_addresses(&mut after, &id, &[])?;
-    *state = after;
+    address::span::reassign_addresses(&mut new_state, &id, &[])?;
+    *state = new_state;
     Ok(())
 }
 
@@ -211,58 +212,63 @@ fn edited_network(
     description: &str,
     config: &BTreeMap<String, String>,
 ) -> Result<Network, Rejected> {
-    let found = state.networks.get(id).cloned().ok_or_else(|| not_found("network", &id.name))?;
-    check_generation("network", expect, found.generation)?;
+    let old_network = state.networks.get(id).cloned().ok_or_else(|| not_found("network", &id.name))?;
+    check_generation("network", expect, old_network.generation)?;
     let mut config = config.clone();
     config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
-    Ok(Network { description: description.to_owned(), config, generation: found.generation.next(), ..found })
+    Ok(Network {
+        description: description.to_owned(),
+        config,
+        generation: old_network.generation.next(),
+        ..old_network
+    })
 }
 
-/// Stores `changed`, if everything that uses the network remains valid.
-fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation]) -> Outcome {
-    check::network(state, &changed)?;
-    let id = changed.id();
-    if changed.kind == NetworkKind::Bridge {
-        values::check_changed(state, &changed, state.networks.get(&id))?;
+/// Stores `new_network`, if everything that uses the network remains valid.
+fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocation]) -> Outcome {
+    check::network(state, &new_network)?;
+    let id = new_network.id();
+    if new_network.kind == NetworkKind::Bridge {
+        values::check_changed(state, &new_network, state.networks.get(&id))?;
     }
-    let before = state.networks.get(&id).and_then(Network::uplink);
-    if changed.uplink() != before {
-        changed.router = RouterAddress::default();
+    let old_uplink = state.networks.get(&id).and_then(Network::uplink);
+    if new_network.uplink() != old_uplink {
+        new_network.router = RouterAddress::default();
     }
-    let mut after = state.clone();
+    let mut new_state = state.clone();
     // The number identifies the tunnels of a spanning bridge. Bridges created at feature level 1 have no number.
-    if changed.spans_cluster() && changed.number == 0 {
-        after.networks_numbered += 1;
-        changed.number = after.networks_numbered;
+    if new_network.spans_cluster() && new_network.number == 0 {
+        new_state.networks_numbered += 1;
+        new_network.number = new_state.networks_numbered;
     }
-    after.networks.insert(id.clone(), changed.clone());
-    match changed.kind {
-        NetworkKind::Ovn => spec::update_addresses_on_network(&mut after, &changed)?,
+    new_state.networks.insert(id.clone(), new_network.clone());
+    match new_network.kind {
+        NetworkKind::Ovn => spec::update_addresses_on_network(&mut new_state, &new_network)?,
         NetworkKind::Bridge | NetworkKind::Physical => {
-            check_uplink_users(&after, &changed)?;
-            let assigned_ipv4 = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
-            if assigned_ipv4 && !changed.assigns_ipv4() && changed.subnet4().is_some() {
-                address::span::check_filters(&after, &changed)?;
+            check_uplink_users(&new_state, &new_network)?;
+            let has_assigned_ipv4 = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
+            if has_assigned_ipv4 && !new_network.assigns_ipv4() && new_network.subnet4().is_some() {
+                address::span::check_filters(&new_state, &new_network)?;
             }
-            address::span::reassign_addresses(&mut after, &id, leased)?;
+            address::span::reassign_addresses(&mut new_state, &id, leases)?;
         }
     }
-    *state = after;
+    *state = new_state;
     Ok(())
 }
 
 /// Checks that a changed uplink still provides what the networks on it use.
-fn check_uplink_users(after: &ClusterState, uplink: &Network) -> Outcome {
-    for network in after.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
-        let refused = |why: String| {
+fn check_uplink_users(new_state: &ClusterState, uplink: &Network) -> Outcome {
+    for network in new_state.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
+        let busy_error = |why: String| {
             Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.describe_for(uplink)))
         };
-        check::network(after, network).map_err(|e| refused(e.to_string()))?;
+        check::network(new_state, network).map_err(|e| busy_error(e.to_string()))?;
         if let Some(ip) = network.router.ipv4 {
-            subnet::check_router_address4(uplink, ip).map_err(refused)?;
+            subnet::check_router_address4(uplink, ip).map_err(busy_error)?;
         }
         if let Some(ip) = network.router.ipv6 {
-            subnet::check_router_address6(uplink, ip).map_err(refused)?;
+            subnet::check_router_address6(uplink, ip).map_err(busy_error)?;
         }
     }
     Ok(())
@@ -271,9 +277,13 @@ fn check_uplink_users(after: &ClusterState, uplink: &Network) -> Outcome {
 fn check_unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
     let Some(network) = state.networks.get(id) else { return Err(not_found("network", &id.name)) };
     let name = &network.name;
-    for other in state.networks.values().filter(|n| !n.is_same_network(network)) {
-        if let Some(peer) = other.peers.values().find(|p| p.target == *id) {
-            let why = format!("network {name} is the target of peer {} of {}", peer.name, other.describe_for(network));
+    for other_network in state.networks.values().filter(|n| !n.is_same_network(network)) {
+        if let Some(peer) = other_network.peers.values().find(|p| p.target == *id) {
+            let why = format!(
+                "network {name} is the target of peer {} of {}",
+                peer.name,
+                other_network.describe_for(network)
+            );
             return Err(Rejected::Busy(why));
         }
     }

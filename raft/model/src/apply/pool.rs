@@ -1,4 +1,4 @@
-//! Storage pools.
+//! Applies the commands for storage pools.
 
 use super::{Outcome, already_exists, check_generation, not_found};
 use crate::change::{Change, ProjectObject};
@@ -13,8 +13,8 @@ impl Change for PoolCommand {
                 if state.pools.contains_key(&pool.name) {
                     return Err(already_exists("storage pool", &pool.name));
                 }
-                let mut named = pool.member_config.keys().chain(pool.status.keys());
-                if let Some(unknown_member) = named.find(|node| !state.members.contains_key(*node)) {
+                let mut referenced_members = pool.member_config.keys().chain(pool.status.keys());
+                if let Some(unknown_member) = referenced_members.find(|node| !state.members.contains_key(*node)) {
                     return Err(not_found("member", unknown_member));
                 }
                 state.pools.insert(pool.name.clone(), Pool { generation: Generation(1), ..pool.clone() });
@@ -48,11 +48,11 @@ impl Change for PoolCommand {
                 find_pool_mut(state, name)?;
                 // A volume that is being deleted needs its pool until the owner has removed it.
                 let volume = state.volumes.values().find(|volume| volume.pool == *name);
-                let deleted = volume.map(|volume| {
+                let deletion_message = volume.map(|volume| {
                     format!("storage volume {} in storage pool {name} is still being deleted", volume.name)
                 });
                 let user = state.pool_users(name).into_iter().next();
-                match user.map(|user| format!("storage pool {name} is used by {user}")).or(deleted) {
+                match user.map(|user| format!("storage pool {name} is used by {user}")).or(deletion_message) {
                     Some(why) => return Err(Rejected::Busy(why)),
                     None => state.pools.remove(name),
                 };

@@ -46,8 +46,8 @@ pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
 
 fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, violations: &mut Vec<String>) {
     let name = &instance.name;
-    let ends = std::iter::once(current_move.from).chain(current_move.to);
-    if let Some(unknown_member) = ends.into_iter().find(|node| !state.members.contains_key(node)) {
+    let source_and_target = std::iter::once(current_move.from).chain(current_move.to);
+    if let Some(unknown_member) = source_and_target.into_iter().find(|node| !state.members.contains_key(node)) {
         violations
             .push(format!("instance {name} is on its way from or to member {unknown_member}, which does not exist"));
     }
@@ -55,12 +55,12 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
         violations.push(format!("instance {name} is on its way to an epoch that was not given out"));
     }
     let is_lost = current_move.stage() == Some(LiveStage::Lost);
-    let keeps_guest = match instance.run.intent {
+    let is_guest_active = match instance.run.intent {
         Intent::Running => true,
         Intent::Frozen => instance.spec.kind == Kind::VirtualMachine,
         Intent::Stopped | Intent::Deleted => false,
     };
-    if current_move.live.is_some() && !is_lost && !keeps_guest {
+    if current_move.live.is_some() && !is_lost && !is_guest_active {
         violations.push(format!("instance {name} is moved while it runs, and is not to run"));
     }
     if instance.run.intent == Intent::Deleted || !instance.has_root_volume() {
@@ -68,24 +68,24 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
     }
 }
 
-/// Checks that the objects exist that the instance and its devices refer to.
+/// Checks that all objects that the instance and its devices refer to exist.
 fn check_references(state: &ClusterState, instance: &Instance, violations: &mut Vec<String>) {
     if !state.projects.contains_key(&instance.project) {
         violations.push(format!("instance {} is in a project that does not exist", instance.name));
     }
-    let missing = instance.spec.profiles.iter().find(|p| state.profile_of(&instance.project, p).is_none());
-    if let Some(profile) = missing {
+    let missing_profile = instance.spec.profiles.iter().find(|p| state.profile_of(&instance.project, p).is_none());
+    if let Some(profile) = missing_profile {
         violations.push(format!("instance {} uses profile {profile}, which does not exist", instance.name));
     }
-    let expanded = state.expanded_devices(&instance.project, &instance.spec);
-    let roots = check_device_invariants(
+    let expanded_devices = state.expanded_devices(&instance.project, &instance.spec);
+    let root_disk_count = check_device_invariants(
         state,
         &format!("instance {}", instance.name),
         &instance.project,
-        &expanded,
+        &expanded_devices,
         violations,
     );
-    if roots != 1 {
-        violations.push(format!("instance {} has {roots} root disks", instance.name));
+    if root_disk_count != 1 {
+        violations.push(format!("instance {} has {root_disk_count} root disks", instance.name));
     }
 }
