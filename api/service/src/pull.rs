@@ -4,6 +4,9 @@
 //! the image, and a project's images belong to that project alone. So each project downloads its own copy, unless the
 //! caller has shown that it may read the other project's image: see [`add_from_other_project`].
 //!
+//! An offer is the remote server's description of an image, and the facts are the metadata read from the downloaded
+//! files.
+//!
 //! ```text
 //!  request --look--> offer --in the project?--> that image
 //!                     |
@@ -32,7 +35,7 @@ use crate::operation::{OperationHandle, OperationSpec};
 /// Metadata key in which clients look for download progress.
 const PROGRESS_KEY: &str = "download_progress";
 
-/// Owner and properties of an image to be added.
+/// The project and the settings of an image that is to be added.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
     pub project: ProjectName,
@@ -70,7 +73,7 @@ impl ImageOptions {
         }
     }
 
-    /// Returns the space that the image may take.
+    /// Returns the disk quota that the image counts against.
     pub fn quota(&self, view: &StateView) -> ImageQuota {
         ImageQuota::for_project(view, self.tenant.as_ref().unwrap_or(&self.project))
     }
@@ -93,11 +96,11 @@ pub async fn pull(
 ) -> Result<Fingerprint, Error> {
     handle.set_progress(PROGRESS_KEY, "Looking for the image");
     let offer = tasks.remotes.look_up(remote_image).await?;
-    if let Some(existing) =
+    if let Some(existing_fingerprint) =
         offer.fingerprint.as_ref().filter(|f| tasks.view().images.contains_key(&options.image_key(f)))
     {
         handle.remove_metadata(PROGRESS_KEY);
-        return Ok(existing.clone());
+        return Ok(existing_fingerprint.clone());
     }
     options
         .quota(&tasks.view())
@@ -151,11 +154,11 @@ pub async fn add_image_record(
     let mut properties = facts.properties;
     properties.extend(offer.properties.clone());
     properties.extend(options.properties.clone());
-    let names = [&options.filename, &offer.filename].into_iter().find(|name| !name.is_empty());
-    let unless_never = |at: Timestamp| Some(at).filter(|at| *at != Timestamp::NEVER);
+    let file_name = [&options.filename, &offer.filename].into_iter().find(|name| !name.is_empty());
+    let none_if_never = |time: Timestamp| Some(time).filter(|time| *time != Timestamp::NEVER);
     let image = Image {
         project: options.project.clone(),
-        filename: names.map_or_else(|| format!("{fingerprint}.tar"), |name| sanitize_file_name(name)),
+        filename: file_name.map_or_else(|| format!("{fingerprint}.tar"), |name| sanitize_file_name(name)),
         fingerprint: fingerprint.clone(),
         kind: facts.kind,
         architecture: facts.architecture,
@@ -167,8 +170,8 @@ pub async fn add_image_record(
         uploaded_at: clock::now(),
         expires_at: options
             .expires_at
-            .or(unless_never(facts.expires_at))
-            .or(unless_never(offer.expires_at))
+            .or(none_if_never(facts.expires_at))
+            .or(none_if_never(offer.expires_at))
             .unwrap_or(Timestamp::NEVER),
         last_used_at: options.last_used_at,
         holders: [tasks.cluster.raft_status().me].into_iter().collect(),
@@ -178,12 +181,12 @@ pub async fn add_image_record(
         profiles: options.profiles.clone(),
         tenant: options.tenant.clone(),
     };
-    let added = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
+    let result = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
     // If the outcome is unknown, the image may have been added, so its files are kept.
-    if added.as_ref().is_err_and(|error| !matches!(error, Error::Unavailable(_))) {
+    if result.as_ref().is_err_and(|error| !matches!(error, Error::Unavailable(_))) {
         tasks.images.release(&fingerprint);
     }
-    match added {
+    match result {
         Err(Error::Conflict(_)) => Err(Error::Conflict("Image with same fingerprint already exists".into())),
         other => other.map(drop),
     }
@@ -193,8 +196,8 @@ pub async fn add_image_record(
 /// directories.
 pub fn sanitize_file_name(name: &str) -> String {
     let name = name.rsplit('/').next().unwrap_or_default();
-    let kept = name.chars().filter(|c| !c.is_control() && !matches!(c, '"' | '\\' | ';'));
-    kept.take(255).collect()
+    let safe_chars = name.chars().filter(|c| !c.is_control() && !matches!(c, '"' | '\\' | ';'));
+    safe_chars.take(255).collect()
 }
 
 /// Gives an image the aliases named in the options; skips those that it already has.
@@ -219,9 +222,9 @@ pub async fn add_aliases(tasks: &TaskContext, fingerprint: &Fingerprint, options
 pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: &RemoteImage) -> Option<Fingerprint> {
     let has_same_source =
         |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&remote_image.source);
-    let asked_by_name = !remote_image.name.is_empty() && remote_image.name == remote_image.source.alias;
-    let newest = view.images_of(project).filter(has_same_source).max_by_key(|image| image.uploaded_at);
-    if asked_by_name { newest.map(|image| image.fingerprint.clone()) } else { None }
+    let is_requested_by_alias = !remote_image.name.is_empty() && remote_image.name == remote_image.source.alias;
+    let newest_image = view.images_of(project).filter(has_same_source).max_by_key(|image| image.uploaded_at);
+    if is_requested_by_alias { newest_image.map(|image| image.fingerprint.clone()) } else { None }
 }
 
 /// Looks for a newer version of an image at its source, and replaces the image with it. Returns the new fingerprint.
@@ -233,36 +236,36 @@ pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: 
 /// The source cannot be queried, or the image has none.
 pub async fn refresh(
     tasks: &Arc<TaskContext>,
-    old: &Image,
+    old_image: &Image,
     handle: &OperationHandle,
 ) -> Result<Option<Fingerprint>, Error> {
-    let Some(source) = old.update_source.clone() else {
+    let Some(source) = old_image.update_source.clone() else {
         return Err(Error::Refused("the image did not come from another server, so it cannot be refreshed".into()));
     };
-    let policy = ServerPolicy::of_project(&tasks.view(), old.quota_project(), old.tenant.is_some());
+    let policy = ServerPolicy::of_project(&tasks.view(), old_image.quota_project(), old_image.tenant.is_some());
     let remote_image =
         RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone(), policy };
     let options = ImageOptions {
-        public: old.public,
-        auto_update: old.auto_update,
-        cached: old.cached,
-        profiles: old.profiles.clone(),
-        last_used_at: old.last_used_at,
+        public: old_image.public,
+        auto_update: old_image.auto_update,
+        cached: old_image.cached,
+        profiles: old_image.profiles.clone(),
+        last_used_at: old_image.last_used_at,
         source: Some(source),
-        tenant: old.tenant.clone(),
-        ..ImageOptions::for_project(old.project.clone())
+        tenant: old_image.tenant.clone(),
+        ..ImageOptions::for_project(old_image.project.clone())
     };
-    let newer = pull(tasks, &remote_image, &options, handle).await?;
-    if newer == old.fingerprint {
+    let latest_fingerprint = pull(tasks, &remote_image, &options, handle).await?;
+    if latest_fingerprint == old_image.fingerprint {
         return Ok(None);
     }
-    for alias in tasks.view().aliases.values().filter(|alias| alias.image() == old.id()) {
-        let alias = Alias { target: newer.clone(), ..alias.clone() };
+    for alias in tasks.view().aliases.values().filter(|alias| alias.image() == old_image.id()) {
+        let alias = Alias { target: latest_fingerprint.clone(), ..alias.clone() };
         tasks.propose(Command::Image(ImageCommand::SetAlias { alias, replace: true })).await?;
     }
-    match tasks.propose(Command::Image(ImageCommand::Remove(old.id()))).await {
+    match tasks.propose(Command::Image(ImageCommand::Remove(old_image.id()))).await {
         // Already removed, or in use by an instance that is being created: then the next refresh removes it.
-        Ok(_) | Err(Error::NotFound(_) | Error::Refused(_)) => Ok(Some(newer)),
+        Ok(_) | Err(Error::NotFound(_) | Error::Refused(_)) => Ok(Some(latest_fingerprint)),
         Err(error) => Err(error),
     }
 }
@@ -274,7 +277,7 @@ pub async fn refresh(
 /// The source cannot be queried.
 pub async fn refresh_in_operation(tasks: &Arc<TaskContext>, id: &ImageKey) -> Result<bool, Error> {
     let Some(image) = tasks.view().images.get(id).cloned() else { return Ok(false) };
-    let new = OperationSpec {
+    let operation_spec = OperationSpec {
         class: Class::Task,
         description: "Refreshing image",
         resources: vec![("images", url(&image.fingerprint))],
@@ -282,15 +285,15 @@ pub async fn refresh_in_operation(tasks: &Arc<TaskContext>, id: &ImageKey) -> Re
         may_cancel: true,
         ..OperationSpec::default()
     };
-    let (sender, outcome) = tokio::sync::oneshot::channel();
-    let refreshing = tasks.clone();
-    tasks.operations.start(new, |handle| async move {
-        let newer = refresh(&refreshing, &image, &handle).await;
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let operation_tasks = tasks.clone();
+    tasks.operations.start(operation_spec, |handle| async move {
+        let result = refresh(&operation_tasks, &image, &handle).await;
         // The caller may have given up.
-        let _ = sender.send(newer.clone().map(|newer| newer.is_some()));
-        newer.map(|_| Map::new())
+        let _ = sender.send(result.clone().map(|new_fingerprint| new_fingerprint.is_some()));
+        result.map(|_| Map::new())
     });
-    outcome.await.unwrap_or_else(|_| Err(Error::Refused("the image refresh was cancelled".into())))
+    receiver.await.unwrap_or_else(|_| Err(Error::Refused("the image refresh was cancelled".into())))
 }
 
 /// Returns the URL of an image.

@@ -1,4 +1,5 @@
-//! Blanks the secrets in what a caller may only view. Keys stay, so that it can tell which are set.
+//! Blanks secret values in the configuration that is shown to a caller with read-only rights. The keys stay, so that
+//! the caller can tell which are set.
 
 use basalt_model::ProjectName;
 use basalt_model::access::Need;
@@ -80,9 +81,14 @@ impl Call {
 
     /// Whether the caller may read the secrets of a profile, because it can access guests that may use the profile.
     pub(crate) fn may_read_secrets_of(&self, profile: &Profile) -> bool {
-        let uses = |project: &ProjectName| self.view.profile_project(project) == profile.project;
+        let shares_profiles = |project: &ProjectName| self.view.profile_project(project) == profile.project;
         self.caller.has_right(Need::Guest, &profile.project)
-            || self.caller.rights.projects.iter().any(|(project, needs)| needs.has(Need::Guest) && uses(project))
+            || self
+                .caller
+                .rights
+                .projects
+                .iter()
+                .any(|(project, permissions)| permissions.has(Need::Guest) && shares_profiles(project))
     }
 
     /// Returns the configuration of the server as the caller may see it.

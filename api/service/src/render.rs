@@ -36,6 +36,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
+        // `made` means that the instance was created successfully, so only a later request has failed.
         Phase::Failed if report.made => Status::Stopped,
         Phase::Failed => Status::Error,
     }
@@ -46,7 +47,7 @@ pub fn location(view: &StateView, instance: &Instance) -> String {
     member_name(view, instance.placement.owner().map(|(node, _)| node))
 }
 
-/// Returns the name of the member that has an object, or `none` in a cluster of one.
+/// Returns the name of a member as the `location` of an object, or `none` in a single-member cluster.
 pub fn member_name(view: &StateView, owner: Option<NodeId>) -> String {
     if view.members.len() < 2 {
         return "none".into();
@@ -56,8 +57,8 @@ pub fn member_name(view: &StateView, owner: Option<NodeId>) -> String {
 
 /// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
 /// not all programs can represent the zero time.
-fn format_last_used(at: Timestamp) -> String {
-    if at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(at) }
+fn format_last_used(last_used_at: Timestamp) -> String {
+    if last_used_at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(last_used_at) }
 }
 
 /// Keys that are hidden from clients because LXD or Incus refuse them. Their clients send all visible keys when they
@@ -80,10 +81,10 @@ const HIDDEN_KEYS: [&str; 11] = [
 pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
     let spec = &instance.spec;
     let status = status(view, instance);
-    let power = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
-    let visible_config = |mut config: Map| {
+    let power_state = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
+    let to_visible_config = |mut config: Map| {
         config.retain(|key, _| !HIDDEN_KEYS.contains(&key.as_str()));
-        config.entry(keys::instance::VOLATILE_LAST_STATE_POWER.to_string()).or_insert_with(|| power.into());
+        config.entry(keys::instance::VOLATILE_LAST_STATE_POWER.to_string()).or_insert_with(|| power_state.into());
         config
     };
     wire::Instance {
@@ -97,34 +98,35 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
         kind: spec.kind.as_str().into(),
         project: instance.project.to_string(),
         architecture: spec.architecture.clone(),
-        config: visible_config(spec.config.clone()),
+        config: to_visible_config(spec.config.clone()),
         devices: spec.devices.clone(),
         ephemeral: spec.ephemeral,
         profiles: spec.profiles.iter().map(ToString::to_string).collect(),
         stateful: spec.saved_memory().is_some(),
-        expanded_config: visible_config(view.expanded_config(&instance.project, spec)),
+        expanded_config: to_visible_config(view.expanded_config(&instance.project, spec)),
         expanded_devices: view.expanded_devices(&instance.project, spec),
     }
 }
 
-/// Begins the plan of a move with what is known of the instance.
-pub(crate) fn base_move_plan(view: &StateView, instance: &Instance, live: &LiveStates) -> Plan {
+/// Returns the plan of a move with only the fields that do not depend on the destination: name, project, source member
+/// and disk use.
+pub(crate) fn base_move_plan(view: &StateView, instance: &Instance, live_states: &LiveStates) -> Plan {
     Plan {
         instance: instance.name.to_string(),
         project: instance.project.to_string(),
         from: location(view, instance),
-        size: live.get(&instance.id).map(|live| live.disk_used).filter(|used| *used > 0),
+        size: live_states.get(&instance.id).map(|state| state.disk_used).filter(|bytes| *bytes > 0),
         ..Plan::default()
     }
 }
 
 /// Adds to a plan what happens to the guest of an instance that is moved while it runs.
-pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &LiveStates) -> Plan {
+pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live_states: &LiveStates) -> Plan {
     let guest = match instance.spec.kind {
         Kind::Container => Guest::Restarts,
         Kind::VirtualMachine => Guest::Runs,
     };
-    let downtime_ms = live.get(&instance.id).and_then(|live| live.downtime.expected_ms());
+    let downtime_ms = live_states.get(&instance.id).and_then(|state| state.downtime.expected_ms());
     Plan { guest, downtime_ms, ..plan }
 }
 
@@ -132,23 +134,23 @@ pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &LiveSta
 pub fn full_instance(
     view: &StateView,
     instance: &Instance,
-    live: Option<&LiveState>,
+    live_state: Option<&LiveState>,
     standby_age: Option<u64>,
 ) -> wire::Full {
-    let saved = has_scheduled_backups(view, instance).then_some(instance);
+    let backed_up_instance = has_scheduled_backups(view, instance).then_some(instance);
     wire::Full {
         instance: self::instance(view, instance),
         backups: backups(view, instance.id),
         placement: None,
         protection: None,
-        not_backed_up: saved
-            .map(|found| crate::saved_disks::describe_omitted_disks(view, found, true))
+        not_backed_up: backed_up_instance
+            .map(|instance| crate::saved_disks::describe_omitted_disks(view, instance, true))
             .unwrap_or_default(),
-        backup_warning: saved.and_then(|found| crate::saved_disks::long_pause_warning(view, found)),
+        backup_warning: backed_up_instance.and_then(|instance| crate::saved_disks::long_pause_warning(view, instance)),
         state: State {
             standby_age,
             standby_warnings: view.standby_warnings(instance),
-            ..state(status(view, instance), live)
+            ..state(status(view, instance), live_state)
         },
         snapshots: snapshots(view, instance),
     }
@@ -157,41 +159,44 @@ pub fn full_instance(
 fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
     let key = keys::instance::BACKUPS_TARGET.name();
     let has_target = view.config_value(&instance.project, &instance.spec, key).is_some();
-    let has_series = |target: &basalt_model::BackupTargetName| {
+    let has_backups_in = |target: &basalt_model::BackupTargetName| {
         view.series.contains_key(&(VolumeId::from(instance.id), target.clone()))
     };
-    instance.has_root_volume() && (has_target || view.backup_targets.keys().any(has_series))
+    instance.has_root_volume() && (has_target || view.backup_targets.keys().any(has_backups_in))
 }
 
 /// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the
 /// instance's id.
 pub fn backups(view: &StateView, id: impl Into<VolumeId>) -> Vec<basalt_types::backup::Backup> {
-    view.backups_of(id).filter(|found| found.is_ready() && !view.is_in_transit_to_target(found)).map(backup).collect()
+    view.backups_of(id)
+        .filter(|record| record.is_ready() && !view.is_in_transit_to_target(record))
+        .map(backup)
+        .collect()
 }
 
 /// Converts a backup.
 pub(crate) fn backup(backup: &Backup) -> basalt_types::backup::Backup {
-    let alone = Some(backup.options.alone);
-    let (of_instance, of_volume) = match backup.subject {
-        Subject::Instance(_) => (alone, None),
-        Subject::Volume { .. } => (None, alone),
+    let without_snapshots = Some(backup.options.alone);
+    let (instance_only, volume_only) = match backup.subject {
+        Subject::Instance(_) => (without_snapshots, None),
+        Subject::Volume { .. } => (None, without_snapshots),
     };
     basalt_types::backup::Backup {
         name: backup.name.to_string(),
         created_at: clock::text(backup.created_at),
         expires_at: clock::text(backup.expires_at),
-        instance_only: of_instance,
-        container_only: of_instance,
-        volume_only: of_volume,
+        instance_only,
+        container_only: instance_only,
+        volume_only,
         optimized_storage: backup.options.optimized,
     }
 }
 
 /// Converts the finished snapshots of an instance, oldest first.
 pub fn snapshots(view: &StateView, instance: &Instance) -> Vec<wire::Snapshot> {
-    let mut ready: Vec<&Snapshot> = view.snapshots_of(instance.id).filter(|s| s.is_ready()).collect();
-    ready.sort_by_key(|s| (s.created_at, s.id));
-    ready.into_iter().map(|s| snapshot(view, instance, s)).collect()
+    let mut ready_snapshots: Vec<&Snapshot> = view.snapshots_of(instance.id).filter(|s| s.is_ready()).collect();
+    ready_snapshots.sort_by_key(|s| (s.created_at, s.id));
+    ready_snapshots.into_iter().map(|s| snapshot(view, instance, s)).collect()
 }
 
 /// Converts a snapshot.
@@ -215,15 +220,15 @@ pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapsho
 }
 
 /// Removes the costly parts of the state that were not requested; `None` requests all.
-pub fn retain_requested_fields(mut full: wire::Full, fields: Option<&[&str]>) -> wire::Full {
-    let Some(fields) = fields else { return full };
+pub fn retain_requested_fields(mut full_instance: wire::Full, fields: Option<&[&str]>) -> wire::Full {
+    let Some(fields) = fields else { return full_instance };
     if !fields.contains(&"state.disk") {
-        full.state.disk.clear();
+        full_instance.state.disk.clear();
     }
     if !fields.contains(&"state.network") {
-        full.state.network.clear();
+        full_instance.state.network.clear();
     }
-    full
+    full_instance
 }
 
 fn saturating_i64(value: u64) -> i64 {
@@ -231,59 +236,62 @@ fn saturating_i64(value: u64) -> i64 {
 }
 
 /// Converts the live state. A guest has only a status if it is not running or its owner is offline.
-pub fn state(status: Status, live: Option<&LiveState>) -> State {
+pub fn state(status: Status, live_state: Option<&LiveState>) -> State {
     let status_only = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
     if matches!(status, Status::Stopped | Status::Error) {
         return status_only;
     }
-    let Some(live) = live else { return status_only };
-    let root = Disk { usage: saturating_i64(live.disk_used), total: saturating_i64(live.disk_total) };
+    let Some(live_state) = live_state else { return status_only };
+    let root = Disk { usage: saturating_i64(live_state.disk_used), total: saturating_i64(live_state.disk_total) };
     State {
         disk: [("root".to_owned(), root)].into_iter().collect(),
         memory: Memory {
-            usage: saturating_i64(live.memory),
-            usage_peak: saturating_i64(live.memory_peak),
-            total: saturating_i64(live.memory_total),
-            swap_usage: saturating_i64(live.swap),
+            usage: saturating_i64(live_state.memory),
+            usage_peak: saturating_i64(live_state.memory_peak),
+            total: saturating_i64(live_state.memory_total),
+            swap_usage: saturating_i64(live_state.swap),
             swap_usage_peak: 0,
         },
-        network: live.interfaces.iter().map(|i| (i.name.clone(), interface(i))).collect(),
-        pid: i64::from(live.pid),
+        network: live_state.interfaces.iter().map(|i| (i.name.clone(), interface(i))).collect(),
+        pid: i64::from(live_state.pid),
         // At least one process exists, so 0 means unknown. LXD and Incus report that as -1.
-        processes: if live.processes == 0 { -1 } else { saturating_i64(live.processes) },
-        cpu: Cpu { usage: saturating_i64(live.cpu_ns), allocated_time: saturating_i64(allocated_time(live)) },
-        started_at: clock::text(live.started_at),
+        processes: if live_state.processes == 0 { -1 } else { saturating_i64(live_state.processes) },
+        cpu: Cpu {
+            usage: saturating_i64(live_state.cpu_ns),
+            allocated_time: saturating_i64(allocated_time(live_state)),
+        },
+        started_at: clock::text(live_state.started_at),
         ..status_only
     }
 }
 
 /// Returns the nanoseconds of CPU time that a guest may use per second; 0 if that is unknown.
-fn allocated_time(live: &LiveState) -> u64 {
-    let of_cpus = (live.cpus > 0).then(|| u64::from(live.cpus) * 1_000_000_000);
-    of_cpus.into_iter().chain(live.cpu_quota_ns).min().unwrap_or(0)
+fn allocated_time(live_state: &LiveState) -> u64 {
+    let cpu_count_limit_ns = (live_state.cpus > 0).then(|| u64::from(live_state.cpus) * 1_000_000_000);
+    cpu_count_limit_ns.into_iter().chain(live_state.cpu_quota_ns).min().unwrap_or(0)
 }
 
-fn interface(live: &LiveInterface) -> Interface {
-    let loopback = live.name == "lo";
+fn interface(live_interface: &LiveInterface) -> Interface {
+    let is_loopback = live_interface.name == "lo";
     Interface {
-        addresses: live.addresses.iter().map(|(ip, prefix)| address(*ip, *prefix)).collect(),
+        addresses: live_interface.addresses.iter().map(|(ip, prefix)| address(*ip, *prefix)).collect(),
         counters: Counters {
-            bytes_received: saturating_i64(live.bytes_received),
-            bytes_sent: saturating_i64(live.bytes_sent),
-            packets_received: saturating_i64(live.packets_received),
-            packets_sent: saturating_i64(live.packets_sent),
+            bytes_received: saturating_i64(live_interface.bytes_received),
+            bytes_sent: saturating_i64(live_interface.bytes_sent),
+            packets_received: saturating_i64(live_interface.packets_received),
+            packets_sent: saturating_i64(live_interface.packets_sent),
             ..Counters::default()
         },
-        hwaddr: live.mac.map(|m| m.to_string()).unwrap_or_default(),
-        host_name: live.host_name.clone(),
-        mtu: i64::from(live.mtu),
-        state: if live.up { "up" } else { "down" }.into(),
-        kind: if loopback { "loopback" } else { "broadcast" }.into(),
+        hwaddr: live_interface.mac.map(|m| m.to_string()).unwrap_or_default(),
+        host_name: live_interface.host_name.clone(),
+        mtu: i64::from(live_interface.mtu),
+        state: if live_interface.up { "up" } else { "down" }.into(),
+        kind: if is_loopback { "loopback" } else { "broadcast" }.into(),
     }
 }
 
 /// Converts an address, with its family and scope.
-pub fn address(ip: IpAddr, prefix: u8) -> Address {
+pub fn address(ip: IpAddr, prefix_len: u8) -> Address {
     let scope = match ip {
         _ if ip.is_loopback() => "local",
         IpAddr::V4(v4) if v4.is_link_local() => "link",
@@ -293,7 +301,7 @@ pub fn address(ip: IpAddr, prefix: u8) -> Address {
     Address {
         family: if ip.is_ipv4() { "inet" } else { "inet6" }.into(),
         address: ip.to_string(),
-        netmask: prefix.to_string(),
+        netmask: prefix_len.to_string(),
         scope: scope.into(),
     }
 }
@@ -301,8 +309,8 @@ pub fn address(ip: IpAddr, prefix: u8) -> Address {
 /// Returns the part of an instance that `PUT` may change. Its ETag is computed from this part.
 pub(crate) fn editable_fields(instance: &Instance) -> impl serde::Serialize + use<> {
     let spec = &instance.spec;
-    let own = |key: &str| keys::instance::VOLATILE.wildcard_part(key).is_none();
-    let config: Map = spec.config.iter().filter(|(k, _)| own(k)).map(|(k, v)| (k.clone(), v.clone())).collect();
+    let is_editable = |key: &str| keys::instance::VOLATILE.wildcard_part(key).is_none();
+    let config: Map = spec.config.iter().filter(|(k, _)| is_editable(k)).map(|(k, v)| (k.clone(), v.clone())).collect();
     (
         instance.name.clone(),
         spec.architecture.clone(),

@@ -9,31 +9,36 @@ use crate::error::Error;
 
 /// Names each disk with data that a backup or snapshot omits, with the reason.
 pub(crate) fn describe_omitted_disks(view: &StateView, instance: &Instance, with_volumes: bool) -> Vec<String> {
-    let saved: Vec<String> = view.volumes_to_back_up(instance).into_iter().flat_map(|(_, devices)| devices).collect();
+    let backed_up_devices: Vec<String> =
+        view.volumes_to_back_up(instance).into_iter().flat_map(|(_, devices)| devices).collect();
     let devices = view.expanded_devices(&instance.project, &instance.spec);
-    let omitted = devices.iter().filter(|(name, _)| !(with_volumes && saved.contains(name)));
-    let described = omitted.filter_map(|(name, properties)| {
-        let Device::Volume(found) = device::parse(properties).ok()? else {
+    let omitted_devices = devices.iter().filter(|(name, _)| !(with_volumes && backed_up_devices.contains(name)));
+    let descriptions = omitted_devices.filter_map(|(name, properties)| {
+        let Device::Volume(volume_disk) = device::parse(properties).ok()? else {
             return host_path(properties).map(|path| format!("device {name}: host path {path}"));
         };
         let why = match disk::BACKUP.of(properties) {
-            _ if saved.contains(name) => "--with-volumes includes it",
+            _ if backed_up_devices.contains(name) => "--with-volumes includes it",
             Some(_) => "backup=false",
             None => "an ISO image; backup=true includes it",
         };
-        Some(format!("device {name}: storage volume {}/{} ({why})", found.pool, found.volume))
+        Some(format!("device {name}: storage volume {}/{} ({why})", volume_disk.pool, volume_disk.volume))
     });
-    described.collect()
+    descriptions.collect()
 }
 
 /// Warns if saving an instance with its volumes pauses it for a long time.
 pub(crate) fn long_pause_warning(view: &StateView, instance: &Instance) -> Option<String> {
-    let saved = view.volumes_to_back_up(instance);
-    if saved.is_empty() {
+    let backed_up_volumes = view.volumes_to_back_up(instance);
+    if backed_up_volumes.is_empty() {
         return None;
     }
-    let root = view.root_pool(&instance.project, &instance.spec)?;
-    let mut pools = saved.iter().map(|(volume, _)| &volume.pool).chain([&root]).filter_map(|name| view.pools.get(name));
+    let root_pool = view.root_pool(&instance.project, &instance.spec)?;
+    let mut pools = backed_up_volumes
+        .iter()
+        .map(|(volume, _)| &volume.pool)
+        .chain([&root_pool])
+        .filter_map(|name| view.pools.get(name));
     let name = &instance.name;
     let pool = &pools.find(|pool| !pool.kind.has_instant_clones())?.name;
     Some(format!(
@@ -47,10 +52,11 @@ pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
     disk::SOURCE.text(properties).filter(|source| source.starts_with('/') && disk::TYPE.of(properties).is_some())
 }
 
-/// Checks a restriction in the project of the instance's volumes, which may be another one than its own.
+/// Checks that the restriction `key` does not block the request in the project that holds the instance's volumes, which
+/// may differ from the instance's project.
 pub(crate) fn check_allowed(view: &StateView, instance: &Instance, key: &Key<&'static str>) -> Result<(), Error> {
     let project = view.volume_project(&instance.project);
-    if view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
+    if view.projects.get(&project).is_some_and(|volume_project| restriction::blocks(volume_project, key)) {
         return Err(Error::restricted(
             key.name(),
             &format!("project {:?} blocks this for its volumes", project.as_str()),

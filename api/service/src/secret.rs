@@ -27,7 +27,8 @@ const ISSUER_DIGITS: usize = 32;
 #[derive(Debug, Clone)]
 pub enum SecretPurpose {
     Download(ImageKey),
-    /// Upload of an announced image with these options. They include the project, whatever the upload request names.
+    /// Upload of the image with this fingerprint, using these options. The project in the options overrides the one in
+    /// the upload request.
     Upload(Fingerprint, Box<ImageOptions>),
 }
 
@@ -38,14 +39,15 @@ pub struct ImageSecrets(Arc<Mutex<BTreeMap<Fingerprint, SecretEntry>>>);
 #[derive(Debug)]
 struct SecretEntry {
     purpose: SecretPurpose,
-    used: CancellationToken,
+    /// Cancelled when the secret is redeemed.
+    redeemed_signal: CancellationToken,
 }
 
 /// Secret waiting to be used. Dropping this value revokes the secret.
 #[derive(Debug)]
 pub(crate) struct IssuedSecret {
     pub(crate) text: String,
-    used: CancellationToken,
+    redeemed_signal: CancellationToken,
     secrets: ImageSecrets,
 }
 
@@ -61,31 +63,31 @@ pub(crate) fn issuing_member(secret: &str) -> Option<NodeId> {
 }
 
 impl ImageSecrets {
-    /// Issues a secret of member `me`.
+    /// Issues a secret whose first digits identify `issuer`.
     ///
     /// # Errors
     /// Too many secrets are waiting to be used.
-    pub(crate) fn issue(&self, me: NodeId, purpose: SecretPurpose) -> Result<IssuedSecret, Error> {
-        let text = format!("{}{}", operation::new_id(me).simple(), random_secret());
-        let used = CancellationToken::new();
+    pub(crate) fn issue(&self, issuer: NodeId, purpose: SecretPurpose) -> Result<IssuedSecret, Error> {
+        let text = format!("{}{}", operation::new_id(issuer).simple(), random_secret());
+        let redeemed_signal = CancellationToken::new();
         let mut entries = self.0.lock();
         if entries.len() >= MAX_SECRETS {
             return Err(Error::Unavailable("too many unused secrets: try again later".into()));
         }
-        entries.insert(token::hash_secret(&text), SecretEntry { purpose, used: used.clone() });
-        Ok(IssuedSecret { text, used, secrets: self.clone() })
+        entries.insert(token::hash_secret(&text), SecretEntry { purpose, redeemed_signal: redeemed_signal.clone() });
+        Ok(IssuedSecret { text, redeemed_signal, secrets: self.clone() })
     }
 
     /// Returns the purpose of a secret without using it up.
     pub(crate) fn peek(&self, secret: &str) -> Option<SecretPurpose> {
-        self.0.lock().get(&token::hash_secret(secret)).map(|entries| entries.purpose.clone())
+        self.0.lock().get(&token::hash_secret(secret)).map(|entry| entry.purpose.clone())
     }
 
     /// Uses up a secret and returns its purpose.
     pub fn redeem(&self, secret: &str) -> Option<SecretPurpose> {
-        let entries = self.0.lock().remove(&token::hash_secret(secret))?;
-        entries.used.cancel();
-        Some(entries.purpose)
+        let entry = self.0.lock().remove(&token::hash_secret(secret))?;
+        entry.redeemed_signal.cancel();
+        Some(entry.purpose)
     }
 }
 
@@ -95,7 +97,7 @@ impl IssuedSecret {
     /// # Errors
     /// The secret was not used in time.
     pub(crate) async fn wait_until_used(&self) -> Result<(), Error> {
-        match tokio::time::timeout(SECRET_LIFETIME, self.used.cancelled()).await {
+        match tokio::time::timeout(SECRET_LIFETIME, self.redeemed_signal.cancelled()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(Error::Refused("the secret was not used in time".into())),
         }

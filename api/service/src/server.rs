@@ -36,53 +36,54 @@ pub fn visible_config(call: &Call) -> Map {
     if !api_address.is_empty() {
         config.insert(address::HTTPS_ADDRESS_KEY.into(), api_address);
     }
-    if let Some(me) = call.view.members.get(&call.local_member_id()) {
-        let own = me.config.iter().filter(|(key, _)| MEMBER_KEYS.contains(&key.as_str()));
-        config.extend(own.map(|(key, value)| (key.clone(), value.clone())));
+    if let Some(local_member) = call.view.members.get(&call.local_member_id()) {
+        let member_keys = local_member.config.iter().filter(|(key, _)| MEMBER_KEYS.contains(&key.as_str()));
+        config.extend(member_keys.map(|(key, value)| (key.clone(), value.clone())));
     }
     config
 }
 
-/// Stores the keys of the cluster. Returns the changes that concern only this member: its own keys, and its new address.
+/// Stores the cluster-wide keys of a request. Returns the changes that concern only this member, for the caller to
+/// store: its member-specific keys, and its new API address.
 pub async fn set_config(call: &mut Call, body: Put, replaces_all: bool) -> Result<(Map, Option<SocketAddr>), Error> {
-    let current = visible_config(call);
-    call.check_etag(|| etag::of(&current))?;
-    let mut requested = Map::new();
+    let current_config = visible_config(call);
+    call.check_etag(|| etag::of(&current_config))?;
+    let mut requested_config = Map::new();
     for (key, value) in body.config {
-        requested.insert(key.clone(), scalar_to_text(&key, value)?);
+        requested_config.insert(key.clone(), scalar_to_text(&key, value)?);
     }
-    spec::unsupported::check_server_keys(&requested)?;
-    keep_only_certificates(&mut requested, &current, &call.view.config)?;
-    let mut new_address = address::take_new_address(call, &mut requested)?;
+    spec::unsupported::check_server_keys(&requested_config)?;
+    keep_only_certificates(&mut requested_config, &current_config, &call.view.config)?;
+    let mut new_address = address::take_new_address(call, &mut requested_config)?;
     if !call.view.is_initialised() {
         bootstrap::create_cluster(&call.service, new_address.take()).await?;
         call.refresh_with_quorum().await?;
     }
-    let member_changes = take_member_keys(&call.view, &mut requested, &current, replaces_all)?;
-    address::check_listeners(&member_changes, &current)?;
-    spec::check_changed_config(&call.view, keys::cluster::TABLE, &requested, &call.view.config)?;
-    let mut set: BTreeMap<String, Option<String>> =
-        requested.into_iter().map(|(key, value)| (key, Some(value).filter(|v| !v.is_empty()))).collect();
+    let member_changes = take_member_keys(&call.view, &mut requested_config, &current_config, replaces_all)?;
+    address::check_listeners(&member_changes, &current_config)?;
+    spec::check_changed_config(&call.view, keys::cluster::TABLE, &requested_config, &call.view.config)?;
+    let mut changes: BTreeMap<String, Option<String>> =
+        requested_config.into_iter().map(|(key, value)| (key, Some(value).filter(|v| !v.is_empty()))).collect();
     if replaces_all {
         for key in call.view.config.keys() {
-            set.entry(key.clone()).or_insert(None);
+            changes.entry(key.clone()).or_insert(None);
         }
     }
     let expect = Some(call.view.config_generation);
-    call.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect })).await?;
+    call.propose(Command::Cluster(ClusterCommand::SetConfig { set: changes, expect })).await?;
     Ok((member_changes, new_address))
 }
 
-/// Removes private keys from the values in `requested` that are certificates.
-fn keep_only_certificates(requested: &mut Map, current: &Map, stored: &Map) -> Result<(), Error> {
+/// Removes private keys from the values in `requested_config` that are certificates.
+fn keep_only_certificates(requested_config: &mut Map, visible_config: &Map, stored_config: &Map) -> Result<(), Error> {
     for key in CERTIFICATE_KEYS {
-        let Some(value) = requested.get_mut(key).filter(|value| !value.is_empty()) else { continue };
-        if let Some(stored) = stored.get(key)
-            && current.get(key) == Some(&*value)
+        let Some(value) = requested_config.get_mut(key).filter(|value| !value.is_empty()) else { continue };
+        if let Some(stored_value) = stored_config.get(key)
+            && visible_config.get(key) == Some(&*value)
         {
-            // Keep the stored value. A private key in it is removed at the end of the upgrade, which also raises the
-            // warning.
-            value.clone_from(stored);
+            // The client sent the value back unchanged, so keep the stored value. If that contains a private key, the
+            // key is removed when the cluster upgrade completes, and a warning is raised then.
+            value.clone_from(stored_value);
             continue;
         }
         *value = pem::certificates(value);
@@ -102,16 +103,21 @@ pub async fn finish_config_update(call: &Call, new_address: Option<SocketAddr>) 
     outcome::done()
 }
 
-/// Removes this member's own keys from `requested` and returns those that change; an empty value unsets a key.
-fn take_member_keys(view: &ClusterState, requested: &mut Map, current: &Map, replaces_all: bool) -> Result<Map, Error> {
-    let mut own = Map::new();
+/// Removes this member's own keys from `requested_config` and returns those that change; an empty value unsets a key.
+fn take_member_keys(
+    view: &ClusterState,
+    requested_config: &mut Map,
+    current_config: &Map,
+    replaces_all: bool,
+) -> Result<Map, Error> {
+    let mut member_changes = Map::new();
     for key in MEMBER_KEYS {
-        let value = requested.remove(key).or_else(|| replaces_all.then(String::new));
-        own.extend(value.map(|value| (key.to_owned(), value)));
+        let value = requested_config.remove(key).or_else(|| replaces_all.then(String::new));
+        member_changes.extend(value.map(|value| (key.to_owned(), value)));
     }
-    own.retain(|key, value| current.get(key).map_or("", String::as_str) != value.as_str());
-    spec::check_config(view, keys::member::TABLE, &own)?;
-    Ok(own)
+    member_changes.retain(|key, value| current_config.get(key).map_or("", String::as_str) != value.as_str());
+    spec::check_config(view, keys::member::TABLE, &member_changes)?;
+    Ok(member_changes)
 }
 
 /// Converts a value to text: LXD clients may send numbers and booleans here.
@@ -119,7 +125,7 @@ fn scalar_to_text(key: &str, value: Value) -> Result<String, Error> {
     match value {
         Value::String(text) => Ok(text),
         Value::Null => Ok(String::new()),
-        Value::Bool(on) => Ok(on.to_string()),
+        Value::Bool(flag) => Ok(flag.to_string()),
         Value::Number(number) => Ok(number.to_string()),
         Value::Array(_) | Value::Object(_) => Err(Error::invalid(format!("config.{key}"), "must be a string")),
     }

@@ -55,7 +55,9 @@ fn find_among<'a, S: ?Sized + 'a>(
     snapshots.find(|snapshot| snapshot.is_ready() && snapshot.name.as_str() == name).ok_or_else(|| {
         Error::NotFound(match volume.record {
             Record::Root(instance) => format!("Snapshot {name:?} of instance {:?}", instance.name.as_str()),
-            Record::Custom(custom) => format!("Snapshot {name:?} of storage volume {:?}", custom.name.as_str()),
+            Record::Custom(custom_volume) => {
+                format!("Snapshot {name:?} of storage volume {:?}", custom_volume.name.as_str())
+            }
         })
     })
 }
@@ -70,64 +72,64 @@ pub(crate) fn operation_spec(
     volume: Volume<'_>,
     name: &SnapshotName,
 ) -> OperationSpec {
-    let kind = if volume.instance().is_some() { "instances_snapshots" } else { "storage_volume_snapshots" };
-    let mut new = volume_resource::operation_spec(call, description, volume);
-    new.resources.push((kind, url(volume, name)));
-    new
+    let resource_kind = if volume.instance().is_some() { "instances_snapshots" } else { "storage_volume_snapshots" };
+    let mut spec = volume_resource::operation_spec(call, description, volume);
+    spec.resources.push((resource_kind, url(volume, name)));
+    spec
 }
 
 pub(crate) fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, name: &SnapshotName) -> LifecycleEvent {
     volume_resource::prepare_event(call, volume, action, url(volume, name))
 }
 
-/// Requests a snapshot with `command`, and starts the operation that waits for it.
+/// Requests a snapshot with the command that `build_command` returns, and starts the operation that waits for it.
 pub(crate) async fn create(
     call: &Call,
     volume: Volume<'_>,
     name: &str,
     expires_at: Option<&str>,
-    command: impl Fn(NewSnapshot) -> Command,
+    build_command: impl Fn(NewSnapshot) -> Command,
 ) -> Outcome {
-    let NewSnapshot { id, name, .. } = propose_snapshot(call, volume, name, expires_at, command).await?;
+    let NewSnapshot { id, name, .. } = propose_snapshot(call, volume, name, expires_at, build_command).await?;
     let description =
         if volume.instance().is_some() { "Snapshotting instance" } else { "Creating storage volume snapshot" };
-    let created = prepare_event(call, volume, "snapshot-created", &name);
+    let created_event = prepare_event(call, volume, "snapshot-created", &name);
     let volume_id = volume.id;
     call.continue_in_operation(operation_spec(call, description, volume, &name), |call, _| async move {
         wait::snapshot::taken_or_delete(&call.tasks, volume_id, id).await?;
-        call.tasks.events.publish_lifecycle(created);
+        call.tasks.events.publish_lifecycle(created_event);
         Ok(Map::new())
     })
 }
 
-/// Proposes the `command` for a snapshot. An empty name follows `snapshots.pattern`, and a missing expiry
-/// `snapshots.expiry`.
+/// Proposes the command that takes a snapshot. If `name` is empty, a name is generated from `snapshots.pattern`. If
+/// `expires_at` is `None`, the expiry follows from `snapshots.expiry`.
 async fn propose_snapshot(
     call: &Call,
     volume: Volume<'_>,
     name: &str,
     expires_at: Option<&str>,
-    command: impl Fn(NewSnapshot) -> Command,
+    build_command: impl Fn(NewSnapshot) -> Command,
 ) -> Result<NewSnapshot, Error> {
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
-    let at = clock::now();
+    let created_at = clock::now();
     let expires_at = match expires_at {
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
-        None => snapshot_name::expiry(volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?,
+        None => snapshot_name::expiry(volume, created_at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?,
     };
     for _ in 0..MAX_NAME_ATTEMPTS {
-        let chosen = if name.is_empty() {
+        let chosen_name = if name.is_empty() {
             let view = call.tasks.cluster.linearizable().await?;
-            let next = snapshot_name::name(Volume { state: &view, ..volume }, at);
-            next.map_err(|e| Error::invalid("config.snapshots.pattern", e))?
+            let generated_name = snapshot_name::name(Volume { state: &view, ..volume }, created_at);
+            generated_name.map_err(|e| Error::invalid("config.snapshots.pattern", e))?
         } else {
             SnapshotName::new(name).map_err(|e| Error::invalid("name", e))?
         };
-        let new = NewSnapshot { id, name: chosen, created_at: at, expires_at };
-        match call.propose(command(new.clone())).await {
+        let new_snapshot = NewSnapshot { id, name: chosen_name, created_at, expires_at };
+        match call.propose(build_command(new_snapshot.clone())).await {
             Err(Error::Conflict(_)) if name.is_empty() => {}
-            proposed => return proposed.map(|_| new),
+            result => return result.map(|_| new_snapshot),
         }
     }
     Err(Error::Unavailable("all generated snapshot names were already taken: specify a name".into()))
@@ -140,11 +142,17 @@ pub(crate) async fn rename(call: &Call, volume: Volume<'_>, name: &str, new_name
         Record::Root(instance) => {
             Command::Snapshot(SnapshotCommand::Rename { instance: instance.id, id, name: new_name.clone() })
         }
-        Record::Custom(custom) => {
-            let Snapshot { spec, expires_at, .. } = find_of_custom(volume.state, custom, name)?;
+        Record::Custom(custom_volume) => {
+            let Snapshot { spec, expires_at, .. } = find_of_custom(volume.state, custom_volume, name)?;
             let name = new_name.clone();
             let description = spec.description;
-            Command::Volume(VolumeCommand::UpdateSnapshot { volume: custom.id, id, name, description, expires_at })
+            Command::Volume(VolumeCommand::UpdateSnapshot {
+                volume: custom_volume.id,
+                id,
+                name,
+                description,
+                expires_at,
+            })
         }
     };
     call.propose(command).await?;
@@ -155,17 +163,17 @@ pub(crate) async fn rename(call: &Call, volume: Volume<'_>, name: &str, new_name
 }
 
 pub(crate) async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
-    let found = find(volume, name)?;
+    let snapshot = find(volume, name)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
-    call.propose(volume.delete_snapshot_command(found.id)).await?;
+    call.propose(volume.delete_snapshot_command(snapshot.id)).await?;
     let description =
         if volume.instance().is_some() { "Deleting snapshot" } else { "Deleting storage volume snapshot" };
-    let deleted = prepare_event(call, volume, "snapshot-deleted", &found.name);
+    let deleted_event = prepare_event(call, volume, "snapshot-deleted", &snapshot.name);
     let volume_id = volume.id;
-    let id = found.id;
-    call.continue_in_operation(operation_spec(call, description, volume, &found.name), |call, _| async move {
+    let id = snapshot.id;
+    call.continue_in_operation(operation_spec(call, description, volume, &snapshot.name), |call, _| async move {
         wait::snapshot::gone(&call.tasks, volume_id, id).await?;
-        call.tasks.events.publish_lifecycle(deleted);
+        call.tasks.events.publish_lifecycle(deleted_event);
         Ok(Map::new())
     })
 }

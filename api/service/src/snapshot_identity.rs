@@ -13,31 +13,35 @@ pub(crate) struct SnapshotDifferences {
     pub(crate) obsolete: Vec<SnapshotId>,
 }
 
-/// Whether two snapshots hold the same state under the same name. Copies keep the time of a snapshot, to the microsecond.
-/// Only schedules take snapshots of two volumes at the same time, and the ids of these show which volume they were taken of.
-fn is_same_snapshot(one: &AnySnapshot, other: &AnySnapshot) -> bool {
-    let is_scheduled = |found: &AnySnapshot| found.id == snapshot_schedule::snapshot_id(found.volume, found.created_at);
-    one.name == other.name && one.created_at == other.created_at && !(is_scheduled(one) && is_scheduled(other))
+/// Whether two snapshots hold the same state under the same name. A copied snapshot keeps its creation time to the
+/// microsecond. Only schedules take unrelated snapshots of two volumes at the same time. The id of a scheduled snapshot
+/// is derived from its volume, so two snapshots that both have such an id are not copies of each other.
+fn is_same_snapshot(first: &AnySnapshot, second: &AnySnapshot) -> bool {
+    let is_scheduled =
+        |snapshot: &AnySnapshot| snapshot.id == snapshot_schedule::snapshot_id(snapshot.volume, snapshot.created_at);
+    first.name == second.name && first.created_at == second.created_at && !(is_scheduled(first) && is_scheduled(second))
 }
 
 /// Compares the snapshots of two volumes. With `exclude_older`, those older than the newest common one are not missing.
 pub(crate) fn compare_with_source<'a>(
-    source: impl Iterator<Item = &'a AnySnapshot>,
-    copy: impl Iterator<Item = &'a AnySnapshot>,
+    source_snapshots: impl Iterator<Item = &'a AnySnapshot>,
+    copy_snapshots: impl Iterator<Item = &'a AnySnapshot>,
     exclude_older: bool,
 ) -> SnapshotDifferences {
-    let source: Vec<&AnySnapshot> = source.filter(|snapshot| snapshot.is_ready()).collect();
-    let (common, obsolete): (Vec<&AnySnapshot>, Vec<&AnySnapshot>) = copy
-        .filter(|in_copy| in_copy.is_ready())
-        .partition(|in_copy| source.iter().any(|in_source| is_same_snapshot(in_source, in_copy)));
-    let newest = if exclude_older { common.iter().map(|in_copy| in_copy.created_at).max() } else { None };
-    let missing = source.iter().filter(|in_source| {
-        !common.iter().any(|in_copy| is_same_snapshot(in_source, in_copy))
-            && newest.is_none_or(|newest| in_source.created_at > newest)
+    let source_snapshots: Vec<&AnySnapshot> = source_snapshots.filter(|snapshot| snapshot.is_ready()).collect();
+    let (common_snapshots, obsolete_snapshots): (Vec<&AnySnapshot>, Vec<&AnySnapshot>) =
+        copy_snapshots.filter(|copy_snapshot| copy_snapshot.is_ready()).partition(|copy_snapshot| {
+            source_snapshots.iter().any(|source_snapshot| is_same_snapshot(source_snapshot, copy_snapshot))
+        });
+    let newest_common_time =
+        if exclude_older { common_snapshots.iter().map(|copy_snapshot| copy_snapshot.created_at).max() } else { None };
+    let missing_snapshots = source_snapshots.iter().filter(|source_snapshot| {
+        !common_snapshots.iter().any(|copy_snapshot| is_same_snapshot(source_snapshot, copy_snapshot))
+            && newest_common_time.is_none_or(|newest_common_time| source_snapshot.created_at > newest_common_time)
     });
     SnapshotDifferences {
-        missing: missing.map(|snapshot| snapshot.id).collect(),
-        obsolete: obsolete.iter().map(|snapshot| snapshot.id).collect(),
+        missing: missing_snapshots.map(|snapshot| snapshot.id).collect(),
+        obsolete: obsolete_snapshots.iter().map(|snapshot| snapshot.id).collect(),
     }
 }
 

@@ -37,7 +37,7 @@ impl Spawner {
         self.tracker.spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                ended = AssertUnwindSafe(future).catch_unwind() => log_panic(name, &ended),
+                result = AssertUnwindSafe(future).catch_unwind() => log_panic(name, &result),
             }
         });
     }
@@ -63,8 +63,8 @@ impl Spawner {
     }
 }
 
-fn log_panic(name: &'static str, ended: &Result<(), Box<dyn Any + Send>>) {
-    if let Err(panic) = ended {
+fn log_panic(name: &'static str, result: &Result<(), Box<dyn Any + Send>>) {
+    if let Err(panic) = result {
         let text = panic
             .downcast_ref::<&str>()
             .map(|s| (*s).to_owned())

@@ -1,4 +1,5 @@
-//! Verdicts on the failover and the standby copies of an instance, by the rules that the leader follows.
+//! Assesses the failover and the standby copies of an instance, using the same conditions as the leader when it decides
+//! on a failover.
 
 use basalt_model::ClusterState;
 use basalt_model::instance::Instance;
@@ -13,17 +14,18 @@ fn configured_copy_count(view: &ClusterState, instance: &Instance) -> usize {
     REPLICATION_TARGETS.read(view.config_value(&instance.project, &instance.spec, REPLICATION_TARGETS.name()))
 }
 
-fn is_copy_current(view: &ClusterState, instance: &Instance, age: u64) -> bool {
-    age <= view.max_copy_age(instance).as_secs()
+fn is_copy_current(view: &ClusterState, instance: &Instance, age_secs: u64) -> bool {
+    age_secs <= view.max_copy_age(instance).as_secs()
 }
 
-/// Returns the ages of the copies that could be used now; `None` if they are unknown.
+/// Returns the ages in seconds of the standby copies on online members that are assigned to hold one; `None` if the
+/// ages are unknown.
 fn usable_copy_ages(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Option<Vec<u64>> {
     let view = assessor.view;
-    let reported = assessor.copies?.get(&instance.id).into_iter().flatten();
-    let usable =
-        reported.filter(|(keeper, _)| view.is_online(*keeper) && view.is_assigned_standby(*keeper, instance.id));
-    Some(usable.map(|(_, age)| *age).collect())
+    let reported_copies = assessor.copies?.get(&instance.id).into_iter().flatten();
+    let usable_copies =
+        reported_copies.filter(|(member, _)| view.is_online(*member) && view.is_assigned_standby(*member, instance.id));
+    Some(usable_copies.map(|(_, age)| *age).collect())
 }
 
 pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Verdict {
@@ -40,7 +42,7 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
     if let Some(why) = view.takeover_blocker(instance) {
         return verdict(Level::Bad, "Impossible", why);
     }
-    if is_cut_off(assessor.standing) {
+    if is_cut_off(assessor.raft_status) {
         let reason = "this member has no contact with a majority, and no member can take over without one";
         return verdict(Level::Unknown, "Unknown", reason);
     }
@@ -68,10 +70,10 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
     if !is_automatic {
         return verdict(Level::Good, "Manual", "an administrator starts it elsewhere with `basalt cluster fence`");
     }
-    let others = assessor.standing.voters.iter().filter(|voter| {
+    let other_online_voters = assessor.raft_status.voters.iter().filter(|voter| {
         view.is_online(**voter) && instance.placement.owner().is_none_or(|(owner, _)| owner != **voter)
     });
-    if others.count() * 2 <= assessor.standing.voters.len() {
+    if other_online_voters.count() * 2 <= assessor.raft_status.voters.len() {
         let reason = "without its member, the voters that are online would be no majority: add or bring back a member";
         return verdict(Level::Bad, "Impossible", reason);
     }
@@ -83,14 +85,14 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
 
 pub(super) fn assess_standby_copies(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Verdict {
     let view = assessor.view;
-    let wanted = configured_copy_count(view, instance);
+    let configured_count = configured_copy_count(view, instance);
     if view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Shared storage", "");
     }
-    if wanted == 0 {
+    if configured_count == 0 {
         return verdict(Level::Off, "No standby copy", "");
     }
-    if !view.standbys_of(instance.id).any(|keeper| view.is_online(keeper)) {
+    if !view.standbys_of(instance.id).any(|member| view.is_online(member)) {
         return verdict(Level::Bad, "No copy", "no member that is online keeps one: see `basalt warning list`");
     }
     let Some(ages) = usable_copy_ages(assessor, instance) else {
@@ -102,16 +104,16 @@ pub(super) fn assess_standby_copies(assessor: &ProtectionAssessor<'_>, instance:
     if let Some(why) = view.standby_copy_blocker(&view.group_of(instance)) {
         return verdict(Level::Bad, "Incomplete", why);
     }
-    let current = ages.iter().filter(|age| is_copy_current(view, instance, **age)).count();
-    if current == 0 {
+    let current_count = ages.iter().filter(|age| is_copy_current(view, instance, **age)).count();
+    if current_count == 0 {
         return verdict(Level::Warning, "Too old", "`basalt warning list` has the cause");
     }
-    if current < wanted {
-        let reason = format!("{current} of {wanted} copies is current: see `basalt warning list`");
+    if current_count < configured_count {
+        let reason = format!("{current_count} of {configured_count} copies is current: see `basalt warning list`");
         return verdict(Level::Warning, "Too few", reason);
     }
     match view.standby_warnings(instance).into_iter().next() {
-        Some(gap) => verdict(Level::Warning, "Incomplete", gap),
+        Some(warning) => verdict(Level::Warning, "Incomplete", warning),
         None => verdict(Level::Good, "Current", ""),
     }
 }

@@ -1,6 +1,6 @@
-//! Addresses of this member. `core.https_address` is where clients and other members reach it. Its own configuration
-//! file sets where it listens, so the key can only name one of the addresses covered there, for example after the
-//! host's address has changed.
+//! Reads and changes the addresses of this member. `core.https_address` is where clients and other members reach it.
+//! The listening address is set in the member's configuration file, so the key can only select one of the addresses on
+//! which the member already listens, for example after the host's address has changed.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
@@ -19,95 +19,98 @@ use crate::error::Error;
 /// Key of the address.
 pub(crate) const HTTPS_ADDRESS_KEY: &str = "core.https_address";
 
-/// Key that stock clients set to the same address when they create a cluster. It is not shown.
-const CLUSTER_KEY: &str = "cluster.https_address";
+/// Key that the LXD and Incus clients set to the same address when they create a cluster. It is not shown.
+const CLUSTER_ADDRESS_KEY: &str = "cluster.https_address";
 
 const DEFAULT_PORT: u16 = 8443;
 
-/// Returns the API address of this member, or the one that it would have.
+/// Returns the API address of this member, or before the cluster is initialised, the address that it would announce.
 pub fn api_address_of(call: &Call) -> String {
     if !call.view.is_initialised() {
         return bootstrap::reachable_address(call.ports.listen);
     }
-    let me = call.view.members.get(&call.local_member_id());
-    me.map(|m| m.announced.api_address.clone()).unwrap_or_default()
+    let local_member = call.view.members.get(&call.local_member_id());
+    local_member.map(|m| m.announced.api_address.clone()).unwrap_or_default()
 }
 
-/// Removes the address from `requested`, and returns it if it names a new one. A wildcard keeps the present address.
+/// Removes the address from `requested_config`, and returns it if it names a new one. A wildcard keeps the present address.
 ///
 /// # Errors
-/// Others could not reach this member there.
-pub(crate) fn take_new_address(call: &Call, requested: &mut Map) -> Result<Option<SocketAddr>, Error> {
-    let current = api_address_of(call);
-    let mut new = None;
-    for key in [HTTPS_ADDRESS_KEY, CLUSTER_KEY] {
-        let Some(value) = requested.remove(key).filter(|value| *value != current) else { continue };
+/// The address is invalid, belongs to another member, or would not reach this member.
+pub(crate) fn take_new_address(call: &Call, requested_config: &mut Map) -> Result<Option<SocketAddr>, Error> {
+    let current_address = api_address_of(call);
+    let mut new_address = None;
+    for key in [HTTPS_ADDRESS_KEY, CLUSTER_ADDRESS_KEY] {
+        let Some(value) = requested_config.remove(key).filter(|value| *value != current_address) else { continue };
         let address = parse(&value).ok_or_else(|| Error::invalid(key, format!("{value:?} is not an IP address")))?;
         if let Some(address) = check_reachable(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
-            new.get_or_insert(address);
+            new_address.get_or_insert(address);
         }
     }
-    let new = new.filter(|address| address.to_string() != current);
-    let member_at = |address: SocketAddr| {
+    let new_address = new_address.filter(|address| address.to_string() != current_address);
+    let find_member_at = |address: SocketAddr| {
         let address = address.to_string();
         call.view.members.values().find(|m| m.announced.api_address == address)
     };
-    match new.and_then(member_at) {
+    match new_address.and_then(find_member_at) {
         Some(member) => Err(Error::invalid(HTTPS_ADDRESS_KEY, format!("is the address of member {}", member.name))),
-        None => Ok(new),
+        None => Ok(new_address),
     }
 }
 
-/// Parses an address as stock clients write it: the IP address, the port, or both.
+/// Parses an address as the LXD and Incus clients write it: the IP address, the port, or both.
 fn parse(text: &str) -> Option<SocketAddr> {
-    let with_port = |ip: &str| Some(SocketAddr::new(ip.trim_matches(['[', ']']).parse().ok()?, DEFAULT_PORT));
+    let with_default_port = |ip: &str| Some(SocketAddr::new(ip.trim_matches(['[', ']']).parse().ok()?, DEFAULT_PORT));
     match text.strip_prefix(':') {
         Some(port) if !port.contains(':') => Some(SocketAddr::new([0, 0, 0, 0].into(), port.parse().ok()?)),
-        Some(_) | None => text.parse().ok().or_else(|| with_port(text)),
+        Some(_) | None => text.parse().ok().or_else(|| with_default_port(text)),
     }
 }
 
-/// Checks that the API can be reached at `requested` on this host. Returns `None` for a wildcard address.
-fn check_reachable(listen: SocketAddr, requested: SocketAddr) -> Result<Option<SocketAddr>, String> {
-    let ip = requested.ip();
-    let port = requested.port();
-    if port != listen.port() {
-        return Err(format!("basaltd listens on port {}: see its configuration file", listen.port()));
+/// Checks that the API can be reached at `requested_address` on this host. Returns `None` for a wildcard address.
+fn check_reachable(listen_address: SocketAddr, requested_address: SocketAddr) -> Result<Option<SocketAddr>, String> {
+    let ip = requested_address.ip();
+    let port = requested_address.port();
+    if port != listen_address.port() {
+        return Err(format!("basaltd listens on port {}: see its configuration file", listen_address.port()));
     }
     if ip.is_unspecified() {
         return Ok(None);
     }
-    if !listen.ip().is_unspecified() && listen.ip() != ip {
-        return Err(format!("basaltd listens on {} only: see its configuration file", listen.ip()));
+    if !listen_address.ip().is_unspecified() && listen_address.ip() != ip {
+        return Err(format!("basaltd listens on {} only: see its configuration file", listen_address.ip()));
     }
     // Only a host's own addresses can be bound.
     match UdpSocket::bind((ip, 0)) {
-        Ok(_) => Ok(Some(requested)),
+        Ok(_) => Ok(Some(requested_address)),
         Err(_) => Err(format!("{ip} is not an address of this host")),
     }
 }
 
-/// Checks that this member can listen on the new addresses in `member_changes`. `current` has the current addresses.
-pub(crate) fn check_listeners(member_changes: &Map, current: &Map) -> Result<(), Error> {
-    for (key, port) in [(CORE_METRICS_ADDRESS.name(), METRICS_PORT), (CORE_WEB_ADDRESS.name(), WEB_PORT)] {
-        let in_config = |config: &Map| parse_listen(config.get(key)?, port).ok();
-        let Some(requested) = in_config(member_changes) else { continue };
+/// Checks that this member can listen on the new addresses in `member_changes`. `current_config` has the current addresses.
+pub(crate) fn check_listeners(member_changes: &Map, current_config: &Map) -> Result<(), Error> {
+    for (key, default_port) in [(CORE_METRICS_ADDRESS.name(), METRICS_PORT), (CORE_WEB_ADDRESS.name(), WEB_PORT)] {
+        let address_in = |config: &Map| parse_listen(config.get(key)?, default_port).ok();
+        let Some(requested_address) = address_in(member_changes) else { continue };
         // The current listener will release its port, so only the address is tested.
-        let keeps_port = in_config(current).is_some_and(|present| present.port() == requested.port());
-        TcpListener::bind((requested.ip(), if keeps_port { 0 } else { requested.port() }))
-            .map_err(|error| Error::invalid(key, format!("this member cannot listen on {requested}: {error}")))?;
+        let keeps_port = address_in(current_config)
+            .is_some_and(|current_address| current_address.port() == requested_address.port());
+        TcpListener::bind((requested_address.ip(), if keeps_port { 0 } else { requested_address.port() })).map_err(
+            |error| Error::invalid(key, format!("this member cannot listen on {requested_address}: {error}")),
+        )?;
     }
     Ok(())
 }
 
 /// Reports this member's new address to the cluster.
 pub(crate) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Error> {
-    let me = call.view.members.get(&call.local_member_id()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
+    let local_member =
+        call.view.members.get(&call.local_member_id()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
     let api_address = address.to_string();
     let host = api_address.rsplit_once(':').map_or("", |(host, _port)| host);
     let cluster_address = cluster_address(host, call.ports.listen, call.ports.cluster_listen);
-    let announcement = Announcement { api_address, cluster_address, ..me.announced.clone() };
-    let command = MemberCommand::Announce { id: me.id, announcement: Box::new(announcement) };
+    let announcement = Announcement { api_address, cluster_address, ..local_member.announced.clone() };
+    let command = MemberCommand::Announce { id: local_member.id, announcement: Box::new(announcement) };
     call.propose(Command::Member(command)).await?;
     Ok(())
 }

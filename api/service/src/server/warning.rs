@@ -38,9 +38,9 @@ pub fn count_unresolved(call: &Call) -> usize {
 }
 
 fn find(call: &Call, id: &str) -> Result<Warning, Error> {
-    let missing = || Error::NotFound("Warning".into());
-    let id = WarningId(Uuid::parse_str(id).map_err(|_| missing())?);
-    call.view.warnings.get(&id).cloned().ok_or_else(missing)
+    let not_found_error = || Error::NotFound("Warning".into());
+    let id = WarningId(Uuid::parse_str(id).map_err(|_| not_found_error())?);
+    call.view.warnings.get(&id).cloned().ok_or_else(not_found_error)
 }
 
 fn compute_etag(warning: &Warning) -> String {
