@@ -1,4 +1,4 @@
-//! The positions of devices on the buses of a VM.
+//! Assigns devices their positions on the buses of a VM: a port or unit number, stored in the field `place`.
 
 use super::device::Controller;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::drive::ROOT;
 use super::{Device, Drive, FileSystem, Headroom, Interface, PluggedDevice};
 
-/// The port of the first interface; other fixed devices are at those before it.
+/// The PCIe port of the first network interface. The ports before it hold the devices that every VM has.
 const FIRST_INTERFACE_PORT: usize = 4;
 /// Number of spare PCIe ports for hot-plugging.
 const SPARE_PORTS: usize = 4;
@@ -50,29 +50,31 @@ pub(crate) struct Devices {
     /// Replacement devices that QEMU refused to hot-plug, each with the error.
     #[serde(default)]
     pub(crate) refused: Vec<(Device, String)>,
+    /// See `HARDWARE_REVISION`.
     #[serde(default)]
     pub(crate) revision: u32,
-    /// The device that is the VM's TPM. It has a place of its own on the board.
+    /// The name of the VM's TPM device. It is built into the machine, and needs no position.
     #[serde(default)]
     pub(crate) tpm: Option<String>,
-    /// Whether the VM has a watchdog, also on the board.
+    /// Whether the VM has a watchdog, which also needs no position.
     #[serde(default)]
     pub(crate) watchdog: bool,
     /// Whether the VM has an IOMMU.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) iommu: bool,
-    /// `None` if its hardware was recorded without any.
+    /// The processors and memory that can be hot-plugged. `None` if the VM's hardware was recorded without free slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) headroom: Option<Headroom>,
-    /// Whether the host may merge its memory. It then cannot have directories of the host: the programs that serve them need shared
-    /// memory.
+    /// Whether the host may merge the VM's memory (KSM). The VM then cannot mount directories of the host, because
+    /// virtiofsd needs shared memory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) merges_memory: bool,
-    /// Whether its memory is private even without merging, with the same consequence. Shared memory gets no transparent huge
-    /// pages by default, and a migration allocates all of it, on both hosts, by reading it.
+    /// Whether the VM's memory is private even without merging, which also excludes directories. Shared memory gets no
+    /// transparent huge pages by default, and a migration allocates all of it, on both hosts, by reading it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) private_memory: bool,
-    /// How many queues its disks have: one for each processor of its start. `None` if an earlier release has started it.
+    /// The number of queues of the VM's disks: one for each processor at its start. `None` if an earlier release
+    /// started the VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) queues: Option<u32>,
     /// Whether it has a standard VGA card instead of virtio-vga, which can deadlock QEMU 10.0 without KVM: the vCPU that resets
@@ -95,8 +97,8 @@ impl DevicePositions {
         if controller != device.controller() {
             return None;
         }
-        let place = *self.devices.get(device.name())?;
-        possible_positions(device).contains(&place).then_some(place)
+        let position = *self.devices.get(device.name())?;
+        possible_positions(device).contains(&position).then_some(position)
     }
 }
 
@@ -123,22 +125,21 @@ fn possible_positions(device: &Device) -> RangeInclusive<usize> {
 impl Devices {
     /// Places the devices of a new VM.
     #[cfg(test)]
-    pub(crate) fn at_start(all: Vec<Device>) -> Self {
-        Devices::arrange_for_boot(all, &DevicePositions::default())
+    pub(crate) fn at_start(devices_to_place: Vec<Device>) -> Self {
+        Devices::arrange_for_boot(devices_to_place, &DevicePositions::default())
     }
 
-    /// Places the devices for a boot. Each keeps the position that it had `before`; new ones get the first free
-    /// positions.
-    pub(crate) fn arrange_for_boot(configured: Vec<Device>, before: &DevicePositions) -> Self {
+    /// Places the devices for a boot. Each keeps its previous position; new devices get the first free positions.
+    pub(crate) fn arrange_for_boot(configured_devices: Vec<Device>, previous_positions: &DevicePositions) -> Self {
         let ports = FIRST_INTERFACE_PORT
-            + configured.iter().filter(|device| device.controller() == Controller::Port).count()
+            + configured_devices.iter().filter(|device| device.controller() == Controller::Port).count()
             + SPARE_PORTS;
-        let ports = ports.max(before.ports.min(MAX_POSITION));
+        let ports = ports.max(previous_positions.ports.min(MAX_POSITION));
         let mut devices = Devices {
             ports,
             plugged: Vec::new(),
             refused: Vec::new(),
-            revision: before.revision,
+            revision: previous_positions.revision,
             tpm: None,
             watchdog: false,
             iommu: false,
@@ -148,61 +149,67 @@ impl Devices {
             queues: None,
             standard_vga: false,
         };
-        let (with_position, mut without_position): (Vec<_>, Vec<_>) = configured
+        let (placed_devices, mut unplaced_devices): (Vec<_>, Vec<_>) = configured_devices
             .into_iter()
-            .map(|device| (before.position_of(&device), device))
-            .partition(|(place, _)| place.is_some());
+            .map(|device| (previous_positions.position_of(&device), device))
+            .partition(|(position, _)| position.is_some());
         // Place disks last: guests name interfaces by their ports, which must not depend on the buses of disks.
-        without_position
+        unplaced_devices
             .sort_by_key(|(_, device)| device.controller() == Controller::Port && matches!(device, Device::Drive(_)));
-        for (place, device) in with_position.into_iter().chain(without_position) {
-            let place = place.filter(|place| devices.is_free(*place, &device));
-            let place = place.unwrap_or_else(|| devices.first_free_position(&device));
+        for (position, device) in placed_devices.into_iter().chain(unplaced_devices) {
+            let position = position.filter(|position| devices.is_free(*position, &device));
+            let position = position.unwrap_or_else(|| devices.first_free_position(&device));
             if device.controller() == Controller::Port {
-                devices.ports = devices.ports.max(place + 1);
+                devices.ports = devices.ports.max(position + 1);
             }
-            devices.plugged.push(PluggedDevice { place, device });
+            devices.plugged.push(PluggedDevice { place: position, device });
         }
         devices
     }
 
     /// Returns the positions to record.
     pub(crate) fn positions(&self) -> DevicePositions {
-        let devices = self.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.place)).collect();
-        let unusual = self
+        let devices = self.plugged.iter().map(|plugged| (plugged.device.name().to_owned(), plugged.place)).collect();
+        let non_default_devices = self
             .plugged
             .iter()
-            .map(|attached| &attached.device)
+            .map(|plugged| &plugged.device)
             .filter(|device| device.controller() != default_controller(device));
-        let rows = unusual.map(|device| (device.name().to_owned(), device.controller())).collect();
-        DevicePositions { ports: self.ports, devices, rows, revision: self.revision }
+        let controllers = non_default_devices.map(|device| (device.name().to_owned(), device.controller())).collect();
+        DevicePositions { ports: self.ports, devices, rows: controllers, revision: self.revision }
     }
 
-    /// Places the `configured` devices of an incoming VM as they are on the source.
+    /// Places the configured devices of an incoming VM as they are on the source.
     ///
     /// # Errors
     /// The VM has other devices than its configuration says.
-    pub(crate) fn arrange_like_source(on_source: &Self, mut configured: Vec<Device>) -> Result<Self, Error> {
+    pub(crate) fn arrange_like_source(
+        source_devices: &Self,
+        mut configured_devices: Vec<Device>,
+    ) -> Result<Self, Error> {
         let mut plugged = Vec::new();
-        for PluggedDevice { place, device } in &on_source.plugged {
-            let is_same_device = |configured: &Device| {
-                configured.name() == device.name() && discriminant(configured) == discriminant(device)
+        for PluggedDevice { place, device } in &source_devices.plugged {
+            let is_same_device = |candidate: &Device| {
+                candidate.name() == device.name() && discriminant(candidate) == discriminant(device)
             };
-            let Some(index) = configured.iter().position(is_same_device) else {
-                let why = format!("device {} was removed, and the VM still has it: restart it first", device.name());
-                return Err(Error::Unsupported(why));
+            let Some(index) = configured_devices.iter().position(is_same_device) else {
+                let reason = format!("device {} was removed, and the VM still has it: restart it first", device.name());
+                return Err(Error::Unsupported(reason));
             };
             plugged.push(PluggedDevice {
                 place: *place,
-                device: configured.remove(index).with_guest_visible_settings(device),
+                device: configured_devices.remove(index).with_guest_visible_settings(device),
             });
         }
-        match configured.first() {
-            Some(new) => {
-                let why = format!("device {} was added, but the VM does not have it yet: restart it first", new.name());
-                Err(Error::Unsupported(why))
+        match configured_devices.first() {
+            Some(added_device) => {
+                let reason = format!(
+                    "device {} was added, but the VM does not have it yet: restart it first",
+                    added_device.name()
+                );
+                Err(Error::Unsupported(reason))
             }
-            None => Ok(Devices { plugged, refused: Vec::new(), ..on_source.clone() }),
+            None => Ok(Devices { plugged, refused: Vec::new(), ..source_devices.clone() }),
         }
     }
 
@@ -219,19 +226,18 @@ impl Devices {
         !self
             .plugged
             .iter()
-            .any(|attached| attached.place == position && attached.device.controller() == device.controller())
+            .any(|plugged| plugged.place == position && plugged.device.controller() == device.controller())
     }
 
     /// Whether the VM has the port or unit at which a device is positioned.
     pub(crate) fn has_position(&self, plugged: &PluggedDevice) -> bool {
-        let is_there = plugged.device.controller() != Controller::Port || plugged.place < self.ports;
-        is_there && possible_positions(&plugged.device).contains(&plugged.place)
+        let has_port = plugged.device.controller() != Controller::Port || plugged.place < self.ports;
+        has_port && possible_positions(&plugged.device).contains(&plugged.place)
     }
 
     /// Checks that a VM has a position for each device that it will start with.
     pub(crate) fn check_positions(&self) -> Result<(), Error> {
-        let Some(PluggedDevice { device, .. }) = self.plugged.iter().find(|attached| !self.has_position(attached))
-        else {
+        let Some(PluggedDevice { device, .. }) = self.plugged.iter().find(|plugged| !self.has_position(plugged)) else {
             return Ok(());
         };
         let name = device.name();
@@ -252,7 +258,7 @@ impl Devices {
         }
     }
 
-    /// Whether programs beside QEMU can reach the VM's memory.
+    /// Whether helper programs can map the VM's memory.
     pub(crate) fn shares_memory(&self) -> bool {
         !self.merges_memory && !self.private_memory
     }
@@ -260,12 +266,12 @@ impl Devices {
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn migration_blocker(&self) -> Option<String> {
         let tpm = self.tpm.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
-        self.plugged.iter().find_map(|attached| attached.device.migration_blocker()).or(tpm)
+        self.plugged.iter().find_map(|plugged| plugged.device.migration_blocker()).or(tpm)
     }
 
-    /// Returns a message if the `desired` TPM differs from the VM's, a change that waits for the next start.
-    pub(crate) fn deferred_tpm_change(&self, desired: Option<&String>) -> Option<String> {
-        match (&self.tpm, desired) {
+    /// Returns a message if the `desired_tpm` TPM differs from the VM's, a change that waits for the next start.
+    pub(crate) fn deferred_tpm_change(&self, desired_tpm: Option<&String>) -> Option<String> {
+        match (&self.tpm, desired_tpm) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
             (Some(name), None) => Some(format!("device {name}: the VM loses its TPM at its next start")),
             (Some(_), Some(_)) | (None, None) => None,
@@ -273,14 +279,14 @@ impl Devices {
     }
 
     pub(crate) fn root_drive(&self) -> Option<&Drive> {
-        self.plugged.iter().find_map(|attached| match &attached.device {
+        self.plugged.iter().find_map(|plugged| match &plugged.device {
             Device::Drive(drive) if drive.name == ROOT => Some(drive),
             Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         })
     }
 
     pub(crate) fn interfaces(&self) -> Vec<&Interface> {
-        let interfaces = self.plugged.iter().filter_map(|attached| match &attached.device {
+        let interfaces = self.plugged.iter().filter_map(|plugged| match &plugged.device {
             Device::Interface(interface) => Some(interface),
             Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
@@ -289,8 +295,8 @@ impl Devices {
 
     /// The directories of the host, each with its port.
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
-        let directories = self.plugged.iter().filter_map(|attached| match &attached.device {
-            Device::FileSystem(directory) => Some((attached.place, directory)),
+        let directories = self.plugged.iter().filter_map(|plugged| match &plugged.device {
+            Device::FileSystem(directory) => Some((plugged.place, directory)),
             Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
         directories.collect()

@@ -2,10 +2,10 @@
 //!
 //! With KVM, a VM sees the processor of its host. On another host, it keeps the model that it was first started on, and
 //! sees no features beyond that model's: its operating system stays activated, and the VM can be live-migrated back.
-//! `features` chooses among them at each boot.
+//! The module `features` chooses among those features at each boot.
 //!
-//! The record also has the flags of `/proc/cpuinfo`. They alone describe a VM, or its saved memory, without recorded
-//! features.
+//! The record also has the flags of `/proc/cpuinfo`. For a VM or saved memory without recorded features, these flags
+//! are the only description.
 
 use std::collections::BTreeSet;
 
@@ -32,18 +32,20 @@ const COMMON_FLAGS: [&str; 14] = [
     "x2apic",
 ];
 
+/// A host's processor, or the one that a VM has recorded as its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Processor {
     vendor: String,
-    /// As the kernel calls them.
+    /// The flags in `/proc/cpuinfo`.
     flags: BTreeSet<String>,
-    /// Size of its physical addresses. Firmware places devices at the end of them. 0 if an earlier release has described it.
+    /// The width of physical addresses. Firmware places devices at the end of the address space. 0 in records of
+    /// earlier releases.
     #[serde(default)]
     address_bits: u32,
-    /// `None` if an earlier release has described it.
+    /// `None` in records of earlier releases.
     #[serde(default)]
     model: Option<Model>,
-    /// What QEMU offered on that model, by QEMU's names. `None` if an earlier release has described it.
+    /// The features that QEMU offered on this model, by QEMU's names. `None` in records of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     features: Option<BTreeSet<String>>,
 }
@@ -62,66 +64,80 @@ impl Processor {
     }
 
     pub(crate) fn parse(cpuinfo: &str) -> Self {
-        let value = |key: &str| {
+        let text_field = |key: &str| {
             let mut lines = cpuinfo.lines().filter_map(|line| line.split_once(':'));
-            lines.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
+            lines
+                .find(|(name, _)| name.trim() == key)
+                .map(|(_, text_field)| text_field.trim().to_owned())
+                .unwrap_or_default()
         };
-        let number = |key: &str| value(key).parse::<u32>().ok();
-        let model = || {
-            let family = number("cpu family")?;
-            let stepping = number("stepping")?;
-            Some(Model { family, number: number("model")?, stepping, name: value("model name") })
+        let numeric_field = |key: &str| text_field(key).parse::<u32>().ok();
+        let parse_model = || {
+            let family = numeric_field("cpu family")?;
+            let stepping = numeric_field("stepping")?;
+            Some(Model { family, number: numeric_field("model")?, stepping, name: text_field("model name") })
         };
         Processor {
-            vendor: value("vendor_id"),
-            flags: value("flags").split_whitespace().map(str::to_owned).collect(),
+            vendor: text_field("vendor_id"),
+            flags: text_field("flags").split_whitespace().map(str::to_owned).collect(),
             // As in "46 bits physical, 48 bits virtual".
-            address_bits: value("address sizes").split(' ').next().and_then(|bits| bits.parse().ok()).unwrap_or(0),
-            model: model(),
+            address_bits: text_field("address sizes").split(' ').next().and_then(|bits| bits.parse().ok()).unwrap_or(0),
+            model: parse_model(),
             features: None,
         }
     }
 
-    /// Returns the processor of a VM that starts on a host with the processor `host`: the one it had `before`, unless
+    /// Returns the processor of a VM that starts on a host with the processor `host`: its previous processor, unless
     /// the vendor differs. `None` if the VM was always emulated.
-    pub(crate) fn at_next_start(before: Option<Self>, host: Option<Self>) -> Option<Self> {
-        match (before, host) {
-            (Some(before), Some(host)) if before.vendor != host.vendor => Some(host),
-            (before, host) => before.or(host),
+    pub(crate) fn at_next_start(previous_processor: Option<Self>, host: Option<Self>) -> Option<Self> {
+        match (previous_processor, host) {
+            (Some(previous_processor), Some(host)) if previous_processor.vendor != host.vendor => Some(host),
+            (previous_processor, host) => previous_processor.or(host),
         }
     }
 
-    /// Its vendor and address width, with these features.
+    /// Returns a CPU model with this processor's vendor and address width, and these `features`.
     pub(crate) fn to_cpu_model(&self, features: BTreeSet<String>) -> CpuModel {
         CpuModel { vendor: self.vendor.clone(), address_bits: self.address_bits, features }
     }
 
-    /// Says what a VM on `self` would miss on `other`, by the kernel's flags. Those not among `qemu_flag_names` never
-    /// reach a VM, and vary with the kernel and the firmware.
+    /// Describes the kernel flags of `self` that `other` lacks. Ignores flags that are not in `qemu_flag_names`: they
+    /// never reach a VM, and vary with the kernel and the firmware.
     pub(crate) fn describe_missing_flags(&self, other: &Self, qemu_flag_names: &BTreeSet<String>) -> Option<String> {
-        let known: BTreeSet<String> = qemu_flag_names.iter().map(|name| normalized_flag(name)).collect();
-        let visible = self.flags.iter().filter(|flag| known.contains(&normalized_flag(flag))).cloned().collect();
-        self.to_cpu_model(visible).incompatibility_with(&other.to_cpu_model(other.flags.clone()))
+        let known_flags: BTreeSet<String> = qemu_flag_names.iter().map(|name| normalized_flag(name)).collect();
+        let visible_flags =
+            self.flags.iter().filter(|flag| known_flags.contains(&normalized_flag(flag))).cloned().collect();
+        self.to_cpu_model(visible_flags).incompatibility_with(&other.to_cpu_model(other.flags.clone()))
     }
 
-    /// Records the features of a VM that boots on the processor `host`, for which QEMU has `offered` these. On its own
-    /// model, the VM gets all of them: updates of microcode and kernel add mitigations. On another one, it keeps what it
-    /// has, unless that lacks a `needed` feature.
-    pub(crate) fn with_recorded_features(self, host: &Self, offered: &BTreeSet<String>, needed: Option<&str>) -> Self {
+    /// Records the features of a VM that boots on the processor `host`, for which QEMU offers `offered_features`. If
+    /// the host has the VM's own model, the VM gets all of them, because updates of microcode and kernel add
+    /// mitigations. On another model, the VM keeps its recorded features, unless they lack `required_feature`.
+    pub(crate) fn with_recorded_features(
+        self,
+        host: &Self,
+        offered_features: &BTreeSet<String>,
+        required_feature: Option<&str>,
+    ) -> Self {
         if self.model == host.model {
-            return Processor { features: Some(offered.clone()), ..host.clone() };
+            return Processor { features: Some(offered_features.clone()), ..host.clone() };
         }
-        if self.features.as_ref().is_some_and(|recorded| needed.is_none_or(|name| recorded.contains(name))) {
+        if self
+            .features
+            .as_ref()
+            .is_some_and(|recorded_features| required_feature.is_none_or(|name| recorded_features.contains(name)))
+        {
             return self;
         }
-        let hidden = self.hidden_flags(host);
-        let features = offered.iter().filter(|name| !hidden.contains(&normalized_flag(name))).cloned().collect();
+        let hidden_flags = self.hidden_flags(host);
+        let features =
+            offered_features.iter().filter(|name| !hidden_flags.contains(&normalized_flag(name))).cloned().collect();
         Processor { features: Some(features), ..self }
     }
 
     /// Whether a VM with this processor may have a feature, by QEMU's name.
     pub(crate) fn has_feature(&self, name: &str) -> bool {
-        self.features.as_ref().is_none_or(|recorded| recorded.contains(name))
+        self.features.as_ref().is_none_or(|recorded_features| recorded_features.contains(name))
             || COMMON_FLAGS.iter().any(|flag| normalized_flag(flag) == normalized_flag(name))
     }
 
@@ -135,7 +151,7 @@ impl Processor {
         Processor { flags, address_bits, ..self.clone() }
     }
 
-    /// Size of its physical addresses; 0 if that is not known.
+    /// The width of physical addresses; 0 if unknown.
     pub(crate) fn address_bits(&self) -> u32 {
         self.address_bits
     }
@@ -174,8 +190,8 @@ impl Processor {
         if (1..host.address_bits).contains(&self.address_bits) {
             options += &format!(",host-phys-bits-limit={}", self.address_bits);
         }
-        let hidden = self.hidden_flags(host);
-        for name in qemu_flag_names.iter().filter(|name| hidden.contains(&normalized_flag(name))) {
+        let hidden_flags = self.hidden_flags(host);
+        for name in qemu_flag_names.iter().filter(|name| hidden_flags.contains(&normalized_flag(name))) {
             options += &format!(",{name}=off");
         }
         options

@@ -1,8 +1,8 @@
-//! The hardware that a VM was first started with. It keeps that at each later start, also with another QEMU and on
-//! another member: systems such as Windows are activated for their hardware.
+//! Records the hardware with which a VM was first started. The VM keeps that hardware at each later start, also with
+//! another QEMU and on another member, because systems such as Windows are activated for their hardware.
 //!
-//! The record is a file beside the variables of the firmware. So it goes wherever the disk goes: with moves, copies, standby
-//! copies and backups, and back with a snapshot.
+//! The record is a file on the VM's volume, beside the firmware variables. So it is part of moves, copies, standby
+//! copies, backups and snapshots.
 
 use std::io;
 use std::path::Path;
@@ -15,16 +15,16 @@ use serde::{Deserialize, Serialize};
 use super::place::DevicePositions;
 use super::processor::Processor;
 
-/// What QEMU calls its newest machine type of the kind that we use.
+/// QEMU's alias for its newest Q35 machine type.
 pub(crate) const NEWEST_MACHINE_TYPE: &str = "q35";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HardwareRecord {
-    /// The value of `hardware.version` that it belongs to.
+    /// The value of `hardware.version` for which this record is valid.
     pub(crate) version: Option<String>,
     /// QEMU's machine type. It includes the version, unless the VM has never started.
     pub(crate) board: String,
-    /// `None` if its code was always emulated.
+    /// `None` if the VM was always emulated.
     pub(crate) processor: Option<Processor>,
     /// The firmware of the last start: see [`crate::firmware::value_to_record`]. `None` if it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +37,7 @@ pub(crate) struct HardwareRecord {
 }
 
 impl HardwareRecord {
-    /// What a VM without a record begins with.
+    /// Returns the initial record of a VM that has none.
     pub(crate) fn new(version: Option<String>) -> Self {
         HardwareRecord {
             version,
@@ -56,7 +56,7 @@ impl HardwareRecord {
 
     /// Like [`Self::read_for_vm`], given the VM's state directory and its `hardware.version`.
     pub(crate) fn read(state_directory: &Path, version: Option<&str>) -> io::Result<Option<Self>> {
-        Ok(HardwareRecord::read_any_version(state_directory)?.filter(|last| last.version.as_deref() == version))
+        Ok(HardwareRecord::read_any_version(state_directory)?.filter(|record| record.version.as_deref() == version))
     }
 
     /// The recorded hardware, whether or not the VM will keep it.
@@ -67,8 +67,8 @@ impl HardwareRecord {
             text => text?,
         };
         match serde_json::from_slice(&text) {
-            Ok(recorded) => Ok(Some(recorded)),
-            // Backups from elsewhere may hold anything. A VM that does not start is worse than new hardware.
+            Ok(record) => Ok(Some(record)),
+            // An imported backup may contain an invalid record. New hardware is better than a VM that does not start.
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "cannot read a VM's hardware record; it gets new hardware");
                 Ok(None)
@@ -76,11 +76,11 @@ impl HardwareRecord {
         }
     }
 
-    /// Writes the record, unless it is there already. Blocks.
+    /// Writes the record, unless the file is up to date. Does blocking I/O.
     pub(crate) fn write(&self, state_directory: &Path) -> io::Result<()> {
         let path = state_directory.join(VM_HARDWARE_FILE);
         let text = serde_json::to_vec(self)?;
-        if fs::read(&path).is_ok_and(|existing| existing == text) {
+        if fs::read(&path).is_ok_and(|existing_text| existing_text == text) {
             return Ok(());
         }
         basalt_runtime::replace_file(&path, &text, 0o644)

@@ -1,5 +1,5 @@
-//! Devices of a VM that resumes from saved memory. The guest OS expects the devices that it had then, so it gets the
-//! same ones. Later configuration changes are applied once it runs, as for any running VM.
+//! Arranges the devices of a VM that resumes from saved memory. The guest OS expects the devices that it had when it
+//! was saved, so it gets the same ones. Later configuration changes are applied once it runs, as for any running VM.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -11,38 +11,41 @@ use super::drive::ROOT;
 use super::{Device, Devices, Drive, Interface, PluggedDevice};
 
 impl Devices {
-    /// Places the `configured` devices of a VM as they were when its memory was saved. The
-    /// directory of its root volume was `old_volume`, and is `new_volume` now.
+    /// Places the configured devices of a VM as they were when its memory was saved. `old_volume` is the directory of
+    /// its root volume at that time, and `new_volume` the current one.
     ///
     /// # Errors
     /// A device was removed since then, or a disk was replaced.
     pub(crate) fn arrange_as_saved(
-        saved: &Self,
-        mut configured: Vec<Device>,
+        saved_devices: &Self,
+        mut configured_devices: Vec<Device>,
         old_volume: &Path,
         new_volume: &Path,
     ) -> Result<Self, Error> {
-        let is_same_file = |configured: &Path, saved_path: &Path| {
-            configured == saved_path
-                || configured.strip_prefix(new_volume).is_ok_and(|rest| saved_path.strip_prefix(old_volume) == Ok(rest))
-                || path_from_volume_directory(configured)
-                    .is_some_and(|rest| path_from_volume_directory(saved_path) == Some(rest))
+        let is_same_file = |configured_path: &Path, saved_path: &Path| {
+            configured_path == saved_path
+                || configured_path
+                    .strip_prefix(new_volume)
+                    .is_ok_and(|suffix| saved_path.strip_prefix(old_volume) == Ok(suffix))
+                || path_from_volume_directory(configured_path)
+                    .is_some_and(|suffix| path_from_volume_directory(saved_path) == Some(suffix))
         };
         let mut plugged = Vec::new();
-        for PluggedDevice { place, device } in &saved.plugged {
+        for PluggedDevice { place, device } in &saved_devices.plugged {
             let name = device.name();
-            let matching =
-                configured.iter().position(|configured| configured.name() == name).map(|at| configured.remove(at));
-            let matching = matching.and_then(|configured| with_saved_settings(configured, device, is_same_file));
+            let index = configured_devices.iter().position(|candidate| candidate.name() == name);
+            let configured_device = index.map(|index| configured_devices.remove(index));
+            let restored_device =
+                configured_device.and_then(|candidate| with_saved_settings(candidate, device, is_same_file));
             let removed_error = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
-            plugged.push(PluggedDevice { place: *place, device: matching.ok_or_else(removed_error)? });
+            plugged.push(PluggedDevice { place: *place, device: restored_device.ok_or_else(removed_error)? });
         }
-        Ok(Devices { plugged, refused: Vec::new(), ..saved.clone() })
+        Ok(Devices { plugged, refused: Vec::new(), ..saved_devices.clone() })
     }
 }
 
-/// The path of a file in a storage volume, from the directory that is named after the volume's id. That part is the same on every
-/// member to which the volume moves.
+/// Returns the end of the path of a file in a storage volume, starting at the directory that is named after the
+/// volume's id. That part is the same on every member to which the volume moves.
 fn path_from_volume_directory(path: &Path) -> Option<&Path> {
     let is_id = |directory: &&Path| {
         directory.file_name().and_then(OsStr::to_str).is_some_and(|name| Uuid::try_parse(name).is_ok())
@@ -50,24 +53,24 @@ fn path_from_volume_directory(path: &Path) -> Option<&Path> {
     path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
-/// Returns the `configured` device with the settings that it had when the VM was saved. `None` if it is another device.
+/// Returns the configured `device` with the settings that it had when the VM was saved. `None` if it is another device.
 fn with_saved_settings(
-    configured: Device,
-    saved: &Device,
+    device: Device,
+    saved_device: &Device,
     is_same_file: impl Fn(&Path, &Path) -> bool,
 ) -> Option<Device> {
-    match (configured.with_guest_visible_settings(saved), saved) {
+    match (device.with_guest_visible_settings(saved_device), saved_device) {
         // A copy of an instance has other MAC addresses.
-        (Device::Interface(configured), Device::Interface(saved)) => {
-            Some(Device::Interface(Interface { mac: saved.mac, mtu: saved.mtu, ..configured }))
+        (Device::Interface(device), Device::Interface(saved_device)) => {
+            Some(Device::Interface(Interface { mac: saved_device.mac, mtu: saved_device.mtu, ..device }))
         }
         // The root disk is stored with the memory, so it matches whatever its path is now.
-        (Device::Drive(configured), Device::Drive(saved))
-            if configured.name == ROOT || is_same_file(&configured.path, &saved.path) =>
+        (Device::Drive(device), Device::Drive(saved_device))
+            if device.name == ROOT || is_same_file(&device.path, &saved_device.path) =>
         {
-            Some(Device::Drive(Drive { size: saved.size, readonly: saved.readonly, ..configured }))
+            Some(Device::Drive(Drive { size: saved_device.size, readonly: saved_device.readonly, ..device }))
         }
-        (configured, saved) => configured.is_same(saved).then_some(configured),
+        (device, saved_device) => device.is_same(saved_device).then_some(device),
     }
 }
 
