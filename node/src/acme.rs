@@ -1,8 +1,9 @@
-//! Keeps the web certificate valid. The leader orders it from an ACME authority (RFC 8555), renews it after two thirds of
-//! its life, and warns if that fails, or if an uploaded certificate is about to expire.
+//! Keeps the web certificate, which members present at `core.web_address`, valid. The leader orders it from an ACME
+//! authority (RFC 8555) and renews it after two thirds of its lifetime. It raises a warning if that fails, or if an
+//! uploaded certificate is about to expire.
 //!
-//! An order has no state but the answer to its challenge, which every member must serve. If the leader is lost, the next
-//! one starts a new order.
+//! The only replicated state of an order is the answer to its challenge, which every member must serve. If the leader
+//! is lost, the next leader starts a new order.
 
 mod order;
 
@@ -25,8 +26,9 @@ use basalt_runtime::clock::Clock;
 use self::order::Settings;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// Shortest and longest time between two orders with the same configuration. Authorities limit the rate of failures.
-const ORDER_INTERVALS: (Duration, Duration) = (Duration::from_secs(20 * 60), Duration::from_secs(6 * 3600));
+/// Bounds of the time between two orders with the same configuration. Authorities limit the rate of failures.
+const MIN_ORDER_INTERVAL: Duration = Duration::from_secs(20 * 60);
+const MAX_ORDER_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// Seconds before its expiry at which a certificate without automatic renewal raises a warning.
 const EXPIRY_NOTICE_SECS: i64 = 14 * 86_400;
 
@@ -53,18 +55,18 @@ impl WebCertificates {
 
     /// Orders a certificate if one is due. Returns the message of a warning, if there is a problem.
     async fn renew(&mut self, view: &StateView) -> Option<String> {
-        let now = i64::try_from(self.clock.now().0 / 1_000_000).unwrap_or(i64::MAX);
-        let is_served = view.members.values().any(|member| CORE_WEB_ADDRESS.of(&member.config).is_some());
+        let now_secs = i64::try_from(self.clock.now().0 / 1_000_000).unwrap_or(i64::MAX);
+        let has_web_address = view.members.values().any(|member| CORE_WEB_ADDRESS.of(&member.config).is_some());
         let certificate = view.secrets.web.as_ref();
         let Some(settings) = Settings::from_config(&view.config) else {
-            return if is_served { expiry_warning(certificate?, now) } else { None };
+            return if has_web_address { expiry_warning(certificate?, now_secs) } else { None };
         };
-        if !certificate.is_none_or(|certificate| needs_renewal(certificate, &settings.order_key(), now)) {
+        if !certificate.is_none_or(|certificate| needs_renewal(certificate, &settings.order_key(), now_secs)) {
             return None;
         }
         let why = if !ACME_AGREE_TOS.of(&view.config) {
             format!("read the authority's terms of service, and set {ACME_AGREE_TOS}")
-        } else if !is_served {
+        } else if !has_web_address {
             format!("set {CORE_WEB_ADDRESS} on the members that the domain leads to")
         } else {
             self.order_unless_recent(view.config_generation, &settings).await?
@@ -73,13 +75,14 @@ impl WebCertificates {
     }
 
     /// Places an order, unless the last one is too recent. Returns the error of the latest order.
-    async fn order_unless_recent(&mut self, config: Generation, settings: &Settings) -> Option<String> {
-        let last = self.last_order.as_ref().filter(|last| last.config_generation == config);
-        if let Some(last) = last.filter(|last| last.ended_at.elapsed() < last.retry_delay) {
-            return last.error.clone();
+    async fn order_unless_recent(&mut self, config_generation: Generation, settings: &Settings) -> Option<String> {
+        let last_order = self.last_order.as_ref().filter(|order| order.config_generation == config_generation);
+        if let Some(recent_order) = last_order.filter(|order| order.ended_at.elapsed() < order.retry_delay) {
+            return recent_order.error.clone();
         }
-        let failed = last.filter(|last| last.error.is_some());
-        let pause = failed.map_or(ORDER_INTERVALS.0, |last| (last.retry_delay * 2).min(ORDER_INTERVALS.1));
+        let failed_order = last_order.filter(|order| order.error.is_some());
+        let retry_delay =
+            failed_order.map_or(MIN_ORDER_INTERVAL, |order| (order.retry_delay * 2).min(MAX_ORDER_INTERVAL));
         let error = Box::pin(order::obtain_certificate(&*self.cluster, self.https.clone(), settings)).await.err();
         // Truncate the text: it comes from the authority, and is stored in the replicated state.
         let error: Option<String> = error.map(|error| format!("{error:#}").chars().take(600).collect());
@@ -87,12 +90,8 @@ impl WebCertificates {
             Some(error) => tracing::warn!(domain = settings.domain, error, "cannot obtain the web certificate"),
             None => tracing::info!(domain = settings.domain, "obtained the web certificate"),
         }
-        self.last_order = Some(OrderAttempt {
-            config_generation: config,
-            ended_at: Instant::now(),
-            retry_delay: pause,
-            error: error.clone(),
-        });
+        self.last_order =
+            Some(OrderAttempt { config_generation, ended_at: Instant::now(), retry_delay, error: error.clone() });
         error
     }
 }
@@ -102,11 +101,12 @@ impl Controller for WebCertificates {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         let entity = "/1.0/cluster/web-certificate".to_owned();
         let cause = Cause { kind: Kind::WebCertificate, project: None, entity, node: None };
-        let causes: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
+        let problems: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
         let view = self.cluster.view();
-        let ours = |cause: &Cause| cause.kind == Kind::WebCertificate;
-        let warnings =
-            warning::update_commands(&view, &causes, ours, self.clock.now(), || WarningId(uuid::Uuid::new_v4()));
+        let is_certificate_cause = |cause: &Cause| cause.kind == Kind::WebCertificate;
+        let warnings = warning::update_commands(&view, &problems, is_certificate_cause, self.clock.now(), || {
+            WarningId(uuid::Uuid::new_v4())
+        });
         let clear_challenge = view.secrets.acme_challenge.as_ref().map(|_| ClusterCommand::SetAcmeChallenge(None));
         for command in warnings.into_iter().map(Command::Warning).chain(clear_challenge.map(Command::Cluster)) {
             if let Err(error) = self.cluster.propose(command).await {
@@ -122,18 +122,20 @@ fn validity(certificate: &WebCertificate) -> Option<x509_parser::certificate::Va
     Some(pem.parse_x509().ok()?.validity().clone())
 }
 
-/// Whether a certificate is not from this `order`, or has had two thirds of its life at `now`, in seconds.
-fn needs_renewal(certificate: &WebCertificate, order: &str, now: i64) -> bool {
-    let is_old = |(from, until): (i64, i64)| now >= until - (until - from) / 3;
-    certificate.order != order
-        || validity(certificate).is_none_or(|valid| is_old((valid.not_before.timestamp(), valid.not_after.timestamp())))
+/// Whether a certificate was not issued for `order_key` (a domain and an authority), or has reached two thirds of its
+/// lifetime at the Unix time `now_secs`.
+fn needs_renewal(certificate: &WebCertificate, order_key: &str, now_secs: i64) -> bool {
+    let is_old = |start_secs: i64, end_secs: i64| now_secs >= end_secs - (end_secs - start_secs) / 3;
+    certificate.order != order_key
+        || validity(certificate)
+            .is_none_or(|period| is_old(period.not_before.timestamp(), period.not_after.timestamp()))
 }
 
-/// Returns the warning about a certificate that is not renewed.
-fn expiry_warning(certificate: &WebCertificate, now: i64) -> Option<String> {
-    let until = validity(certificate)?.not_after;
-    (now >= until.timestamp() - EXPIRY_NOTICE_SECS).then(|| {
-        let day = until.to_datetime().date();
+/// Returns a warning message if a certificate without automatic renewal expires soon.
+fn expiry_warning(certificate: &WebCertificate, now_secs: i64) -> Option<String> {
+    let expires_at = validity(certificate)?.not_after;
+    (now_secs >= expires_at.timestamp() - EXPIRY_NOTICE_SECS).then(|| {
+        let day = expires_at.to_datetime().date();
         format!("the web certificate is valid until {day}: run `basalt cluster update-web-certificate`, or set {ACME_DOMAIN}")
     })
 }

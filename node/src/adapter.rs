@@ -1,5 +1,5 @@
-//! Adapters that implement the API's ports with drivers, pools, Raft and other members. Each one only translates;
-//! decisions are made on either side of it.
+//! Adapters that implement the API's ports with drivers, pools, Raft and other members. An adapter only translates
+//! calls and types; the API and the lower crates make the decisions.
 
 pub mod backup_targets;
 pub mod backups;

@@ -1,4 +1,4 @@
-//! Images on another LXD, Incus or Basalt server.
+//! Looks up images on another LXD, Incus or Basalt server.
 
 use basalt_model::{Fingerprint, Timestamp};
 use basalt_port::clock;
@@ -15,60 +15,63 @@ use crate::url::Url;
 /// Maximum size of an image's description, in bytes.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
-/// Builds the query part of a URL; empty values are omitted.
+/// Builds the query part of a URL from pairs of name and value. Empty values are omitted.
 pub fn query(parameters: &[(&str, &str)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let given: Vec<String> = given.map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
-    if given.is_empty() { String::new() } else { format!("?{}", given.join("&")) }
+    let pairs = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
+    if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
 pub(super) async fn look_up(
     fetcher: &Fetcher,
     access: &ServerAccess,
-    base: &Url,
-    requested: &RemoteImage,
+    base_url: &Url,
+    requested_image: &RemoteImage,
 ) -> Result<Offer, Error> {
-    let name = &requested.name;
-    let project = requested.source.project.as_str();
-    let missing_error = || Error::Missing(format!("Image {name:?} on {base}"));
-    let target = match Fingerprint::new(name.as_str()) {
+    let name = &requested_image.name;
+    let project = requested_image.source.project.as_str();
+    let missing_error = || Error::Missing(format!("Image {name:?} on {base_url}"));
+    let fingerprint_prefix = match Fingerprint::new(name.as_str()) {
         Ok(_) => name.clone(),
         // Try an alias first; if there is none, the name may be the prefix of a fingerprint.
         Err(_) => {
             let path = format!("1.0/images/aliases/{}{}", percent_encode(name), query(&[("project", project)]));
-            match get_metadata::<Alias>(fetcher, access, &base.join_below(&path)?).await {
+            match get_metadata::<Alias>(fetcher, access, &base_url.join_below(&path)?).await {
                 Ok(alias) => alias.target,
                 Err(Error::Missing(_)) => name.clone(),
                 Err(other) => return Err(other),
             }
         }
     };
-    let query = query(&[("secret", &requested.secret), ("project", project)]);
+    let query = query(&[("secret", &requested_image.secret), ("project", project)]);
     let image = match get_metadata::<Image>(
         fetcher,
         access,
-        &base.join_below(&format!("1.0/images/{}{query}", percent_encode(&target)))?,
+        &base_url.join_below(&format!("1.0/images/{}{query}", percent_encode(&fingerprint_prefix)))?,
     )
     .await
     {
         Err(Error::Missing(_)) => return Err(missing_error()),
         other => other?,
     };
-    let fingerprint = Fingerprint::new(image.fingerprint.as_str()).map_err(|e| Error::invalid_response(base, e))?;
-    if !fingerprint.as_str().starts_with(&target) {
-        return Err(Error::invalid_response(base, format!("returned image {fingerprint} for {target}")));
+    let fingerprint = Fingerprint::new(image.fingerprint.as_str()).map_err(|e| Error::invalid_response(base_url, e))?;
+    if !fingerprint.as_str().starts_with(&fingerprint_prefix) {
+        return Err(Error::invalid_response(
+            base_url,
+            format!("returned image {fingerprint} for {fingerprint_prefix}"),
+        ));
     }
-    let file = base.join_below(&format!("1.0/images/{fingerprint}/export{query}"))?;
-    let plain =
+    let export_url = base_url.join_below(&format!("1.0/images/{fingerprint}/export{query}"))?;
+    let is_valid_property =
         |(key, value): &(String, String)| !key.is_empty() && !key.chars().chain(value.chars()).any(|c| c == '\0');
     Ok(Offer {
         fingerprint: Some(fingerprint),
         files: vec![OfferedFile {
-            url: format!("https://{}{}", file.authority(), file.path()),
+            url: format!("https://{}{}", export_url.authority(), export_url.path()),
             sha256: None,
             size: None,
         }],
-        properties: image.properties.into_iter().filter(plain).collect(),
+        properties: image.properties.into_iter().filter(is_valid_property).collect(),
         filename: image.filename.rsplit('/').next().unwrap_or_default().to_owned(),
         public: image.public,
         expires_at: clock::parse(&image.expires_at).unwrap_or(Timestamp::NEVER),
@@ -80,8 +83,8 @@ async fn get_metadata<T: serde::de::DeserializeOwned>(
     access: &ServerAccess,
     url: &Url,
 ) -> Result<T, Error> {
-    let answer: Envelope<T> = fetcher.get(access, url, &HeaderMap::new()).await?.json(MAX_RESPONSE_SIZE).await?;
-    answer.metadata.ok_or_else(|| Error::invalid_response(url, "answers without metadata"))
+    let envelope: Envelope<T> = fetcher.get(access, url, &HeaderMap::new()).await?.json(MAX_RESPONSE_SIZE).await?;
+    envelope.metadata.ok_or_else(|| Error::invalid_response(url, "answers without metadata"))
 }
 
 #[cfg(test)]

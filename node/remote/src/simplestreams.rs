@@ -1,7 +1,8 @@
-//! Simplestreams: `streams/v1/index.json` names product files, a product has versions, a version has files with hashes.
+//! Finds images on a Simplestreams server. Its `streams/v1/index.json` names product files, a product has versions, and
+//! a version has files with hashes.
 //!
-//! The product file has the hash of each file and the *combined* hash of metadata followed by root, which is the
-//! image's fingerprint. Finding an image in it is a pure function.
+//! The product file has the hash of each file and the *combined* hash of the metadata followed by the root file system,
+//! which is the image's fingerprint.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,12 @@ use crate::error::Error;
 use crate::fetch::{Fetcher, ServerAccess};
 use crate::url::Url;
 
-/// Maximum size of the index and of each product file, in bytes. Those of the large public servers are a tenth of this.
+/// Maximum size of the index and of each product file, in bytes. The files of the large public servers are a tenth of
+/// this size.
 const MAX_CATALOG_SIZE: usize = 64 << 20;
 /// Maximum number of product files read from one index.
 const MAX_PRODUCT_FILES: usize = 16;
-/// Minimum length of a fingerprint's prefix; shorter names are never treated as one.
+/// Minimum length of a name that is treated as the prefix of a fingerprint.
 const SHORTEST_PREFIX: usize = 8;
 
 /// Search criteria for an image.
@@ -31,7 +33,7 @@ pub(super) struct Query<'a> {
     pub(super) kind: Kind,
     /// Architectures by their kernel names; the first is preferred.
     pub(super) architectures: &'a [String],
-    /// Whether a squashfs root can be used.
+    /// Whether this host can read a squashfs root file system.
     pub(super) squashfs: bool,
 }
 
@@ -39,20 +41,25 @@ pub(super) struct Query<'a> {
 pub(super) async fn fetch_products(
     fetcher: &Fetcher,
     access: &ServerAccess,
-    base: &Url,
+    base_url: &Url,
 ) -> Result<Vec<Product>, Error> {
-    let index: Index = fetch_json(fetcher, access, &base.join_below("streams/v1/index.json")?).await?;
-    let files = index.index.into_values().filter(|entry| entry.datatype == "image-downloads");
+    let index: Index = fetch_json(fetcher, access, &base_url.join_below("streams/v1/index.json")?).await?;
+    let product_entries = index.index.into_values().filter(|entry| entry.datatype == "image-downloads");
     let mut products = Vec::new();
-    for entry in files.take(MAX_PRODUCT_FILES) {
-        let file: Products = fetch_json(fetcher, access, &base.join_below(&entry.path)?).await?;
+    for entry in product_entries.take(MAX_PRODUCT_FILES) {
+        let file: Products = fetch_json(fetcher, access, &base_url.join_below(&entry.path)?).await?;
         products.extend(file.products.into_values());
     }
     Ok(products)
 }
 
 /// Returns the newest usable build of each product, for each kind of instance.
-pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], squashfs: bool) -> Vec<ListedImage> {
+pub(super) fn list(
+    products: &[Product],
+    base_url: &Url,
+    architectures: &[String],
+    can_read_squashfs: bool,
+) -> Vec<ListedImage> {
     let mut images = Vec::new();
     for product in products {
         let architecture = kernel_name(&product.arch).to_owned();
@@ -62,10 +69,10 @@ pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], s
         let aliases = product.aliases.split(',').map(str::trim).filter(|alias| !alias.is_empty());
         let aliases: Vec<String> = aliases.map(str::to_owned).collect();
         for kind in [Kind::Container, Kind::VirtualMachine] {
-            let query = Query { name: "", kind, architectures, squashfs };
-            let newest = product.versions.iter().rev().find_map(|(serial, version)| {
+            let query = Query { name: "", kind, architectures, squashfs: can_read_squashfs };
+            let newest_image = product.versions.iter().rev().find_map(|(serial, version)| {
                 let build = version.builds(&query).into_iter().next()?;
-                let offer = product.offer(base, serial, version, &build).ok()?;
+                let offer = product.offer(base_url, serial, version, &build).ok()?;
                 let built_at = build_date(serial).unwrap_or(Timestamp::NEVER);
                 Some(ListedImage {
                     offer,
@@ -75,7 +82,7 @@ pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], s
                     built_at,
                 })
             });
-            images.extend(newest);
+            images.extend(newest_image);
         }
     }
     images
@@ -92,7 +99,7 @@ async fn fetch_json<T: serde::de::DeserializeOwned>(
     url: &Url,
 ) -> Result<T, Error> {
     match fetcher.get(access, url, &HeaderMap::new()).await {
-        Ok(answer) => answer.json(MAX_CATALOG_SIZE).await,
+        Ok(response) => response.json(MAX_CATALOG_SIZE).await,
         Err(Error::Missing(url)) => {
             Err(Error::InvalidResponse { url, why: "is missing: this is not a simplestreams server".into() })
         }
@@ -133,9 +140,10 @@ pub(super) struct Product {
     label: String,
     support_eol: String,
     requirements: Requirements,
-    /// Some servers prefix the key with the name of their client.
+    /// The same as `requirements`: some servers prefix the key with the name of their client.
     incus_requirements: Requirements,
     lxd_requirements: Requirements,
+    /// The versions by serial, such as `20260202_13:00`.
     versions: BTreeMap<String, Version>,
 }
 
@@ -149,9 +157,12 @@ struct Version {
     items: BTreeMap<String, Item>,
 }
 
+/// One file of a version. A metadata file has one `combined_*` hash for each type of root file that it can be used
+/// with.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Item {
+    /// The file's type, such as `squashfs` or `incus.tar.xz`.
     ftype: String,
     path: String,
     size: u64,
@@ -181,7 +192,7 @@ struct Build<'a> {
 ///
 /// # Errors
 /// No image matches, or the matching ones cannot be used here.
-pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Result<Offer, Error> {
+pub(super) fn find(products: &[Product], base_url: &Url, query: &Query<'_>) -> Result<Offer, Error> {
     let mut has_alias_match = false;
     for architecture in query.architectures {
         for product in products.iter().filter(|p| kernel_name(&p.arch) == *architecture) {
@@ -191,33 +202,33 @@ pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Resul
             has_alias_match = true;
             for (serial, version) in product.versions.iter().rev() {
                 if let Some(build) = version.builds(query).into_iter().next() {
-                    return product.offer(base, serial, version, &build);
+                    return product.offer(base_url, serial, version, &build);
                 }
             }
         }
     }
-    if let Some(offer) = find_by_fingerprint(products, base, query) {
+    if let Some(offer) = find_by_fingerprint(products, base_url, query) {
         return offer;
     }
     Err(Error::Missing(if has_alias_match {
-        format!("Image {:?} on {base} with a usable {} build", query.name, query.kind.as_str())
+        format!("Image {:?} on {base_url} with a usable {} build", query.name, query.kind.as_str())
     } else {
-        format!("Image {:?} for {} on {base}", query.name, query.architectures.join(" or "))
+        format!("Image {:?} for {} on {base_url}", query.name, query.architectures.join(" or "))
     }))
 }
 
-fn find_by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> Option<Result<Offer, Error>> {
+fn find_by_fingerprint(products: &[Product], base_url: &Url, query: &Query<'_>) -> Option<Result<Offer, Error>> {
     if query.name.len() < SHORTEST_PREFIX || !query.name.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
     // A fingerprint alone determines the kind and the format.
     for kind in [Kind::Container, Kind::VirtualMachine] {
-        let any = Query { kind, ..*query };
+        let kind_query = Query { kind, ..*query };
         for product in products {
             for (serial, version) in &product.versions {
-                let fits = |build: &Build<'_>| build.fingerprint.as_str().starts_with(query.name);
-                if let Some(build) = version.builds(&any).into_iter().find(fits) {
-                    return Some(product.offer(base, serial, version, &build));
+                let has_prefix = |build: &Build<'_>| build.fingerprint.as_str().starts_with(query.name);
+                if let Some(build) = version.builds(&kind_query).into_iter().find(has_prefix) {
+                    return Some(product.offer(base_url, serial, version, &build));
                 }
             }
         }
@@ -228,22 +239,25 @@ fn find_by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> O
 impl Product {
     /// Whether `name` is one of the product's aliases, with or without the architecture appended.
     fn has_alias(&self, name: &str) -> bool {
-        let plain =
+        let name_without_architecture =
             [&self.arch, kernel_name(&self.arch)].iter().find_map(|arch| name.strip_suffix(*arch)?.strip_suffix('/'));
-        self.aliases.split(',').map(str::trim).any(|alias| !alias.is_empty() && (alias == name || Some(alias) == plain))
+        self.aliases
+            .split(',')
+            .map(str::trim)
+            .any(|alias| !alias.is_empty() && (alias == name || Some(alias) == name_without_architecture))
     }
 
-    fn offer(&self, base: &Url, serial: &str, version: &Version, build: &Build<'_>) -> Result<Offer, Error> {
-        let file = |item: &Item| {
+    fn offer(&self, base_url: &Url, serial: &str, version: &Version, build: &Build<'_>) -> Result<Offer, Error> {
+        let offered_file = |item: &Item| {
             let sha256 = Fingerprint::new(item.sha256.as_str());
-            let sha256 =
-                sha256.map_err(|_| Error::invalid_response(base, format!("provides no sha256 for {}", item.path)))?;
+            let sha256 = sha256
+                .map_err(|_| Error::invalid_response(base_url, format!("provides no sha256 for {}", item.path)))?;
             let size = Some(item.size).filter(|size| *size > 0);
-            Ok(OfferedFile { url: url_with_query(&base.join_below(&item.path)?), sha256: Some(sha256), size })
+            Ok(OfferedFile { url: url_with_query(&base_url.join_below(&item.path)?), sha256: Some(sha256), size })
         };
-        let mut files = vec![file(build.metadata)?];
+        let mut files = vec![offered_file(build.metadata)?];
         if let Some(root) = build.root {
-            files.push(file(root)?);
+            files.push(offered_file(root)?);
         }
         Ok(Offer {
             fingerprint: Some(build.fingerprint.clone()),
@@ -278,9 +292,9 @@ impl Product {
         ];
         let pairs = pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         // The most specific requirements come last, and override the others.
-        let items = build.root.into_iter().chain([build.metadata]).map(|item| &item.requirements);
+        let item_requirements = build.root.into_iter().chain([build.metadata]).map(|item| &item.requirements);
         let requirements =
-            [&self.lxd_requirements, &self.incus_requirements, &self.requirements].into_iter().chain(items);
+            [&self.lxd_requirements, &self.incus_requirements, &self.requirements].into_iter().chain(item_requirements);
         let requirements = requirements.flatten().flatten().filter_map(|(name, value)| {
             let text = match value {
                 Value::String(text) => text.clone(),
@@ -289,23 +303,24 @@ impl Product {
             };
             Some((format!("requirements.{name}"), text))
         });
-        let plain = |text: &str| !text.is_empty() && text.len() < 1024 && !text.chars().any(char::is_control);
-        pairs.chain(requirements).filter(|(key, value)| plain(key) && plain(value)).collect()
+        let is_valid_text = |text: &str| !text.is_empty() && text.len() < 1024 && !text.chars().any(char::is_control);
+        pairs.chain(requirements).filter(|(key, value)| is_valid_text(key) && is_valid_text(value)).collect()
     }
 }
 
 impl Version {
     /// Returns the usable builds, the best first.
     fn builds(&self, query: &Query<'_>) -> Vec<Build<'_>> {
-        let of = |ftype: &str| self.items.values().filter(move |item| item.ftype == ftype).collect::<Vec<_>>();
-        let roots: &[&str] = match (query.kind, query.squashfs) {
+        let items_of_type =
+            |ftype: &str| self.items.values().filter(move |item| item.ftype == ftype).collect::<Vec<_>>();
+        let root_types: &[&str] = match (query.kind, query.squashfs) {
             (Kind::Container, true) => &["squashfs", "root.tar.xz"],
             (Kind::Container, false) => &["root.tar.xz"],
             (Kind::VirtualMachine, _) => &["disk-kvm.img", "disk1.img", "uefi1.img"],
         };
         let mut builds = Vec::new();
-        for metadata in ["incus.tar.xz", "lxd.tar.xz"].into_iter().flat_map(of) {
-            for root in roots.iter().flat_map(|ftype| of(ftype)) {
+        for metadata in ["incus.tar.xz", "lxd.tar.xz"].into_iter().flat_map(items_of_type) {
+            for root in root_types.iter().flat_map(|ftype| items_of_type(ftype)) {
                 let hashes = metadata.combined_hashes(&root.ftype);
                 if let Some(fingerprint) = hashes.iter().find_map(|hash| Fingerprint::new(*hash).ok()) {
                     builds.push(Build { metadata, root: Some(root), fingerprint });
@@ -313,9 +328,9 @@ impl Version {
             }
         }
         if query.kind == Kind::Container {
-            for whole in ["incus_combined.tar.gz", "lxd_combined.tar.gz"].into_iter().flat_map(of) {
-                if let Ok(fingerprint) = Fingerprint::new(whole.sha256.as_str()) {
-                    builds.push(Build { metadata: whole, root: None, fingerprint });
+            for unified_image in ["incus_combined.tar.gz", "lxd_combined.tar.gz"].into_iter().flat_map(items_of_type) {
+                if let Ok(fingerprint) = Fingerprint::new(unified_image.sha256.as_str()) {
+                    builds.push(Build { metadata: unified_image, root: None, fingerprint });
                 }
             }
         }
@@ -324,9 +339,9 @@ impl Version {
 }
 
 impl Item {
-    /// Returns the fields that may contain the combined hash with a root of type `root`.
-    fn combined_hashes(&self, root: &str) -> [&str; 2] {
-        match root {
+    /// Returns the fields that may contain the combined hash with a root file of type `root_type`.
+    fn combined_hashes(&self, root_type: &str) -> [&str; 2] {
+        match root_type {
             "squashfs" => [&self.combined_squashfs_sha256, ""],
             "root.tar.xz" => [&self.combined_rootxz_sha256, &self.combined_sha256],
             "disk-kvm.img" => [&self.combined_disk_kvm_sha256, ""],
@@ -337,7 +352,7 @@ impl Item {
     }
 }
 
-/// Returns the URL with its query, which errors omit.
+/// Formats the URL with its query, which its `Display` omits.
 fn url_with_query(url: &Url) -> String {
     format!("https://{}{}", url.authority(), url.path())
 }

@@ -1,4 +1,4 @@
-//! URLs of image servers: `https`, a host, no credentials.
+//! Parses the URLs of image servers. A URL must use `https`, name a host, and contain no credentials.
 
 use std::fmt;
 
@@ -26,21 +26,21 @@ impl fmt::Display for Url {
 
 impl Url {
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let bad = |why: &str| Error::Refused { url: text.chars().take(200).collect(), why: why.to_owned() };
+        let refuse = |why: &str| Error::Refused { url: text.chars().take(200).collect(), why: why.to_owned() };
         if text.len() > MAX_LENGTH {
-            return Err(bad("is too long"));
+            return Err(refuse("is too long"));
         }
-        let uri: http::Uri = text.parse().map_err(|_| bad("is not a URL such as https://HOST/PATH"))?;
+        let uri: http::Uri = text.parse().map_err(|_| refuse("is not a URL such as https://HOST/PATH"))?;
         if uri.scheme_str() != Some("https") {
-            return Err(bad("is not an https URL: other servers are only reached over https"));
+            return Err(refuse("is not an https URL: other servers are only reached over https"));
         }
-        let authority = uri.authority().ok_or_else(|| bad("names no host"))?;
+        let authority = uri.authority().ok_or_else(|| refuse("names no host"))?;
         if authority.as_str().contains('@') {
-            return Err(bad("must not contain a user name"));
+            return Err(refuse("must not contain a user name"));
         }
         let host = authority.host().trim_start_matches('[').trim_end_matches(']');
         if host.is_empty() {
-            return Err(bad("names no host"));
+            return Err(refuse("names no host"));
         }
         let path = uri.path_and_query().map_or("/", |p| p.as_str());
         Ok(Url { host: host.to_ascii_lowercase(), port: authority.port_u16().unwrap_or(443), path: path.to_owned() })
@@ -70,19 +70,21 @@ impl Url {
     }
 
     /// Returns the URL of a file below this directory.
-    pub(super) fn join_below(&self, relative: &str) -> Result<Self, Error> {
-        let bad = |why: &str| Error::invalid_response(self, format!("references a file {relative:?} that {why}"));
-        let path = relative.split('?').next().unwrap_or_default();
+    pub(super) fn join_below(&self, relative_path: &str) -> Result<Self, Error> {
+        let invalid_reference =
+            |why: &str| Error::invalid_response(self, format!("references a file {relative_path:?} that {why}"));
+        let path = relative_path.split('?').next().unwrap_or_default();
         if path.starts_with('/') || path.contains("://") || path.split('/').any(|part| matches!(part, "" | "." | ".."))
         {
-            return Err(bad("is not below it"));
+            return Err(invalid_reference("is not below it"));
         }
         let directory = self.path.split('?').next().unwrap_or_default().trim_end_matches('/');
-        Url::parse(&format!("https://{}{directory}/{relative}", self.authority())).map_err(|_| bad("is invalid"))
+        Url::parse(&format!("https://{}{directory}/{relative_path}", self.authority()))
+            .map_err(|_| invalid_reference("is invalid"))
     }
 
-    /// Returns the URL that a redirect leads to: an absolute one, or one relative to this one (RFC 3986, 5.2). It is
-    /// judged like any other.
+    /// Resolves the `Location` of a redirect, which is absolute or relative to this URL (RFC 3986, 5.2). The result is
+    /// validated like any other URL.
     pub(super) fn resolve_redirect(&self, location: &str) -> Result<Self, Error> {
         let location = location.split('#').next().unwrap_or_default();
         if location.is_empty() || has_scheme(location) {
@@ -106,7 +108,7 @@ impl Url {
     }
 }
 
-/// Whether a reference begins with a scheme. `20240101_13:00/root` does not: that is a file.
+/// Whether a URI reference begins with a scheme. `20240101_13:00/root` does not: it is a relative path.
 fn has_scheme(reference: &str) -> bool {
     let Some((scheme, _)) = reference.split_once(':') else { return false };
     scheme.starts_with(|c: char| c.is_ascii_alphabetic())

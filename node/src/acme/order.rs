@@ -1,4 +1,5 @@
-//! One order, with the challenge TLS-ALPN-01 (RFC 8737), from a new account to the stored certificate.
+//! Carries out one ACME order with the challenge TLS-ALPN-01 (RFC 8737), from creating an account to storing the
+//! certificate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) domain: String,
+    /// URL of the authority's ACME directory.
     directory: String,
     email: Option<String>,
 }
@@ -35,7 +37,7 @@ impl Settings {
         Some(Settings { domain, directory: ACME_CA_URL.of(config), email: ACME_EMAIL.of(config) })
     }
 
-    /// Returns the value for [`WebCertificate::order`].
+    /// Returns the value for [`WebCertificate::order`], which identifies the domain and the authority.
     pub(super) fn order_key(&self) -> String {
         format!("{} {}", self.domain, self.directory)
     }
@@ -49,9 +51,10 @@ pub(super) async fn obtain_certificate(
 ) -> Result<()> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact = contact.as_deref();
-    let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
+    let new_account =
+        NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
     let builder = Account::builder_with_http(Box::new(Client(https)));
-    let (account, _) = builder.create(&new, settings.directory.clone(), None).await.map_err(without_sources)?;
+    let (account, _) = builder.create(&new_account, settings.directory.clone(), None).await.map_err(without_sources)?;
     let names = [Identifier::Dns(settings.domain.clone())];
     let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(without_sources)?;
     answer_challenge(cluster, &mut order, settings).await?;
@@ -68,12 +71,13 @@ pub(super) async fn obtain_certificate(
         Settings::from_config(&cluster.view().config).as_ref() == Some(settings),
         "the settings changed during the order"
     );
-    let issued = WebCertificate { certificate, key, order: settings.order_key() };
-    cluster.propose(Command::Cluster(ClusterCommand::SetWebCertificate(issued))).await?;
+    let web_certificate = WebCertificate { certificate, key, order: settings.order_key() };
+    cluster.propose(Command::Cluster(ClusterCommand::SetWebCertificate(web_certificate))).await?;
     Ok(())
 }
 
-/// Stores the answer to the challenge, and asks the authority to connect. The member that it reaches catches up first.
+/// Stores the answer to the challenge in the replicated state, and asks the authority to connect. The member that the
+/// authority reaches brings its state up to date before it answers.
 async fn answer_challenge(cluster: &dyn Cluster, order: &mut Order, settings: &Settings) -> Result<()> {
     let mut authorizations = order.authorizations();
     let mut authorization =
@@ -112,7 +116,8 @@ fn without_sources(error: Error) -> anyhow::Error {
     anyhow!("{error}")
 }
 
-/// Sends the library's requests with our own client, which knows the cluster's proxy and the trusted authorities.
+/// Sends the requests of `instant_acme` through the `Https` port, which knows the cluster's proxy and the trusted
+/// authorities.
 struct Client(Arc<dyn Https>);
 
 impl HttpClient for Client {

@@ -1,4 +1,5 @@
-//! Gives the API access to backup targets, and restores instances and volumes from them.
+//! Gives the API access to backup targets, and restores instances and volumes from them. A series consists of all
+//! backups of one volume on a target, and is identified by a `VolumeId`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Access to backup targets; new volumes are made by the agent.
 #[derive(Debug)]
 pub struct NodeBackupTargets {
-    /// Backups whose files were read recently.
+    /// File browsers of recently read backups, by backup target and backup id.
     pub browsers: IdleCache<(BackupTargetName, String), Arc<Browser>>,
     pub backup_targets: Arc<BackupTargets>,
     pub pools: Arc<Pools>,
@@ -52,75 +53,78 @@ fn backup_id(series: VolumeId, guid: Guid) -> String {
     format!("{series}.{guid}")
 }
 
-/// Opens the target, and finds a backup there by its [`id`].
+/// Opens the target and finds the backup with this id (see `backup_id`). Returns the target's repository, the backup's
+/// series and its entry.
 async fn find_backup(
     backup_targets: &BackupTargets,
     backup_target: &BackupTargetName,
     id: &str,
 ) -> Result<(Repository, VolumeId, BackupEntry), PortError> {
-    let missing = || PortError::NotFound(format!("Backup {id:?}"));
-    let (series, guid) = id.split_once('.').ok_or_else(missing)?;
-    let series: VolumeId = series.parse().map_err(|_| missing())?;
-    let guid: Guid = guid.parse().map_err(|_| missing())?;
-    let backup_target = backup_targets.open(backup_target).await.map_err(to_port_error)?;
-    let saved =
-        backup_target.list_backups(series).await.map_err(to_port_error)?.into_iter().find(|saved| saved.guid == guid);
-    Ok((backup_target, series, saved.ok_or_else(missing)?))
+    let not_found = || PortError::NotFound(format!("Backup {id:?}"));
+    let (series, guid) = id.split_once('.').ok_or_else(not_found)?;
+    let series: VolumeId = series.parse().map_err(|_| not_found())?;
+    let guid: Guid = guid.parse().map_err(|_| not_found())?;
+    let repository = backup_targets.open(backup_target).await.map_err(to_port_error)?;
+    let entry =
+        repository.list_backups(series).await.map_err(to_port_error)?.into_iter().find(|entry| entry.guid == guid);
+    Ok((repository, series, entry.ok_or_else(not_found)?))
 }
 
 /// Reads the index that describes the instance or volume of a backup.
-async fn read_index(backup_target: &Repository, series: VolumeId, saved: &BackupEntry) -> Result<Index, Error> {
-    let subject = backup_target.read_manifest(series, saved).await?.subject;
-    let invalid = |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
-    serde_json::from_value(subject).map_err(invalid)
+async fn read_index(repository: &Repository, series: VolumeId, entry: &BackupEntry) -> Result<Index, Error> {
+    let subject = repository.read_manifest(series, entry).await?.subject;
+    let invalid_backup =
+        |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
+    serde_json::from_value(subject).map_err(invalid_backup)
 }
 
-async fn read_series(backup_target: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
-    let all = backup_target.list_backups(series).await?;
-    if all.is_empty() {
+async fn read_series(repository: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
+    let entries = repository.list_backups(series).await?;
+    if entries.is_empty() {
         return Ok(None);
     }
     let mut newest_index = Index { name: series.to_string(), ..Index::default() };
-    for saved in all.iter().rev() {
-        match read_index(backup_target, series, saved).await {
+    for entry in entries.iter().rev() {
+        match read_index(repository, series, entry).await {
             // A damaged manifest must not hide the other backups. The error is reported when that backup is used.
             Err(error) if error.kind() == ErrorKind::Invalid => {}
-            read => {
-                newest_index = read?;
+            result => {
+                newest_index = result?;
                 break;
             }
         }
     }
-    let damaged = backup_target.list_damaged(series, &all).await?;
-    let backups = all.iter().map(|saved| StoredBackup {
-        id: backup_id(series, saved.guid),
-        created_at: saved.at,
-        size: saved.bytes,
-        incremental: saved.base.is_some(),
-        damaged: damaged.contains(&saved.guid),
+    let damaged_guids = repository.list_damaged(series, &entries).await?;
+    let backups = entries.iter().map(|entry| StoredBackup {
+        id: backup_id(series, entry.guid),
+        created_at: entry.at,
+        size: entry.bytes,
+        incremental: entry.base.is_some(),
+        damaged: damaged_guids.contains(&entry.guid),
         volumes: Vec::new(),
     });
     Ok(Some(StoredSeries { id: series, index: newest_index, backups: backups.collect() }))
 }
 
-/// Adds the backups of attached volumes to those of their instances, and drops any that belong to none.
-fn group_by_instance(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
-    let (volumes, mut roots): (Vec<_>, Vec<_>) = all.partition(|series| is_volume_series(series.id));
-    for StoredSeries { id, index, backups } in volumes {
-        let Some(root) = roots.iter_mut().find(|root| belongs_to(id, root.id)) else { continue };
-        for part in backups {
-            let guid = part.id.rsplit('.').next();
+/// Merges the backups of attached volumes into the backups of their instances. A volume backup without a matching
+/// instance backup is dropped.
+fn group_by_instance(all_series: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
+    let (volume_series, mut root_series): (Vec<_>, Vec<_>) = all_series.partition(|series| is_volume_series(series.id));
+    for StoredSeries { id, index, backups } in volume_series {
+        let Some(root) = root_series.iter_mut().find(|root| belongs_to(id, root.id)) else { continue };
+        for volume_backup in backups {
+            let guid = volume_backup.id.rsplit('.').next();
             let Some(backup) = root.backups.iter_mut().find(|backup| backup.id.rsplit('.').next() == guid) else {
                 continue;
             };
-            backup.size += part.size;
-            backup.damaged |= part.damaged;
+            backup.size += volume_backup.size;
+            backup.damaged |= volume_backup.damaged;
             let pool = index.pool.clone();
             let name = index.name.clone();
-            backup.volumes.push(AttachedVolume { id: part.id, pool, name, devices: Vec::new() });
+            backup.volumes.push(AttachedVolume { id: volume_backup.id, pool, name, devices: Vec::new() });
         }
     }
-    roots
+    root_series
 }
 
 #[async_trait]
@@ -130,30 +134,30 @@ impl Port for NodeBackupTargets {
     }
 
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
-        let backup_target = self.backup_targets.open(backup_target).await.map_err(to_port_error)?;
-        let all = backup_target.list_series().await.map_err(to_port_error)?;
-        let found = stream::iter(all).map(|series| read_series(&backup_target, series)).buffered(CONCURRENT_READS);
-        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(to_port_error)?;
-        Ok(group_by_instance(found.into_iter().flatten()))
+        let repository = self.backup_targets.open(backup_target).await.map_err(to_port_error)?;
+        let series_ids = repository.list_series().await.map_err(to_port_error)?;
+        let reads = stream::iter(series_ids).map(|series| read_series(&repository, series)).buffered(CONCURRENT_READS);
+        let all_series: Vec<Option<StoredSeries>> = reads.try_collect().await.map_err(to_port_error)?;
+        Ok(group_by_instance(all_series.into_iter().flatten()))
     }
 
     async fn open(
         &self,
         backup_target: &BackupTargetName,
         id: &str,
-        check: bool,
+        verifies_data: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
         let origin = (Arc::clone(&self.backup_targets), backup_target.clone());
-        let (backup_target, series, saved) = find_backup(&self.backup_targets, backup_target, id).await?;
-        let index = read_index(&backup_target, series, &saved).await.map_err(to_port_error)?;
+        let (repository, series, entry) = find_backup(&self.backup_targets, backup_target, id).await?;
+        let index = read_index(&repository, series, &entry).await.map_err(to_port_error)?;
         let volumes: Vec<VolumeId> =
             index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
-        backup_target.check_group(series, saved.guid, &volumes).await.map_err(to_port_error)?;
+        repository.check_group(series, entry.guid, &volumes).await.map_err(to_port_error)?;
         let pools = Arc::clone(&self.pools);
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
         Ok(Box::new(OpenedBackup {
             index,
-            content: RestoreSource { backup_target, series, guid: saved.guid, verifies_data: check, pools, origin },
+            content: RestoreSource { repository, series, guid: entry.guid, verifies_data, pools, origin },
             incoming_volumes,
         }))
     }
@@ -164,28 +168,33 @@ impl Port for NodeBackupTargets {
         id: &str,
         path: &Path,
     ) -> Result<StoredFile, FileError> {
-        let open = async {
-            let (repository, series, saved) = find_backup(&self.backup_targets, backup_target, id).await?;
-            let index = read_index(&repository, series, &saved).await.map_err(to_port_error)?;
-            Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::list((series, saved.guid), &index))))
+        let open_browser = async {
+            let (repository, series, entry) = find_backup(&self.backup_targets, backup_target, id).await?;
+            let index = read_index(&repository, series, &entry).await.map_err(to_port_error)?;
+            Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::list((series, entry.guid), &index))))
         };
-        self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
+        self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open_browser).await?.open(path).await
     }
 
     async fn remove(&self, name: &BackupTargetName, id: &str) -> Result<(), PortError> {
-        let (backup_target, series, saved) = find_backup(&self.backup_targets, name, id).await?;
+        let (repository, series, entry) = find_backup(&self.backup_targets, name, id).await?;
         if is_volume_series(series) {
             return Err(PortError::Conflict(
                 "this volume is part of the backup of an instance: delete that one".into(),
             ));
         }
-        backup_target.remove(series, saved.guid).await.map_err(to_port_error)?;
+        repository.remove(series, entry.guid).await.map_err(to_port_error)?;
         self.backup_targets.request_check(name, series).await;
         let view = self.backup_targets.cluster.view();
-        let running: Vec<Guid> = view.series.values().filter_map(|known| known.current.map(Guid::from)).collect();
-        // Ids begin with the time. Older orphans may have been kept as bases of this backup.
-        let is_obsolete = |guid: Guid| guid <= saved.guid && !running.contains(&guid);
-        backup_target.remove_orphans(|found| belongs_to(found, series), is_obsolete).await.map_err(to_port_error)
+        let running_backups: Vec<Guid> =
+            view.series.values().filter_map(|record| record.current.map(Guid::from)).collect();
+        // A `Guid` begins with its creation time. Older orphans (volume backups whose instance backup is deleted) may
+        // have been kept as bases of this backup.
+        let is_obsolete = |guid: Guid| guid <= entry.guid && !running_backups.contains(&guid);
+        repository
+            .remove_orphans(|orphan_series| belongs_to(orphan_series, series), is_obsolete)
+            .await
+            .map_err(to_port_error)
     }
 }
 
@@ -211,7 +220,7 @@ impl BackupFile for OpenedBackup {
 /// Content to restore into a volume.
 #[derive(Debug)]
 struct RestoreSource {
-    backup_target: Repository,
+    repository: Repository,
     series: VolumeId,
     guid: Guid,
     verifies_data: bool,
@@ -239,21 +248,28 @@ impl IncomingVolume for PendingRestore {
 
 #[async_trait]
 impl Fill for PendingRestore {
-    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+    async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore {
-            content: RestoreSource { backup_target, series, guid, verifies_data: check, pools, origin },
+            content: RestoreSource { repository, series, guid, verifies_data, pools, origin },
             growth,
             ..
         } = *self;
         let progress = Progress::new();
-        let _shown = pools.transfers.publish_progress(to.id, &progress);
-        let restored = backup_target
-            .restore(series, guid, store, &growth::with_maximum_size(store, to, &growth), check, &progress)
+        let _progress_guard = pools.transfers.publish_progress(new_volume.id, &progress);
+        let restore_result = repository
+            .restore(
+                series,
+                guid,
+                store,
+                &growth::with_maximum_size(store, new_volume, &growth),
+                verifies_data,
+                &progress,
+            )
             .await;
-        if restored.is_err() {
+        if restore_result.is_err() {
             let (targets, name) = origin;
             targets.request_check(&name, series).await;
         }
-        growth::apply_final_size(store, to, growth, restored).await
+        growth::apply_final_size(store, new_volume, growth, restore_result).await
     }
 }

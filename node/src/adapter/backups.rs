@@ -1,5 +1,5 @@
-//! Backup files of this member's instances and storage volumes: made of snapshots while they are downloaded, and unpacked
-//! by the agent while they are uploaded.
+//! Exports and imports backup files of this member's instances and storage volumes. A file is generated from snapshots
+//! while it is downloaded, and unpacked by the agent while it is uploaded.
 
 mod enclosed;
 mod index;
@@ -44,7 +44,7 @@ pub struct NodeBackups {
 #[async_trait]
 impl Backups for NodeBackups {
     async fn export(&self, export: Export) -> Result<ChunkStream, PortError> {
-        let Export { backup, pool, mut index, snapshots, enclosed } = export;
+        let Export { backup, pool, mut index, snapshots, enclosed: enclosed_files } = export;
         let id = backup.volume;
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
         let subject = parse_subject(&index.kind)?;
@@ -74,24 +74,25 @@ impl Backups for NodeBackups {
             created_at: backup.created_at,
             compression: backup.options.compression,
         };
-        let (chunks, mut chunk_receiver) = mpsc::channel(QUEUE_DEPTH);
-        let (result_sender, end) = oneshot::channel();
-        let enclosed = enclosed::stream_chunks(Arc::new(self.clone()), enclosed);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel(QUEUE_DEPTH);
+        let (result_sender, result_receiver) = oneshot::channel();
+        let enclosed_files = enclosed::stream_chunks(Arc::new(self.clone()), enclosed_files);
         self.sender.supervisor.spawn("export backup", OnPanic::Log, async move {
-            let _held = volume_lock;
-            // The send fails only if the client has gone.
-            let _ = result_sender.send(file.write_enclosing(&store, chunks, &Progress::new(), enclosed).await);
+            let _volume_lock = volume_lock;
+            // The send fails only if the client has disconnected.
+            let _ =
+                result_sender.send(file.write_enclosing(&store, chunk_sender, &Progress::new(), enclosed_files).await);
         });
-        let Some(first) = chunk_receiver.recv().await else {
-            let failed = end.await.unwrap_or(Ok(())).map_err(from_storage_error);
-            return Err(failed.err().unwrap_or_else(|| PortError::Unavailable("this member is stopping".into())));
+        let Some(first_chunk) = chunk_receiver.recv().await else {
+            let write_result = result_receiver.await.unwrap_or(Ok(())).map_err(from_storage_error);
+            return Err(write_result.err().unwrap_or_else(|| PortError::Unavailable("this member is stopping".into())));
         };
-        let rest = stream::unfold(chunk_receiver, |mut chunk_receiver| async move {
+        let remaining_chunks = stream::unfold(chunk_receiver, |mut chunk_receiver| async move {
             Some((chunk_receiver.recv().await?, chunk_receiver))
         });
         // Only an error indicates to the client that the file is incomplete.
-        let end = stream::once(end).filter_map(move |end| async move {
-            let why = match end {
+        let trailing_error = stream::once(result_receiver).filter_map(move |result| async move {
+            let why = match result {
                 Ok(Ok(())) => return None,
                 Ok(Err(error)) => redact_for_response(chain(&error)),
                 Err(_) => "this member is stopping".to_owned(),
@@ -99,7 +100,7 @@ impl Backups for NodeBackups {
             tracing::warn!(volume = %id, why, "cannot finish a backup file");
             Some(Err(io::Error::other(why)))
         });
-        Ok(stream::iter([first]).chain(rest).map(Ok).chain(end).boxed())
+        Ok(stream::iter([first_chunk]).chain(remaining_chunks).map(Ok).chain(trailing_error).boxed())
     }
 
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {
@@ -109,34 +110,34 @@ impl Backups for NodeBackups {
         index.config = match config {
             Some(config) => config,
             None => {
-                let (rest, text) = file.read_config().await.map_err(from_storage_error)?;
-                file = rest;
+                let (remaining_file, text) = file.read_config().await.map_err(from_storage_error)?;
+                file = remaining_file;
                 parse_in_background(text, index::read_config).await?
             }
         };
         let subject = parse_subject(&index.kind)?;
         index::check(&index)?;
-        let (ids, of_snapshots) = owners::id_maps(&index)?;
+        let (id_mapping, snapshot_id_mappings) = owners::id_maps(&index)?;
         let file = SharedFile::new(file);
         Ok(Box::new(OpenedBackup {
             file,
             index,
             subject,
-            id_mapping: ids,
-            snapshot_id_mappings: of_snapshots,
+            id_mapping,
+            snapshot_id_mappings,
             progress: Progress::new(),
             backups: self.clone(),
         }))
     }
 }
 
-/// Parses a text off the async threads, as it may have megabytes.
+/// Parses a text on a blocking thread, as it may be megabytes long.
 async fn parse_in_background<T: Send + 'static>(
     text: Vec<u8>,
     parse: fn(&[u8]) -> Result<T, PortError>,
 ) -> Result<T, PortError> {
     let result = spawn_blocking("read index of a backup", move || parse(&text)).await;
-    result.unwrap_or_else(|panicked| Err(PortError::Internal(panicked.to_string())))
+    result.unwrap_or_else(|panic| Err(PortError::Internal(panic.to_string())))
 }
 
 fn parse_subject(kind: &str) -> Result<Subject, PortError> {
@@ -157,7 +158,9 @@ struct OpenedBackup {
     file: SharedFile,
     index: Index,
     subject: Subject,
+    /// The UID and GID mapping that the files of the volume had on the exporting host.
     id_mapping: ForeignIdMap,
+    /// The same for each snapshot.
     snapshot_id_mappings: Vec<ForeignIdMap>,
     progress: Progress,
     backups: NodeBackups,
@@ -183,18 +186,10 @@ impl BackupFile for OpenedBackup {
         snapshots: Vec<SnapshotId>,
         growth: GrowthAllowance,
     ) -> Box<dyn IncomingVolume> {
-        let OpenedBackup {
-            file,
-            index,
-            subject,
-            id_mapping: ids,
-            snapshot_id_mappings: of_snapshots,
-            progress,
-            backups,
-        } = *self;
-        let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
-        let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
-        let contents = Contents { subject, snapshots, ids, backend: index.backend, max_disk_bytes: None };
+        let OpenedBackup { file, index, subject, id_mapping, snapshot_id_mappings, progress, backups } = *self;
+        let snapshot_parts = index.snapshots.into_iter().zip(snapshots).zip(snapshot_id_mappings);
+        let snapshots = snapshot_parts.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
+        let contents = Contents { subject, snapshots, ids: id_mapping, backend: index.backend, max_disk_bytes: None };
         Box::new(PendingRestore { id, file, contents, growth, progress, backups })
     }
 }
@@ -221,14 +216,20 @@ impl IncomingVolume for PendingRestore {
 
 #[async_trait]
 impl Fill for PendingRestore {
-    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+    async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore { file, contents, growth, progress, backups, .. } = *self;
-        let contents = Contents { max_disk_bytes: growth::max_size(to, &growth), ..contents };
+        let contents = Contents { max_disk_bytes: growth::max_size(new_volume, &growth), ..contents };
         let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
-        let restored = file
-            .restore(store, DESTINATION_NAME, &growth::with_maximum_size(store, to, &growth), &contents, &progress)
+        let restore_result = file
+            .restore(
+                store,
+                DESTINATION_NAME,
+                &growth::with_maximum_size(store, new_volume, &growth),
+                &contents,
+                &progress,
+            )
             .await;
-        backups.sender.pools.transfers.record_flattened(to.id, &progress);
-        growth::apply_final_size(store, to, growth, restored).await
+        backups.sender.pools.transfers.record_flattened(new_volume.id, &progress);
+        growth::apply_final_size(store, new_volume, growth, restore_result).await
     }
 }

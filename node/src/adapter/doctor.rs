@@ -18,7 +18,7 @@ use basalt_types::doctor::{Checkup, ERROR, Link, NOTE, WARNING};
 use basalt_types::manual;
 use tokio::time::timeout;
 
-/// The disk of the state directory is reported if it has less free space than this beyond its reserve.
+/// The disk of the state directory is reported if it has fewer free bytes than this beyond its reserve.
 const LOW_SPACE_THRESHOLD: u64 = 1 << 30;
 
 /// Checks this host, its firewall and its keys for backups.
@@ -37,53 +37,59 @@ impl NodeDoctor {
 
     /// Returns the problems that block guests from their networks; `None` before the networks are set up.
     async fn check_blocked_networks(&self) -> Option<Vec<Finding>> {
-        let Ok(blocked) = timeout(DEADLINE, self.networks.find_blocked_networks()).await else {
-            let what = "the firewall has too many rules to check now";
-            return Some(vec![Finding::new(NOTE, "firewall", what, "see `basalt warning list` for the last result")]);
+        let Ok(blocked_networks) = timeout(DEADLINE, self.networks.find_blocked_networks()).await else {
+            let problem = "the firewall has too many rules to check now";
+            return Some(vec![Finding::new(
+                NOTE,
+                "firewall",
+                problem,
+                "see `basalt warning list` for the last result",
+            )]);
         };
-        let finding = |(network, blockage): (NetworkName, Blockage)| {
-            let (check, page) = if blockage.is_caused_by_firewall {
+        let to_finding = |(network, blockage): (NetworkName, Blockage)| {
+            let (check_name, page) = if blockage.is_caused_by_firewall {
                 ("firewall", manual::path("firewall.md"))
             } else {
                 (NETWORKS_CHECK, manual::path("networks.md"))
             };
             let remedy = format!("change this on the member: see {page}");
-            Finding::new(ERROR, check, format!("network {network}: {}", blockage.text), remedy)
+            Finding::new(ERROR, check_name, format!("network {network}: {}", blockage.text), remedy)
         };
-        Some(blocked?.into_iter().map(finding).collect())
+        Some(blocked_networks?.into_iter().map(to_finding).collect())
     }
 
     /// Sends a packet through the tunnel to each other member.
     async fn check_tunnels(&self, view: &StateView) -> Option<Finding> {
-        let me = self.backup_targets.cluster.raft_status().me;
-        let silent = match self.networks.unreachable_members(view, me).await {
-            Ok(silent) if silent.is_empty() => return None,
-            Ok(silent) => silent,
+        let local_member = self.backup_targets.cluster.raft_status().me;
+        let unreachable_members = match self.networks.unreachable_members(view, local_member).await {
+            Ok(unreachable_members) if unreachable_members.is_empty() => return None,
+            Ok(unreachable_members) => unreachable_members,
             Err(why) => return Some(Finding::new(ERROR, NETWORKS_CHECK, why, "see `journalctl -u basaltd`")),
         };
-        let names: Vec<&str> = silent.iter().filter_map(|id| Some(view.members.get(id)?.name.as_str())).collect();
-        let what = format!("test packets through the tunnel to {} get no answer", names.join(", "));
+        let names: Vec<&str> =
+            unreachable_members.iter().filter_map(|id| Some(view.members.get(id)?.name.as_str())).collect();
+        let problem = format!("test packets through the tunnel to {} get no answer", names.join(", "));
         let remedy = format!(
             "allow UDP port 8444 between the members, for packets of the full MTU. If a host has two interfaces on \
              their LAN, set net.ipv4.conf.all.arp_ignore=1 on it: see {}",
             manual::path("networks.md")
         );
-        Some(Finding::new(ERROR, NETWORKS_CHECK, what, remedy))
+        Some(Finding::new(ERROR, NETWORKS_CHECK, problem, remedy))
     }
 
     async fn check_backup_keys(&self, view: &StateView) -> Vec<Finding> {
-        let me = self.backup_targets.cluster.raft_status().me;
+        let local_member = self.backup_targets.cluster.raft_status().me;
         let mut findings = Vec::new();
         for target in view.backup_targets.values() {
             let Err(error) = self.backup_targets.check_files(target).await else { continue };
             // Warn even if no instance here uses the target, because instances may move here.
-            let severity = if view.backup_sources(me, &target.name).is_empty() { WARNING } else { ERROR };
-            let what = format!("backups to {} cannot be made here: {}", target.name, chain(&error));
+            let severity = if view.backup_sources(local_member, &target.name).is_empty() { WARNING } else { ERROR };
+            let problem = format!("backups to {} cannot be made here: {}", target.name, chain(&error));
             let remedy = format!(
                 "copy the file from another member, with mode 0600: see {}",
                 manual::path("scheduled-backups.md")
             );
-            findings.push(Finding::new(severity, "backups", what, remedy));
+            findings.push(Finding::new(severity, "backups", problem, remedy));
         }
         findings
     }
@@ -92,20 +98,20 @@ impl NodeDoctor {
 #[async_trait]
 impl Doctor for NodeDoctor {
     async fn examine(&self, view: &StateView, facts: &HostFacts) -> Checkup {
-        let host = examine_host(&self.state_dir, facts.clone(), view.is_initialised());
-        let (mut checkup, obstacles, tunnels, keys) = tokio::join!(
-            host,
+        let host_checks = examine_host(&self.state_dir, facts.clone(), view.is_initialised());
+        let (mut checkup, blocked_network_findings, tunnel_finding, key_findings) = tokio::join!(
+            host_checks,
             self.check_blocked_networks(),
             self.check_tunnels(view),
             timeout(DEADLINE, self.check_backup_keys(view))
         );
-        if let Some(found) = obstacles {
+        if let Some(findings) = blocked_network_findings {
             checkup.add("firewall", []);
-            checkup.add(NETWORKS_CHECK, found.into_iter().chain(tunnels));
+            checkup.add(NETWORKS_CHECK, findings.into_iter().chain(tunnel_finding));
         }
-        checkup.findings.extend(keys.unwrap_or_else(|_| {
-            let what = "the keys and logins of backup targets cannot be read in time";
-            vec![Finding::new(ERROR, "backups", what, "check the disk of `backup_keys` in basaltd.toml")]
+        checkup.findings.extend(key_findings.unwrap_or_else(|_| {
+            let problem = "the keys and logins of backup targets cannot be read in time";
+            vec![Finding::new(ERROR, "backups", problem, "check the disk of `backup_keys` in basaltd.toml")]
         }));
         checkup
     }
@@ -122,20 +128,22 @@ impl Doctor for NodeDoctor {
 /// Runs the checks that need no agent.
 pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: bool) -> Checkup {
     let host = Host { root: "/".into(), state_dir: state_dir.to_owned(), facts, is_member };
-    let (mut checkup, spare) = tokio::join!(
+    let (mut checkup, spare_result) = tokio::join!(
         crate::host_checks::examine(host, &HostRunner),
         timeout(DEADLINE, reserve::spare_bytes(state_dir))
     );
-    let (severity, state) = match spare {
+    let (severity, condition) = match spare_result {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),
-        Ok(Ok(spare)) if spare < LOW_SPACE_THRESHOLD => (WARNING, "has less than 1GiB free beyond its reserve"),
+        Ok(Ok(spare_bytes)) if spare_bytes < LOW_SPACE_THRESHOLD => {
+            (WARNING, "has less than 1GiB free beyond its reserve")
+        }
         // The directory does not exist before the first start.
         Ok(_) => return checkup,
         Err(_) => (ERROR, "does not respond"),
     };
-    let what = format!("the disk of {} {state}", state_dir.display());
+    let problem = format!("the disk of {} {condition}", state_dir.display());
     let remedy =
         format!("check the disk; delete unused images and volumes, or enlarge it: see {}", manual::path("operate.md"));
-    checkup.add("state-disk", [Finding::new(severity, "state-disk", what, remedy)]);
+    checkup.add("state-disk", [Finding::new(severity, "state-disk", problem, remedy)]);
     checkup
 }

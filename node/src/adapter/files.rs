@@ -1,5 +1,5 @@
-//! Files of this member's guests and storage volumes: accessed from the host, and for virtual machines through the agent
-//! inside.
+//! Access to the files of this member's guests and storage volumes. The host accesses those of containers and volumes
+//! directly, and those of virtual machines through the guest agent.
 
 mod kept;
 mod unmounted;
@@ -30,10 +30,10 @@ pub struct AllFiles {
 }
 
 impl AllFiles {
-    pub fn new(containers: NodeFiles, paused: Arc<PauseLocks>) -> Self {
+    pub fn new(containers: NodeFiles, pause_locks: Arc<PauseLocks>) -> Self {
         let cluster = containers.cluster.clone();
         let drivers = containers.drivers.clone();
-        let vms = ServedFiles(GuestAgents { cluster, drivers, paused });
+        let vms = ServedFiles(GuestAgents { cluster, drivers, pause_locks });
         Self { containers, vms }
     }
 
@@ -60,12 +60,12 @@ impl AllFiles {
     }
 }
 
-/// Agents in virtual machines, reached through their drivers.
+/// The guest agents of virtual machines, reached through their drivers.
 #[derive(Debug)]
 struct GuestAgents {
     cluster: Arc<dyn Cluster>,
     drivers: Drivers,
-    paused: Arc<PauseLocks>,
+    pause_locks: Arc<PauseLocks>,
 }
 
 #[async_trait]
@@ -79,14 +79,14 @@ impl FileServers for GuestAgents {
         let files = self.drivers.for_instance(instance).and_then(|driver| driver.files());
         let files =
             files.ok_or_else(|| PortError::Invalid("this kind of instance does not support file access".into()))?;
-        self.paused.retry_after_pause(id, || files.sftp(id)).await.map_err(guests::to_port_error)
+        self.pause_locks.retry_after_pause(id, || files.sftp(id)).await.map_err(guests::to_port_error)
     }
 }
 
 #[async_trait]
 impl Files for AllFiles {
-    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
-        self.files_for(tree, path)?.stat(tree, path, follow).await
+    async fn stat(&self, tree: Tree, path: &Path, follow_symlinks: bool) -> Result<FileAttributes, FileError> {
+        self.files_for(tree, path)?.stat(tree, path, follow_symlinks).await
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, attributes: SetAttributes) -> Result<(), FileError> {
@@ -126,23 +126,25 @@ impl Files for AllFiles {
         self.writable_files_for(tree, path)?.symlink(tree, target, path).await
     }
 
-    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        self.writable_files_for(tree, path)?.hard_link(tree, existing, path).await
+    async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError> {
+        self.writable_files_for(tree, path)?.hard_link(tree, existing_path, path).await
     }
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         self.files_for(tree, path)?.readlink(tree, path).await
     }
 
-    async fn prepare_replacement(&self, tree: Tree, existing: &Path, replacement: &Path) -> bool {
+    async fn prepare_replacement(&self, tree: Tree, existing_path: &Path, replacement_path: &Path) -> bool {
         let Tree::Instance(id) = tree else { return false };
         let view = self.containers.cluster.view();
         let driver = view.instances.get(&id).and_then(|instance| self.containers.drivers.for_instance(instance));
         let Some(files) = driver.and_then(|driver| driver.files()) else { return false };
         let root = Path::new("/");
-        match (root.join(existing).to_str(), root.join(replacement).to_str()) {
-            (Some(existing), Some(replacement)) => files.prepare_replacement(id, existing, replacement).await,
-            // The agent takes the arguments of a command as text.
+        match (root.join(existing_path).to_str(), root.join(replacement_path).to_str()) {
+            (Some(existing_path), Some(replacement_path)) => {
+                files.prepare_replacement(id, existing_path, replacement_path).await
+            }
+            // The guest agent takes the arguments of a command as UTF-8 text.
             (None, _) | (_, None) => false,
         }
     }

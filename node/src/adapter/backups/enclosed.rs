@@ -20,7 +20,7 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 /// Size of the buffer between the enclosing file and the reader of an enclosed file, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
 
-/// Streams the files one after the other, as chunks with the number of their file.
+/// Streams the files one after the other. Each chunk is paired with the index of its file in `files`.
 pub(super) fn stream_chunks(
     backups: Arc<dyn Backups>,
     files: Vec<Export>,
@@ -29,10 +29,10 @@ pub(super) fn stream_chunks(
         let backups = Arc::clone(&backups);
         async move {
             let name = format!("{}/{}", export.pool, export.index.name);
-            let failed = move |why: String| io::Error::other(format!("storage volume {name}: {why}"));
-            let pieces = backups.export(export).await.map_err(|why| failed(why.to_string()))?;
-            let numbered = pieces.map_ok(move |bytes| (number, bytes));
-            io::Result::Ok(numbered.map_err(move |why| failed(why.to_string())))
+            let volume_error = move |why: String| io::Error::other(format!("storage volume {name}: {why}"));
+            let chunks = backups.export(export).await.map_err(|why| volume_error(why.to_string()))?;
+            let numbered_chunks = chunks.map_ok(move |bytes| (number, bytes));
+            io::Result::Ok(numbered_chunks.map_err(move |why| volume_error(why.to_string())))
         }
     });
     streams.try_flatten().boxed()
@@ -52,14 +52,14 @@ impl SharedFile {
         file.ok_or_else(|| PortError::Invalid("the backup file is damaged within one of its storage volumes".into()))
     }
 
-    /// Writes the enclosed file with this number to `out`, until it ends or its reader is gone.
-    async fn unpack(&self, number: usize, mut out: DuplexStream) -> Result<(), PortError> {
+    /// Writes the enclosed file with this number to `output`, until the file ends or the reader of `output` is dropped.
+    async fn unpack(&self, number: usize, mut output: DuplexStream) -> Result<(), PortError> {
         let mut file = self.take()?;
         loop {
-            let (rest, piece) = file.read_enclosed_piece(number).await.map_err(from_storage_error)?;
-            file = rest;
+            let (remaining_file, piece) = file.read_enclosed_piece(number).await.map_err(from_storage_error)?;
+            file = remaining_file;
             let Some(piece) = piece else { break };
-            if out.write_all(&piece).await.is_err() {
+            if output.write_all(&piece).await.is_err() {
                 break;
             }
         }
@@ -70,10 +70,10 @@ impl SharedFile {
 
 /// Returns the enclosed files that the `index` of `file` lists.
 pub(super) fn list_files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
-    let enclosed = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
+    let make_enclosed_file = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
         Box::new(EnclosedFile { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
     };
-    index.enclosed.iter().enumerate().map(enclosed).collect()
+    index.enclosed.iter().enumerate().map(make_enclosed_file).collect()
 }
 
 struct EnclosedFile {
@@ -108,18 +108,18 @@ struct PendingRestore {
 #[async_trait]
 impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let PendingRestore { enclosed, id, snapshots, growth } = *self;
-        let EnclosedFile { backups, file, number, index } = enclosed;
-        let (out, input) = tokio::io::duplex(BUFFER_SIZE);
+        let PendingRestore { enclosed: enclosed_file, id, snapshots, growth } = *self;
+        let EnclosedFile { backups, file, number, index } = enclosed_file;
+        let (output, input) = tokio::io::duplex(BUFFER_SIZE);
         let restore = async {
-            let opened = backups.open(Box::new(input)).await?;
+            let backup_file = backups.open(Box::new(input)).await?;
             // The volume's records were created and validated from the copy of this index in the enclosing file.
-            if *opened.index() != index {
+            if *backup_file.index() != index {
                 return Err(PortError::Invalid("its file differs from the index of the instance".into()));
             }
-            opened.restore(id, snapshots, growth).deliver().await
+            backup_file.restore(id, snapshots, growth).deliver().await
         };
-        let (unpacked, restored) = tokio::join!(file.unpack(number, out), restore);
-        unpacked.and(restored)
+        let (unpack_result, restore_result) = tokio::join!(file.unpack(number, output), restore);
+        unpack_result.and(restore_result)
     }
 }

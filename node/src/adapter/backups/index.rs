@@ -1,11 +1,12 @@
-//! The index of a backup file, and the copy of the configuration beside the root of an instance: YAML.
+//! Reads and writes the YAML metadata of a backup file: its index, and `backup.yaml`, the copy of the configuration
+//! beside an instance's root file system. The configuration has three formats:
 //!
 //! ```text
 //!  LXD 3.1 to 4.0.0          no configuration in the index: it is in backup.yaml
 //!  later, and all of Incus   container, snapshots, pool, volume, volume_snapshots
 //!  LXD 5.21 and later        perhaps instance, snapshots, pools, volumes
 //! ```
-//! The middle form is written here, as every release reads it.
+//! Basalt writes the second format, because every release of LXD and Incus reads it.
 
 use std::fmt::Write as _;
 
@@ -65,6 +66,7 @@ pub(super) fn check(index: &Index) -> Result<(), PortError> {
     if index.config.container.is_some() == is_volume { Err(PortError::Invalid(why.into())) } else { Ok(()) }
 }
 
+/// Whether the configuration describes an instance or a volume.
 fn has_subject(config: &Config) -> bool {
     config.container.is_some() || config.volume.is_some()
 }
@@ -73,15 +75,17 @@ fn utf8(text: &[u8]) -> Result<&str, PortError> {
     std::str::from_utf8(text).map_err(|_| PortError::Invalid("the backup index is not text".into()))
 }
 
-/// The parser bounds depth, aliases and the number of values by itself.
+/// Parses YAML. The parser itself limits the depth, the aliases and the number of values.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, PortError> {
-    let invalid = |error: serde_saphyr::Error| {
+    let invalid_index = |error: serde_saphyr::Error| {
         let why: String = error.to_string().lines().next().unwrap_or_default().chars().take(200).collect();
         PortError::Invalid(format!("cannot read the backup index: {why}"))
     };
-    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true }).map_err(invalid)
+    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true })
+        .map_err(invalid_index)
 }
 
+/// An index in the format of LXD 5.21 and later.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct NewLxdIndex {
@@ -113,12 +117,13 @@ impl From<NewLxdConfig> for Config {
     fn from(new_format: NewLxdConfig) -> Self {
         // Volumes that are attached to an instance may be listed, too, but the backup does not contain their files.
         let is_custom = new_format.instance.is_none();
-        let found = new_format.volumes.into_iter().find(|volume| (volume.kind == CUSTOM_VOLUME_TYPE) == is_custom);
-        let (volume, volume_snapshots) = match found {
+        let backed_up_volume =
+            new_format.volumes.into_iter().find(|volume| (volume.kind == CUSTOM_VOLUME_TYPE) == is_custom);
+        let (volume, volume_snapshots) = match backed_up_volume {
             None => (None, Vec::new()),
             Some(NewLxdVolume { name, kind, content_type, description, config, created_at, snapshots }) => {
-                let rest = volume::Volume::default();
-                let volume = volume::Volume { name, kind, content_type, description, config, created_at, ..rest };
+                let defaults = volume::Volume::default();
+                let volume = volume::Volume { name, kind, content_type, description, config, created_at, ..defaults };
                 (Some(volume), snapshots)
             }
         };

@@ -43,9 +43,9 @@ impl OpenFile for CheckedFile {
         self.file.attributes().await
     }
 
-    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
+    async fn set_attributes(&self, attributes: SetAttributes) -> Result<(), FileError> {
         check_writable(&*self.cluster, self.tree)?;
-        self.file.set_attributes(set).await
+        self.file.set_attributes(attributes).await
     }
 
     async fn sync(&self) -> Result<(), FileError> {

@@ -1,7 +1,7 @@
-//! Paths of a stopped container that belong to one of its disks.
+//! Refuses file access to a path of a stopped container that lies on one of its disk devices.
 //!
-//! Disks are mounted only while the container runs. Before that, such a path leads into the root disk: a download would
-//! miss the disk's files, and an upload would be hidden by the mount.
+//! Disk devices are mounted only while the container runs. While it is stopped, such a path leads into the root disk: a
+//! download would miss the disk's files, and an upload would later be hidden by the mount.
 
 use std::path::Path;
 
