@@ -1,4 +1,4 @@
-//! Profiles.
+//! Applies the commands for profiles, and validates the instances that use a changed profile.
 
 use std::collections::BTreeMap;
 
@@ -36,16 +36,18 @@ impl Change for ProfileCommand {
             }
             ProfileCommand::Update { project, name, expect, description, config, devices } => {
                 let key = (project.clone(), name.clone());
-                let Some(found) = state.profiles.get(&key).cloned() else { return Err(not_found("profile", name)) };
-                check_generation("profile", *expect, found.generation)?;
-                let changed = Profile {
+                let Some(old_profile) = state.profiles.get(&key).cloned() else {
+                    return Err(not_found("profile", name));
+                };
+                check_generation("profile", *expect, old_profile.generation)?;
+                let new_profile = Profile {
                     description: description.clone(),
                     config: config.clone(),
                     devices: devices.clone(),
-                    generation: found.generation.next(),
-                    ..found
+                    generation: old_profile.generation.next(),
+                    ..old_profile
                 };
-                update(state, key, changed)
+                update(state, key, new_profile)
             }
             ProfileCommand::Rename { project, name, to } => rename(state, project, name, to),
             ProfileCommand::Remove { project, name } => remove(state, project, name),
@@ -73,13 +75,14 @@ impl Change for ProfileCommand {
     }
 
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
-        let removal = |name: &ProfileName| ProfileCommand::Remove { project: project.clone(), name: name.clone() };
+        let removal_command =
+            |name: &ProfileName| ProfileCommand::Remove { project: project.clone(), name: name.clone() };
         let to_object = |profile: &Profile| ProjectObject {
             section: Section::Profiles,
             object_type: "profile",
             collection: "profiles",
             name: profile.name.to_string(),
-            removal: (profile.name != ProfileName::default_profile()).then(|| removal(&profile.name)),
+            removal: (profile.name != ProfileName::default_profile()).then(|| removal_command(&profile.name)),
         };
         state.profiles.values().filter(|profile| profile.project == *project).map(to_object).collect()
     }
@@ -97,64 +100,66 @@ impl Change for ProfileCommand {
     }
 }
 
-/// Stores `changed`, if all instances that use the profile remain valid: it may provide their root disk.
-fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Profile) -> Outcome {
+/// Stores `new_profile`, if all instances that use the profile remain valid: it may provide their root disk.
+fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile: Profile) -> Outcome {
     let old_devices = state.profiles.get(&key).map(|existing| existing.devices.clone()).unwrap_or_default();
-    let mut after = state.clone();
-    after.profiles.insert(key.clone(), changed.clone());
+    let mut new_state = state.clone();
+    new_state.profiles.insert(key.clone(), new_profile.clone());
     let (project, name) = &key;
-    for user in state.profile_users(project, name) {
-        after.instances.mark_changed(user.id);
+    for instance in state.profile_users(project, name) {
+        new_state.instances.mark_changed(instance.id);
     }
-    if old_devices != changed.devices {
-        check_devices(&after, &changed.project, &changed.devices)?;
-        check_changed_devices(&after, &changed, &old_devices)?;
-        let users: Vec<_> = state.profile_users(project, name).cloned().collect();
-        for user in users {
+    if old_devices != new_profile.devices {
+        check_devices(&new_state, &new_profile.project, &new_profile.devices)?;
+        check_changed_devices(&new_state, &new_profile, &old_devices)?;
+        let instances: Vec<_> = state.profile_users(project, name).cloned().collect();
+        for instance in instances {
             if state.feature_level >= LEVEL_10 {
-                held_device::check_profile_user(state, &after, &user)?;
+                held_device::check_profile_user(state, &new_state, &instance)?;
             }
-            check_spec(&after, &user.project, &user.spec)?;
-            super::volume::check_usable(&after, &user, user.may_run())?;
-            super::volume::attached_move::check_disks_unchanged(state, &after, &user)?;
-            state.check_root_not_shrunk(&user, &after, &user.project, &user.spec)?;
-            fixed::check(state, &after, &user)?;
-            super::address::update_for_instance(&mut after, &user)?;
-            if after.root_pool(&user.project, &user.spec) != state.root_pool(&user.project, &user.spec) {
-                let why = format!("would change the pool of the root disk of instance {}", user.name);
+            check_spec(&new_state, &instance.project, &instance.spec)?;
+            super::volume::check_usable(&new_state, &instance, instance.may_run())?;
+            super::volume::attached_move::check_disks_unchanged(state, &new_state, &instance)?;
+            state.check_root_not_shrunk(&instance, &new_state, &instance.project, &instance.spec)?;
+            fixed::check(state, &new_state, &instance)?;
+            super::address::update_for_instance(&mut new_state, &instance)?;
+            if new_state.root_pool(&instance.project, &instance.spec)
+                != state.root_pool(&instance.project, &instance.spec)
+            {
+                let why = format!("would change the pool of the root disk of instance {}", instance.name);
                 return Err(invalid("devices", why));
             }
-            let mut new_user = user.clone();
-            remove_stale_interface_keys(state, &user, &after, &mut new_user);
-            if new_user != user {
-                after.instances.insert(user.id, new_user);
+            let mut new_instance = instance.clone();
+            remove_stale_interface_keys(state, &instance, &new_state, &mut new_instance);
+            if new_instance != instance {
+                new_state.instances.insert(instance.id, new_instance);
             }
         }
     }
-    *state = after;
+    *state = new_state;
     Ok(())
 }
 
-/// Checks that fixed addresses fit their networks, and that no two disks have the same path. Values that are already
+/// Checks that fixed addresses fit their networks, and that no two disks have the same path. Values that are already in
 /// `old_devices` are exempt, because earlier releases did not check them.
 fn check_changed_devices(state: &ClusterState, profile: &Profile, old_devices: &Devices) -> Outcome {
     fixed::check_profile(state, profile, old_devices)?;
     if state.feature_level < LEVEL_9 {
         return Ok(());
     }
-    let mut by_path: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
-    for (name, properties) in &profile.devices {
-        if let Some(path) = disk::PATH.text(properties) {
-            by_path.entry(path).or_default().push(name);
+    let mut devices_by_path: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    for (name, device_config) in &profile.devices {
+        if let Some(path) = disk::PATH.text(device_config) {
+            devices_by_path.entry(path).or_default().push(name);
         }
     }
-    for (path, names) in &by_path {
+    for (path, names) in &devices_by_path {
         let old_path = |name: &str| old_devices.get(name).and_then(|device| disk::PATH.text(device));
-        let changed = names.iter().find(|name| old_path(name) != Some(*path));
-        let other = names.iter().find(|other| Some(*other) != changed);
-        if let (Some(name), Some(other)) = (changed, other) {
+        let changed_device = names.iter().find(|name| old_path(name) != Some(*path));
+        let other_device = names.iter().find(|other_device| Some(*other_device) != changed_device);
+        if let (Some(name), Some(other_device)) = (changed_device, other_device) {
             let field = format!("devices.{name}.{}", disk::PATH);
-            return Err(invalid(&field, format!("is also the path of device {other}")));
+            return Err(invalid(&field, format!("is also the path of device {other_device}")));
         }
     }
     Ok(())
@@ -174,8 +179,8 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
     state.profiles.insert(new_key, Profile { name: to.clone(), ..profile });
     let users: Vec<_> = state.profile_users(project, name).cloned().collect();
     for mut instance in users {
-        for used in instance.spec.profiles.iter_mut().filter(|p| *p == name) {
-            *used = to.clone();
+        for profile_name in instance.spec.profiles.iter_mut().filter(|p| *p == name) {
+            *profile_name = to.clone();
         }
         state.instances.insert(instance.id, instance);
     }
@@ -188,15 +193,16 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
 }
 
 fn rename_in_snapshots(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, to: &ProfileName) {
-    let of_project = |snapshot: &&Snapshot| {
+    let is_in_project = |snapshot: &&Snapshot| {
         let instance = state.instances.get(&snapshot.instance());
         instance.is_some_and(|instance| state.profile_project(&instance.project) == *project)
     };
-    let named = state.snapshots.values().filter(|snapshot| snapshot.spec.profiles.contains(name)).filter(of_project);
-    let named: Vec<Snapshot> = named.cloned().collect();
-    for mut snapshot in named {
-        for used in snapshot.spec.profiles.iter_mut().filter(|used| *used == name) {
-            *used = to.clone();
+    let snapshots =
+        state.snapshots.values().filter(|snapshot| snapshot.spec.profiles.contains(name)).filter(is_in_project);
+    let snapshots: Vec<Snapshot> = snapshots.cloned().collect();
+    for mut snapshot in snapshots {
+        for profile_name in snapshot.spec.profiles.iter_mut().filter(|p| *p == name) {
+            *profile_name = to.clone();
         }
         state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
     }

@@ -1,4 +1,4 @@
-//! Projects.
+//! Applies the commands for projects.
 
 use std::collections::BTreeSet;
 
@@ -20,32 +20,34 @@ impl Change for ProjectCommand {
         match self {
             ProjectCommand::Add(project) => add(state, project),
             ProjectCommand::Update { name, expect, description, config } => {
-                let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
-                check_generation("project", *expect, found.generation)?;
+                let old_project = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
+                check_generation("project", *expect, old_project.generation)?;
                 super::zone::check_feature_change(state, name, config)?;
                 super::image::check_feature_change(state, name, config)?;
                 super::volume::check_feature_change(state, name, config)?;
-                let mut changed = Project {
+                let mut new_project = Project {
                     description: description.clone(),
                     config: config.clone(),
-                    generation: found.generation.next(),
-                    ..found.clone()
+                    generation: old_project.generation.next(),
+                    ..old_project.clone()
                 };
-                changed.over_traffic = found.over_traffic.filter(|crossing| crossing.reaches_limit_of(&changed));
-                let networks_change = own::has_own_networks(name, config) != own::has_own_networks(name, &found.config);
-                let profiles_change =
-                    profile::has_own_profiles(name, config) != profile::has_own_profiles(name, &found.config);
-                update(state, changed, networks_change, profiles_change)
+                new_project.over_traffic =
+                    old_project.over_traffic.filter(|crossing| crossing.reaches_limit_of(&new_project));
+                let switches_networks =
+                    own::has_own_networks(name, config) != own::has_own_networks(name, &old_project.config);
+                let switches_profiles =
+                    profile::has_own_profiles(name, config) != profile::has_own_profiles(name, &old_project.config);
+                update(state, new_project, switches_networks, switches_profiles)
             }
             ProjectCommand::SetTraffic { name, expect, crossing } => {
-                let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
-                check_generation("project", Some(*expect), found.generation)?;
-                if crossing.is_some_and(|crossing| !crossing.reaches_limit_of(found)) {
+                let old_project = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
+                check_generation("project", Some(*expect), old_project.generation)?;
+                if crossing.is_some_and(|crossing| !crossing.reaches_limit_of(old_project)) {
                     return Err(Rejected::Stale(format!("project {name} is within its traffic limit")));
                 }
                 // The generation is unchanged, because it only counts edits by users.
-                let changed = Project { over_traffic: *crossing, ..found.clone() };
-                update(state, changed, false, false)
+                let new_project = Project { over_traffic: *crossing, ..old_project.clone() };
+                update(state, new_project, false, false)
             }
             ProjectCommand::Rename { name, to } => rename(state, name, to),
             ProjectCommand::Remove(name) => {
@@ -65,7 +67,8 @@ impl Change for ProjectCommand {
     fn feature_level(&self) -> u32 {
         // Limits and restrictions apply to every later command, so members that do not know them would decide
         // differently.
-        let is_new = |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since == LEVEL_10);
+        let needs_level_10 =
+            |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since == LEVEL_10);
         match self {
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
                 if config.contains_key(keys::project::RESTRICTED_NETWORKS_REACHABLE.name()) =>
@@ -73,7 +76,7 @@ impl Change for ProjectCommand {
                 LEVEL_11
             }
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
-                if config.keys().any(is_new) =>
+                if config.keys().any(needs_level_10) =>
             {
                 LEVEL_10
             }
@@ -85,8 +88,8 @@ impl Change for ProjectCommand {
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. } => {
                 let features =
                     [own::FEATURE, profile::FEATURE, zone::FEATURE, image::own::FEATURE].map(|key| key.name());
-                let own = features.iter().any(|key| config.contains_key(*key));
-                1 + u32::from(own || crate::quota::enforced_from_level_2(config))
+                let has_feature_key = features.iter().any(|key| config.contains_key(*key));
+                1 + u32::from(has_feature_key || crate::quota::enforced_from_level_2(config))
             }
             ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) => 1,
             ProjectCommand::SetTraffic { .. } => LEVEL_10,
@@ -109,8 +112,8 @@ impl Change for ProjectCommand {
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let check = |name: &ProjectName| limits::check(state, state, &Scope::Project(name.clone())).err();
-        violations.extend(state.projects.keys().filter_map(check).map(|error| error.to_string()));
+        let find_violation = |name: &ProjectName| limits::check(state, state, &Scope::Project(name.clone())).err();
+        violations.extend(state.projects.keys().filter_map(find_violation).map(|error| error.to_string()));
     }
 }
 
@@ -140,47 +143,47 @@ fn add_default_profile(state: &mut ClusterState, project: &ProjectName) {
     state.profiles.insert((project.clone(), name), profile);
 }
 
-/// Stores `changed`, if the contents of the project are valid under the new configuration. The flags say whether the
+/// Stores `new_project`, if the contents of the project are valid under the new configuration. The flags say whether the
 /// project switches between its own networks or profiles and those of the default project.
-fn update(state: &mut ClusterState, changed: Project, networks_change: bool, profiles_change: bool) -> Outcome {
-    let name = &changed.name;
-    if networks_change {
+fn update(state: &mut ClusterState, new_project: Project, switches_networks: bool, switches_profiles: bool) -> Outcome {
+    let name = &new_project.name;
+    if switches_networks {
         check_no_network_users(state, name)?;
     }
-    let mut after = state.clone();
-    after.projects.insert(name.clone(), changed.clone());
-    if profiles_change {
-        switch_profiles(&mut after, name)?;
+    let mut new_state = state.clone();
+    new_state.projects.insert(name.clone(), new_project.clone());
+    if switches_profiles {
+        switch_profiles(&mut new_state, name)?;
     }
-    for network in after.networks.values().filter(|network| network.project == *name && !name.is_default()) {
-        let refused = |why: Rejected| Rejected::Busy(format!("the project has network {}: {why}", network.name));
-        check::network(&after, network).map_err(refused)?;
+    for network in new_state.networks.values().filter(|network| network.project == *name && !name.is_default()) {
+        let busy_error = |why: Rejected| Rejected::Busy(format!("the project has network {}: {why}", network.name));
+        check::network(&new_state, network).map_err(busy_error)?;
     }
-    for profile in after.profiles.values().filter(|profile| networks_change && profile.project == *name) {
-        let refused = |why: Rejected| {
+    for profile in new_state.profiles.values().filter(|profile| switches_networks && profile.project == *name) {
+        let busy_error = |why: Rejected| {
             Rejected::Busy(format!("{} cannot be changed for profile {}: {why}", own::FEATURE, profile.name))
         };
-        check_devices(&after, name, &profile.devices).map_err(refused)?;
+        check_devices(&new_state, name, &profile.devices).map_err(busy_error)?;
     }
     // Owners apply the limits and filters that the project imposes when they see a new generation.
     let have_rates_changed =
-        state.enforced_rates(name, Rates::default()) != after.enforced_rates(name, Rates::default());
+        state.enforced_rates(name, Rates::default()) != new_state.enforced_rates(name, Rates::default());
     for instance in state.instances.values().filter(|i| state.feature_level >= LEVEL_10 && i.project == *name) {
         if have_rates_changed
-            || state.expanded_devices(name, &instance.spec) != after.expanded_devices(name, &instance.spec)
+            || state.expanded_devices(name, &instance.spec) != new_state.expanded_devices(name, &instance.spec)
         {
-            super::lookup::find_instance_mut(&mut after, instance.id)?.generation = instance.generation.next();
+            super::lookup::find_instance_mut(&mut new_state, instance.id)?.generation = instance.generation.next();
         }
     }
-    *state = after;
+    *state = new_state;
     Ok(())
 }
 
 /// Gives a project its own profiles, or removes them. Refused if that would lose a profile or change an instance.
 fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
     let instance = state.instances.values().find(|i| i.project == *name).map(|i| format!("instance {}", i.name));
-    if let Some(holder) = instance.or_else(|| describe_own_profile(state, name)) {
-        return Err(Rejected::Busy(format!("{} cannot be changed: the project has {holder}", profile::FEATURE)));
+    if let Some(object) = instance.or_else(|| describe_own_profile(state, name)) {
+        return Err(Rejected::Busy(format!("{} cannot be changed: the project has {object}", profile::FEATURE)));
     }
     if state.profile_project(name) == *name {
         add_default_profile(state, name)
@@ -192,8 +195,8 @@ fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
 
 /// Describes a profile of the project, if it has one besides an empty default profile.
 fn describe_own_profile(state: &ClusterState, name: &ProjectName) -> Option<String> {
-    let mut own = state.profiles.values().filter(|profile| profile.project == *name);
-    own.find_map(|p| match p.name == ProfileName::default_profile() {
+    let mut profiles = state.profiles.values().filter(|profile| profile.project == *name);
+    profiles.find_map(|p| match p.name == ProfileName::default_profile() {
         true if p.config.is_empty() && p.devices.is_empty() => None,
         true => Some("a default profile that is not empty".to_owned()),
         false => Some(format!("profile {}", p.name)),
@@ -205,9 +208,9 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
     let objects = state.objects_in_project(name);
     match objects.iter().find(|object| matches!(object.section, Section::Instances | Section::Networks)) {
         Some(object) => {
-            let what = object.object_type;
+            let object_type = object.object_type;
             let name = &object.name;
-            Err(Rejected::Busy(format!("{} cannot be changed: the project has {what} {name}", own::FEATURE)))
+            Err(Rejected::Busy(format!("{} cannot be changed: the project has {object_type} {name}", own::FEATURE)))
         }
         None => Ok(()),
     }
@@ -243,10 +246,10 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
         return Err(already_exists("project", to));
     }
     let Some(project) = state.projects.get(name).cloned() else { return Err(not_found("project", name)) };
-    let default = ProfileName::default_profile();
-    if let Some(profile) = state.profiles.get(&(name.clone(), default.clone())).cloned() {
-        state.profiles.remove(&(name.clone(), default.clone()));
-        state.profiles.insert((to.clone(), default), Profile { project: to.clone(), ..profile });
+    let default_profile = ProfileName::default_profile();
+    if let Some(profile) = state.profiles.get(&(name.clone(), default_profile.clone())).cloned() {
+        state.profiles.remove(&(name.clone(), default_profile.clone()));
+        state.profiles.insert((to.clone(), default_profile), Profile { project: to.clone(), ..profile });
     }
     state.projects.remove(name);
     state.projects.insert(to.clone(), Project { name: to.clone(), ..project });
@@ -261,13 +264,13 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
 fn update_grants(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     state.access.replace_project(name, to);
     crate::restriction::confinement::replace_project(state, name, to);
-    let moved = |projects: &BTreeSet<ProjectName>| {
-        let kept = projects.iter().filter(|p| *p != name).cloned();
-        projects.contains(name).then(|| kept.chain(to.cloned()).collect::<BTreeSet<_>>())
+    let replace_project = |projects: &BTreeSet<ProjectName>| {
+        let other_projects = projects.iter().filter(|p| *p != name).cloned();
+        projects.contains(name).then(|| other_projects.chain(to.cloned()).collect::<BTreeSet<_>>())
     };
     let certificates: Vec<_> = state.certificates.values().cloned().collect();
     for mut certificate in certificates {
-        if let Some(projects) = moved(&certificate.projects) {
+        if let Some(projects) = replace_project(&certificate.projects) {
             certificate.projects = projects;
             state.certificates.insert(certificate.fingerprint.clone(), certificate);
         }
@@ -275,9 +278,9 @@ fn update_grants(state: &mut ClusterState, name: &ProjectName, to: Option<&Proje
     let tokens: Vec<_> = state.tokens.values().cloned().collect();
     for mut token in tokens {
         if let Grant::Trust { projects, .. } = &mut token.grant
-            && let Some(now) = moved(projects)
+            && let Some(new_projects) = replace_project(projects)
         {
-            *projects = now;
+            *projects = new_projects;
             state.tokens.insert(token.id, token);
         }
     }

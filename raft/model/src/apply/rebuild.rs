@@ -1,9 +1,9 @@
 //! Rebuilds of a root file system in place: from an image, empty, or as a copy of another instance.
 //!
 //! ```text
-//!   epoch 3, made --Rebuild--> epoch 4 on the same member, not made -owner: make it beside epoch 3's, exchange--> made
+//!   epoch 3 --Rebuild--> epoch 4 on the same member, no volume yet --owner creates a volume and swaps it in--> done
 //!                                        |
-//!                                        +-owner: AbortRebuild--> made, with the volume and the snapshots of epoch 3
+//!                                        +-owner: AbortRebuild--> keeps the volume and the snapshots of epoch 3
 //! ```
 //! The new epoch makes a rebuild safe to retry: a complete volume under the new epoch is the requested one, and a
 //! volume of an earlier epoch is the one to replace. If the owner cannot determine which of them it has, the instance
@@ -28,8 +28,8 @@ pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
     spec: &Spec,
-    snapshots_too: bool,
-    at: Timestamp,
+    delete_snapshots: bool,
+    requested_at: Timestamp,
     expect: Option<Generation>,
 ) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
@@ -38,15 +38,15 @@ pub(super) fn begin(
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
     check_idle(state, &old_instance)?;
-    if !snapshots_too && state.snapshots_of(id).next().is_some() {
+    if !delete_snapshots && state.snapshots_of(id).next().is_some() {
         return Err(Rejected::Busy(format!(
             "instance {} has snapshots, which would be lost: delete them",
             old_instance.name
         )));
     }
-    let planned = instance_after_rebuild(state, &old_instance, spec)?;
-    let incoming = snapshots_to_copy(state, &planned)?;
-    super::address::update_for_instance(state, &planned)?;
+    let planned_instance = instance_after_rebuild(state, &old_instance, spec)?;
+    let incoming_snapshots = snapshots_to_copy(state, &planned_instance)?;
+    super::address::update_for_instance(state, &planned_instance)?;
     let former_root = former_root(state, &old_instance, epoch);
     snapshot_stage::update_stages(state, id.into(), |_, stage| match stage {
         _ if former_root.is_none() => None,
@@ -58,13 +58,13 @@ pub(super) fn begin(
     super::backup::delete_all(state, id.into());
     // A failed copy may have left an entry.
     state.copies.remove(&id);
-    super::copy::begin(state, &planned, incoming);
-    if let Origin::Image(fingerprint) = &planned.spec.origin {
-        super::image::record_use(state, &planned.project, fingerprint, at);
+    super::copy::begin(state, &planned_instance, incoming_snapshots);
+    if let Origin::Image(fingerprint) = &planned_instance.spec.origin {
+        super::image::record_use(state, &planned_instance.project, fingerprint, requested_at);
     }
     let target_epoch = old_instance.latest_epoch().next();
     let mut instance = find_instance_mut(state, id)?;
-    instance.spec = planned.spec;
+    instance.spec = planned_instance.spec;
     instance.generation = instance.generation.next();
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.highest_epoch = target_epoch;
@@ -94,19 +94,21 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     if report.request > instance.run.request {
         return Err(Rejected::Stale(format!("request {} was never made", report.request)));
     }
-    let Some(former) = instance.pending.former_root.take() else {
+    let Some(former_root) = instance.pending.former_root.take() else {
         return Err(Rejected::Stale(format!("instance {} is not being rebuilt", instance.name)));
     };
-    instance.pending.kept_root = Some(former.epoch);
+    instance.pending.kept_root = Some(former_root.epoch);
     instance.pending.rebuild = None;
-    former.restore_description(&mut instance.spec);
+    former_root.restore_description(&mut instance.spec);
     let generation = instance.generation.next();
     instance.generation = generation;
     // An earlier attempt may have been reported, and the request number and the time must not decrease.
-    let (request, at) = instance.current_report().map_or((0, report.at), |existing| (existing.request, existing.at));
+    let (request, reported_at) =
+        instance.current_report().map_or((0, report.at), |existing| (existing.request, existing.at));
     let request = request.max(report.request);
-    let at = at.max(report.at);
-    instance.report = Some(Report { generation, phase: Phase::Stopped, made: true, request, at, ..report.clone() });
+    let reported_at = reported_at.max(report.at);
+    instance.report =
+        Some(Report { generation, phase: Phase::Stopped, made: true, request, at: reported_at, ..report.clone() });
     drop(instance);
     super::copy::end(state, id, false);
     snapshot_stage::end_job(state, id.into(), false);
@@ -121,18 +123,18 @@ pub(super) fn remove_former_snapshots(state: &mut ClusterState, id: InstanceId) 
 /// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
 /// another origin may be tried.
 pub(super) fn check_idle(state: &ClusterState, instance: &Instance) -> Outcome {
-    let busy = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", instance.name)));
+    let busy_error = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", instance.name)));
     if !instance.is_settled() || !matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed)) {
-        return busy("must be stopped for its root file system to be made again");
+        return busy_error("must be stopped for its root file system to be made again");
     }
-    if let Some(work) = instance.content_job_description() {
-        return busy(work);
+    if let Some(job) = instance.content_job_description() {
+        return busy_error(job);
     }
     if instance.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress) {
-        return busy("is being evacuated");
+        return busy_error("is being evacuated");
     }
     if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
-        return busy("is having a snapshot taken");
+        return busy_error("is having a snapshot taken");
     }
     super::copy_source::check_not_being_copied(state, instance.id, None)
 }
@@ -159,7 +161,7 @@ fn instance_after_rebuild(state: &ClusterState, old_instance: &Instance, spec: &
     if !spec.config.contains_key(BASE_IMAGE_KEY) {
         new_spec.config.remove(BASE_IMAGE_KEY);
     }
-    let planned = Instance { spec: new_spec, ..old_instance.clone() };
-    super::volume::check_usable(state, &planned, false)?;
-    Ok(planned)
+    let planned_instance = Instance { spec: new_spec, ..old_instance.clone() };
+    super::volume::check_usable(state, &planned_instance, false)?;
+    Ok(planned_instance)
 }

@@ -18,24 +18,25 @@ pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
     source: &CopyOf,
-    obsolete: &[SnapshotId],
+    obsolete_snapshots: &[SnapshotId],
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = find_active_instance(state, id)?;
-    if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
+    let instance = find_active_instance(state, id)?;
+    if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
-    check_generation("instance", expect, found.generation)?;
+    check_generation("instance", expect, instance.generation)?;
     if source.source == id {
         return Err(invalid("source", "an instance cannot be refreshed from itself"));
     }
-    check_idle(state, &found)?;
-    let incoming = super::copy::check(state, &found, source)?;
-    let of_point = source.point.and_then(|point| state.snapshots.get(&(source.source, point))).map(|s| &s.spec);
-    let spec = of_point.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
-    let image = spec.map(Spec::image_config).unwrap_or_default();
-    start(state, &found, incoming, obsolete, Some(source.clone()), image)?;
+    check_idle(state, &instance)?;
+    let incoming_snapshots = super::copy::check(state, &instance, source)?;
+    let snapshot_spec =
+        source.point.and_then(|snapshot_id| state.snapshots.get(&(source.source, snapshot_id))).map(|s| &s.spec);
+    let spec = snapshot_spec.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
+    let image_config = spec.map(Spec::image_config).unwrap_or_default();
+    start(state, &instance, incoming_snapshots, obsolete_snapshots, Some(source.clone()), image_config)?;
     state.copies.insert(id, source.source);
     Ok(())
 }
@@ -46,45 +47,45 @@ pub(super) fn begin_external(
     id: InstanceId,
     request: u64,
     snapshots: &[Snapshot],
-    obsolete: &[SnapshotId],
+    obsolete_snapshots: &[SnapshotId],
 ) -> Outcome {
-    let found = find_active_instance(state, id)?;
-    if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none() && refresh.request == request) {
+    let instance = find_active_instance(state, id)?;
+    if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none() && refresh.request == request) {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
-    check_idle(state, &found)?;
-    if found.run.request + 1 != request {
-        return Err(Rejected::Stale(format!("somebody else has just used instance {}: try again", found.name)));
+    check_idle(state, &instance)?;
+    if instance.run.request + 1 != request {
+        return Err(Rejected::Stale(format!("somebody else has just used instance {}: try again", instance.name)));
     }
-    let incoming = super::create::imported_snapshots(state, &found, snapshots)?;
+    let incoming_snapshots = super::create::imported_snapshots(state, &instance, snapshots)?;
     // The image of the incoming content is unknown here, so the current image keys are kept.
-    start(state, &found, incoming, obsolete, None, found.spec.image_config())
+    start(state, &instance, incoming_snapshots, obsolete_snapshots, None, instance.spec.image_config())
 }
 
 /// Starts a refresh of an idle instance. `source` is `None` if the content comes from outside the cluster.
 fn start(
     state: &mut ClusterState,
     old_instance: &Instance,
-    incoming: Vec<Snapshot>,
-    obsolete: &[SnapshotId],
+    incoming_snapshots: Vec<Snapshot>,
+    obsolete_snapshots: &[SnapshotId],
     source: Option<CopyOf>,
-    image: Config,
+    image_config: Config,
 ) -> Outcome {
     let id = old_instance.id;
     if !old_instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", old_instance.name)));
     }
-    check_snapshots_free(state, old_instance, &incoming, obsolete)?;
-    for snapshot in incoming {
+    check_snapshots_free(state, old_instance, &incoming_snapshots, obsolete_snapshots)?;
+    for snapshot in incoming_snapshots {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
-    snapshot_stage::mark_obsolete(state, id.into(), obsolete);
+    snapshot_stage::mark_obsolete(state, id.into(), obsolete_snapshots);
     let mut instance = find_instance_mut(state, id)?;
     let request = instance.run.request + 1;
     instance.run.intent = Intent::Stopped;
     instance.run.request = request;
-    instance.pending.refresh = Some(Box::new(Refresh { source, image, request }));
+    instance.pending.refresh = Some(Box::new(Refresh { source, image: image_config, request }));
     instance.pending.refresh_failed = None;
     Ok(())
 }
@@ -92,17 +93,19 @@ fn start(
 /// Checks that the ids and names of new snapshots are free once the obsolete ones are gone.
 fn check_snapshots_free(
     state: &ClusterState,
-    found: &Instance,
-    incoming: &[Snapshot],
-    obsolete: &[SnapshotId],
+    instance: &Instance,
+    incoming_snapshots: &[Snapshot],
+    obsolete_snapshots: &[SnapshotId],
 ) -> Outcome {
-    for new in incoming {
-        if state.snapshots.contains_key(&(found.id, new.id)) || state.snapshot_tombstones.contains_key(&new.id) {
-            return Err(already_exists("snapshot id", new.id));
+    for new_snapshot in incoming_snapshots {
+        if state.snapshots.contains_key(&(instance.id, new_snapshot.id))
+            || state.snapshot_tombstones.contains_key(&new_snapshot.id)
+        {
+            return Err(already_exists("snapshot id", new_snapshot.id));
         }
-        let stays = |existing: &&Snapshot| existing.holds_name() && !obsolete.contains(&existing.id);
-        if state.snapshots_of(found.id).filter(stays).any(|existing| existing.name == new.name) {
-            return Err(already_exists("snapshot", &new.name));
+        let is_kept = |existing: &&Snapshot| existing.holds_name() && !obsolete_snapshots.contains(&existing.id);
+        if state.snapshots_of(instance.id).filter(is_kept).any(|existing| existing.name == new_snapshot.name) {
+            return Err(already_exists("snapshot", &new_snapshot.name));
         }
     }
     Ok(())

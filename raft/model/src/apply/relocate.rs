@@ -1,11 +1,11 @@
-//! Moves: to another member, another pool, another project. A running instance can only go to another member; see
+//! Moves of instances to another member, pool or project. A running instance can only move to another member; see
 //! [`crate::instance::Live`].
 //!
-//! The only commit point is `CommitMove`, which the target proposes once it holds a complete volume under the move's
-//! own epoch. Until then the source remains the owner; afterwards it sees that it no longer is, and removes its data.
-//! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is never
-//! reused. The same applies to storage volumes that move along with the instance, and to the other instances of a group: see
-//! `group_move`.
+//! The only commit point is `CommitMove`, which the target proposes once it has a complete volume stamped with the
+//! move's target epoch. Until then the source remains the owner; afterwards the source sees the change of owner and
+//! removes its data. An aborted move leaves the source unchanged; anything that the target created is stamped with an
+//! epoch that is never reused. The same applies to storage volumes that move along with the instance, and to the other
+//! instances of a group: see `group_move`.
 
 use super::evacuation_mark::update_evacuation_mark;
 use super::lookup::{check_member_active, find_active_instance, find_instance_mut};
@@ -26,44 +26,47 @@ use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Times
 pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
-    to: Option<NodeId>,
+    target_node: Option<NodeId>,
     plan: &MovePlan,
     live: Option<Live>,
     expect: Option<Generation>,
 ) -> Outcome {
     let old_instance = find_active_instance(state, id)?;
     check_generation("instance", expect, old_instance.generation)?;
-    let Placement::On { node, epoch } = old_instance.placement else {
+    let Placement::On { node: source_node, epoch } = old_instance.placement else {
         return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
     check_can_move(state, &old_instance, live.is_some())?;
     // A restart would discard the memory of a paused VM, which may have been paused since the move was planned.
     let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&old_instance), ..live });
-    if live.is_some() && to == Some(node) {
+    if live.is_some() && target_node == Some(source_node) {
         return Err(Rejected::Busy(format!(
             "instance {} must be stopped, as it stays on its member",
             old_instance.name
         )));
     }
     check_same_kind_and_origin(&old_instance, &plan.spec)?;
-    if let Some(to) = to {
-        check_member_active(state, to)?;
+    if let Some(target_node) = target_node {
+        check_member_active(state, target_node)?;
     }
-    if let Some(to) = to.filter(|to| *to != node && live.is_none())
+    if let Some(target_node) = target_node.filter(|target_node| *target_node != source_node && live.is_none())
         && is_group_evacuation(state, &old_instance, plan)
     {
-        return begin_group(state, &old_instance, to);
+        return begin_group(state, &old_instance, target_node);
     }
     check_plan(state, &old_instance, plan)?;
-    let same_pool =
+    let is_same_pool =
         state.root_pool(&old_instance.project, &old_instance.spec) == state.root_pool(&plan.project, &plan.spec);
-    if same_pool {
+    if is_same_pool {
         state.check_root_not_shrunk(&old_instance, state, &plan.project, &plan.spec)?;
     }
-    let moving_volumes =
-        if to == Some(node) { Vec::new() } else { state.volumes_to_move(&old_instance, &plan.project, &plan.spec) };
-    match to {
-        Some(to) => check_volumes_on_target(state, &old_instance, plan, &moving_volumes, to)?,
+    let moving_volumes = if target_node == Some(source_node) {
+        Vec::new()
+    } else {
+        state.volumes_to_move(&old_instance, &plan.project, &plan.spec)
+    };
+    match target_node {
+        Some(target_node) => check_volumes_on_target(state, &old_instance, plan, &moving_volumes, target_node)?,
         None => attached_move::check(state, &old_instance, &moving_volumes, None)?,
     }
     attached_move::check_idle(state, &moving_volumes)?;
@@ -79,7 +82,7 @@ pub(super) fn begin(
         find_instance_mut(state, id)?.pending.evacuation = None;
         update_evacuation_mark(state, id)?;
     }
-    if to == Some(node) && same_pool {
+    if target_node == Some(source_node) && is_same_pool {
         apply_plan(state, &old_instance, plan)?;
         return Ok(());
     }
@@ -89,31 +92,37 @@ pub(super) fn begin(
     let mut instance = find_instance_mut(state, id)?;
     instance.pending.highest_epoch = target_epoch;
     instance.pending.move_failed = None;
-    instance.placement =
-        Placement::Moving(Box::new(Move { from: node, epoch, to, target_epoch, plan: plan.clone(), live }));
+    instance.placement = Placement::Moving(Box::new(Move {
+        from: source_node,
+        epoch,
+        to: target_node,
+        target_epoch,
+        plan: plan.clone(),
+        live,
+    }));
     Ok(())
 }
 
 /// Whether an evacuation or a restore moves the instance together with others that share its volumes.
-fn is_group_evacuation(state: &ClusterState, found: &Instance, plan: &MovePlan) -> bool {
-    let is_under_way = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
-    let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&found.project, &found.name, &found.spec);
-    let group = state.group_of(found);
-    is_unchanged && group.has_several_instances() && group.instances.iter().all(is_under_way)
+fn is_group_evacuation(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> bool {
+    let is_being_evacuated = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
+    let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
+    let group = state.group_of(instance);
+    is_unchanged && group.has_several_instances() && group.instances.iter().all(is_being_evacuated)
 }
 
 /// Starts the move of all instances of a group, which must be stopped.
-fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcome {
-    let before = state.clone();
-    let group = before.group_of(found);
+fn begin_group(state: &mut ClusterState, first_instance: &Instance, target_node: NodeId) -> Outcome {
+    let old_state = state.clone();
+    let group = old_state.group_of(first_instance);
     for instance in &group.instances {
         check_can_move(state, &find_active_instance(state, instance.id)?, false)?;
     }
     attached_move::check_idle(state, &group.volumes)?;
-    super::group_move::begin(state, &group, to, None, |instance| {
+    super::group_move::begin(state, &group, target_node, None, |instance| {
         let Instance { target, project, name, spec, pending, .. } = instance.clone();
         let target = match (pending.evacuation, target) {
-            (Some(evacuation), _) if evacuation.origin == to => evacuation.target,
+            (Some(evacuation), _) if evacuation.origin == target_node => evacuation.target,
             (_, Target::Member(_)) => Target::Any,
             (_, target) => target,
         };
@@ -121,24 +130,25 @@ fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcom
     })
 }
 
-/// Checks that the instance is stopped, or runs if the move is a `is_live` one, and that it has no other work pending.
+/// Checks that the instance is running if `is_live` is set and stopped otherwise, and that it has no other work
+/// pending.
 fn check_can_move(state: &ClusterState, instance: &Instance, is_live: bool) -> Outcome {
     let name = &instance.name;
-    let busy = |why: &str| Err(Rejected::Busy(format!("instance {name} {why}")));
+    let busy_error = |why: &str| Err(Rejected::Busy(format!("instance {name} {why}")));
     if !instance.has_root_volume() {
-        return busy("has no root file system yet");
+        return busy_error("has no root file system yet");
     }
     let is_stopped = instance.is_settled() && matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed));
     match is_live {
-        true if !state.can_move_unstopped(instance) => return busy("does not run"),
-        false if !is_stopped => return busy("must be stopped to be moved"),
+        true if !state.can_move_unstopped(instance) => return busy_error("does not run"),
+        false if !is_stopped => return busy_error("must be stopped to be moved"),
         true | false => {}
     }
-    if let Some(work) = instance.content_job_description() {
-        return busy(work);
+    if let Some(job) = instance.content_job_description() {
+        return busy_error(job);
     }
     if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
-        return busy("is having a snapshot taken");
+        return busy_error("is having a snapshot taken");
     }
     super::copy_source::check_not_being_copied(state, instance.id, None)
 }
@@ -155,24 +165,24 @@ fn check_plan(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> Out
     check_spec(state, &plan.project, &plan.spec)
 }
 
-/// Checks that the instance will find its own storage volumes on the target once the `carried` ones have arrived, and
-/// not other volumes with the same names.
+/// Checks that the instance will find its own storage volumes on the target once `moving_volumes` have arrived, and not
+/// other volumes with the same names.
 pub(super) fn check_volumes_on_target(
     state: &ClusterState,
-    found: &Instance,
+    instance: &Instance,
     plan: &MovePlan,
-    carried: &[&CustomVolume],
+    moving_volumes: &[&CustomVolume],
     node: NodeId,
 ) -> Outcome {
-    attached_move::check(state, found, carried, Some(node))?;
-    let mut after = state.clone();
-    attached_move::change_owner(&mut after, carried, node, Epoch::default());
+    attached_move::check(state, instance, moving_volumes, Some(node))?;
+    let mut new_state = state.clone();
+    attached_move::change_owner(&mut new_state, moving_volumes, node, Epoch::default());
     let project = plan.project.clone();
     let spec = plan.spec.clone();
     let placement = Placement::On { node, epoch: Epoch::default() };
-    let planned = Instance { project, spec, placement, ..found.clone() };
-    super::volume::check_none_left_behind(&after, found, &planned)?;
-    super::volume::check_usable(&after, &planned, false)
+    let planned_instance = Instance { project, spec, placement, ..instance.clone() };
+    super::volume::check_none_left_behind(&new_state, instance, &planned_instance)?;
+    super::volume::check_usable(&new_state, &planned_instance, false)
 }
 
 /// Whether the instance is evacuated, and no evacuation or restore order is moving it now.
@@ -184,9 +194,9 @@ fn is_evacuated(instance: &Instance) -> bool {
 fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan) -> Outcome {
     check_plan(state, old_instance, plan)?;
     let spec = with_volatile_keys(&old_instance.spec, &plan.spec);
-    let mut planned = Instance { spec, project: plan.project.clone(), ..old_instance.clone() };
-    remove_stale_interface_keys(state, old_instance, state, &mut planned);
-    super::address::update_for_instance(state, &planned)?;
+    let mut planned_instance = Instance { spec, project: plan.project.clone(), ..old_instance.clone() };
+    remove_stale_interface_keys(state, old_instance, state, &mut planned_instance);
+    super::address::update_for_instance(state, &planned_instance)?;
     state.instance_names.remove(&(old_instance.project.clone(), old_instance.name.clone()));
     state.instance_names.insert((plan.project.clone(), plan.name.clone()), old_instance.id);
     // A move to another pool or project on the same member does not cancel the return from an evacuation.
@@ -198,7 +208,7 @@ fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan
     let mut instance = find_instance_mut(state, old_instance.id)?;
     instance.project = plan.project.clone();
     instance.name = plan.name.clone();
-    instance.spec = planned.spec;
+    instance.spec = planned_instance.spec;
     instance.target = plan.target.clone();
     if is_evacuated(&instance) && !keeps_evacuation {
         // The user requested this move, so the instance belongs on the destination from now on.
@@ -218,14 +228,14 @@ pub(super) fn find_move(
     id: InstanceId,
     target_epoch: Epoch,
 ) -> Result<(Instance, Move), Rejected> {
-    let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    match found.placement.moving().filter(|m| m.target_epoch == target_epoch) {
-        Some(current_move) => Ok((found.clone(), current_move.clone())),
-        None => Err(Rejected::Stale(format!("instance {} is not on its way to epoch {target_epoch}", found.name))),
+    let instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
+    match instance.placement.moving().filter(|m| m.target_epoch == target_epoch) {
+        Some(current_move) => Ok((instance.clone(), current_move.clone())),
+        None => Err(Rejected::Stale(format!("instance {} is not on its way to epoch {target_epoch}", instance.name))),
     }
 }
 
-/// Sets the target that the leader chose.
+/// Sets the target member that the leader chose. `why` explains the choice to users.
 pub(super) fn assign_target(
     state: &mut ClusterState,
     id: InstanceId,
@@ -235,9 +245,9 @@ pub(super) fn assign_target(
 ) -> Outcome {
     let (old_instance, mut current_move) = find_move(state, id, target_epoch)?;
     check_member_active(state, node)?;
-    // The move of a planned evacuation or restore starts with its destination, and only lacks the reason.
-    let lacks_reason = current_move.to == Some(node) && old_instance.pending.chosen.is_none();
-    if lacks_reason && !why.is_empty() && state.feature_level >= LEVEL_11 {
+    // The move of a planned evacuation or restore already has its target, and only lacks the explanation.
+    let lacks_explanation = current_move.to == Some(node) && old_instance.pending.chosen.is_none();
+    if lacks_explanation && !why.is_empty() && state.feature_level >= LEVEL_11 {
         find_instance_mut(state, id)?.pending.chosen = Some(why.to_owned());
         return Ok(());
     }
@@ -250,22 +260,22 @@ pub(super) fn assign_target(
     let moving_volumes = if node == current_move.from { Vec::new() } else { state.volumes_moving_with(id) };
     check_volumes_on_target(state, &old_instance, &current_move.plan, &moving_volumes, node)?;
     current_move.to = Some(node);
-    let chosen = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
+    let explanation = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
     let mut instance = find_instance_mut(state, id)?;
     instance.placement = Placement::Moving(Box::new(current_move));
-    instance.pending.chosen = chosen;
+    instance.pending.chosen = explanation;
     Ok(())
 }
 
 /// Enters the next stage of a live migration.
 pub(super) fn advance(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, stage: LiveStage) -> Outcome {
-    let (found, mut current_move) = find_move(state, id, target_epoch)?;
-    let stale = || Err(Rejected::Stale(format!("the move of instance {} is not that far", found.name)));
-    let Some(live) = &mut current_move.live else { return stale() };
+    let (instance, mut current_move) = find_move(state, id, target_epoch)?;
+    let stale_error = || Err(Rejected::Stale(format!("the move of instance {} is not that far", instance.name)));
+    let Some(live) = &mut current_move.live else { return stale_error() };
     match live.stage {
-        now if now == stage => return Ok(()),
-        now if now.leads_to(stage) => live.stage = stage,
-        _ => return stale(),
+        current_stage if current_stage == stage => return Ok(()),
+        current_stage if current_stage.leads_to(stage) => live.stage = stage,
+        _ => return stale_error(),
     }
     find_instance_mut(state, id)?.placement = Placement::Moving(Box::new(current_move));
     Ok(())
@@ -284,14 +294,19 @@ pub(super) fn handle_guest_exit(instance: &mut Instance) {
     }
 }
 
-/// Commits the move. If something that the plan names no longer exists, the move is aborted instead, and the target
-/// sees that.
-pub(super) fn commit(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, at: Timestamp) -> Outcome {
-    let stage = state.instances.get(&id).and_then(|found| found.placement.moving()?.stage());
+/// Commits the move. If an object that the plan refers to does not exist any more, the move is aborted instead; the
+/// target learns of the abort from the state.
+pub(super) fn commit(
+    state: &mut ClusterState,
+    id: InstanceId,
+    target_epoch: Epoch,
+    committed_at: Timestamp,
+) -> Outcome {
+    let stage = state.instances.get(&id).and_then(|instance| instance.placement.moving()?.stage());
     if stage == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} is taken over from a lost member")));
     }
-    transfer_ownership(state, id, target_epoch, at)
+    transfer_ownership(state, id, target_epoch, committed_at)
 }
 
 /// Makes the target the owner.
@@ -299,7 +314,7 @@ pub(super) fn transfer_ownership(
     state: &mut ClusterState,
     id: InstanceId,
     target_epoch: Epoch,
-    at: Timestamp,
+    committed_at: Timestamp,
 ) -> Outcome {
     if state
         .instances
@@ -308,33 +323,37 @@ pub(super) fn transfer_ownership(
     {
         return Ok(());
     }
-    let (found, current_move) = find_move(state, id, target_epoch)?;
+    let (moving_instance, current_move) = find_move(state, id, target_epoch)?;
     let Some(node) = current_move.to else {
-        return Err(Rejected::Stale(format!("no target has been chosen for the move of {}", found.name)));
+        return Err(Rejected::Stale(format!("no target has been chosen for the move of {}", moving_instance.name)));
     };
     if current_move.stage().is_some_and(|stage| !stage.can_commit()) {
-        return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
+        return Err(Rejected::Stale(format!("instance {} still runs at its source", moving_instance.name)));
     }
-    let before = state.clone();
-    let group = before.moving_group(&found);
-    let moves = || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
+    let old_state = state.clone();
+    let group = old_state.moving_group(&moving_instance);
+    let instance_moves =
+        || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
     // A group that moves as a whole keeps its devices, and the names of its volumes are reserved on the target.
-    let is_whole =
+    let moves_whole_group =
         group.has_several_instances() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
-    let volume_check = if is_whole {
+    let volume_check = if moves_whole_group {
         Ok(())
     } else {
-        check_volumes_on_target(state, &found, &current_move.plan, &group.volumes, node)
+        check_volumes_on_target(state, &moving_instance, &current_move.plan, &group.volumes, node)
     };
-    let planned = |()| moves().try_for_each(|(instance, moving)| apply_plan(state, instance, &moving.plan));
-    if let Err(why) = volume_check.and_then(planned) {
+    let apply_plans = |()| {
+        instance_moves().try_for_each(|(instance, instance_move)| apply_plan(state, instance, &instance_move.plan))
+    };
+    if let Err(why) = volume_check.and_then(apply_plans) {
         if group.has_several_instances() {
-            state.clone_from(&before);
+            state.clone_from(&old_state);
         }
         return abort(state, id, target_epoch, &why.to_string().into());
     }
     attached_move::change_owner(state, &group.volumes, node, target_epoch);
-    moves().try_for_each(|(instance, moving)| change_owner(state, instance, moving, node, at))
+    instance_moves()
+        .try_for_each(|(instance, instance_move)| change_owner(state, instance, instance_move, node, committed_at))
 }
 
 fn change_owner(
@@ -342,13 +361,13 @@ fn change_owner(
     old_instance: &Instance,
     current_move: &Move,
     node: NodeId,
-    at: Timestamp,
+    committed_at: Timestamp,
 ) -> Outcome {
     let id = old_instance.id;
     let target_epoch = current_move.target_epoch;
-    let is_explained = state.feature_level >= LEVEL_10 && node != current_move.from;
+    let records_explanation = state.feature_level >= LEVEL_10 && node != current_move.from;
     let mut instance = find_instance_mut(state, id)?;
-    if is_explained {
+    if records_explanation {
         instance.pending.placed = Some(Placed::after_move(old_instance, current_move));
     }
     instance.pending.chosen = None;
@@ -357,18 +376,18 @@ fn change_owner(
     instance.pending.kept_root = None;
     instance.pending.moves_with.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
-    let at = old_instance.report.as_ref().map_or(at, |existing| existing.at.max(at));
+    let committed_at = old_instance.report.as_ref().map_or(committed_at, |existing| existing.at.max(committed_at));
     let phase = if current_move.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
-    let report = |generation: Generation| Report {
+    let build_report = |generation: Generation| Report {
         epoch: target_epoch,
         generation,
         phase,
         made: true,
         request: instance.run.request,
         reason: None,
-        at,
+        at: committed_at,
     };
-    instance.report = Some(report(instance.generation));
+    instance.report = Some(build_report(instance.generation));
     if let Some(stage) = current_move.stage() {
         instance.run.request += 1;
         // A VM that was sent with its memory continues as it was.
@@ -382,8 +401,8 @@ fn change_owner(
 
 /// Aborts the move; the owner stays the same.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
-    let (found, _) = find_move(state, id, target_epoch)?;
-    found.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
+    let (instance, _) = find_move(state, id, target_epoch)?;
+    instance.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
 }
 
 fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
@@ -394,8 +413,8 @@ fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reas
     instance.pending.move_failed = Some(reason.clone());
     instance.pending.chosen = None;
     if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
-        // The owner starts the guest if it is down, and resumes it if it is paused. One that is still running is not
-        // replaced: that would require another `start`.
+        // A new request makes the owner start the guest if it is stopped, and resume it if it is paused. A guest that
+        // is still running is not restarted, because `run.start` does not change.
         instance.run.request += 1;
     }
     Ok(())

@@ -19,6 +19,7 @@ use crate::{
     AclKey, AclName, ClusterState, GroupName, InstanceId, MemberName, NetworkKey, NetworkName, ProfileName, ProjectName,
 };
 
+/// Renames a cluster group in the restrictions of projects and in placement targets.
 pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) {
     if state.feature_level < LEVEL_10 {
         return;
@@ -37,6 +38,7 @@ pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) 
     replace_placement_target(state, &Target::Group(name.clone()), &Target::Group(to.clone()));
 }
 
+/// Renames a member in evacuation marks and in placement targets.
 pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName) {
     if state.feature_level >= LEVEL_11 {
         change_instances(state, |instance| {
@@ -53,46 +55,47 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
     if state.feature_level < LEVEL_10 {
         return;
     }
-    let before = state.clone();
-    let is_affected = |user: &ProjectName| before.profile_project(user) == *project;
-    for mut image in before.images.values().filter(|image| is_affected(&image.project)).cloned() {
+    let old_state = state.clone();
+    let is_affected = |using_project: &ProjectName| old_state.profile_project(using_project) == *project;
+    for mut image in old_state.images.values().filter(|image| is_affected(&image.project)).cloned() {
         if let Some(profiles) = image.profiles.as_mut().filter(|profiles| profiles.contains(name)) {
             replace(profiles, name, to);
             state.images.insert(image.id(), image);
         }
     }
     change_instances(state, |instance| {
-        if let Some(former) = &mut instance.pending.former_spec
+        if let Some(former_spec) = &mut instance.pending.former_spec
             && is_affected(&instance.project)
         {
-            replace(&mut former.profiles, name, to);
+            replace(&mut former_spec.profiles, name, to);
         }
-        if let Placement::Moving(moving) = &mut instance.placement
-            && is_affected(&moving.plan.project)
+        if let Placement::Moving(current_move) = &mut instance.placement
+            && is_affected(&current_move.plan.project)
         {
-            replace(&mut moving.plan.spec.profiles, name, to);
+            replace(&mut current_move.plan.spec.profiles, name, to);
         }
     });
-    change_saved_specs(state, |user, spec| {
-        if is_affected(user) {
+    change_saved_specs(state, |using_project, spec| {
+        if is_affected(using_project) {
             replace(&mut spec.profiles, name, to);
         }
     });
 }
 
-/// Renames a network in the restrictions of projects, and in saved configurations. No instance or profile uses it.
+/// Renames a network in the restrictions of projects, and in saved configurations. A network can be renamed only if no
+/// instance or profile uses it.
 pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkName) {
     if state.feature_level < LEVEL_11 {
         return;
     }
-    let before = state.clone();
+    let old_state = state.clone();
     let name = id.name.as_str();
     // In a project that has no network of this name, the name refers to the network of the default project.
-    let is_affected = |user: &ProjectName| {
-        let own = before.resolve_network_name(user, &id.name);
-        own == *id || (id.project.is_default() && !before.networks.contains_key(&own))
+    let is_affected = |using_project: &ProjectName| {
+        let resolved_key = old_state.resolve_network_name(using_project, &id.name);
+        resolved_key == *id || (id.project.is_default() && !old_state.networks.contains_key(&resolved_key))
     };
-    for old_project in before.projects.values() {
+    for old_project in old_state.projects.values() {
         let mut project = old_project.clone();
         if is_affected(&project.name) {
             rename_in_list(&mut project.config, RESTRICTED_NETWORKS_ACCESS.name(), name, to.as_str());
@@ -106,9 +109,9 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
             state.projects.insert(project.name.clone(), project);
         }
     }
-    change_saved_specs(state, |user, spec| {
+    change_saved_specs(state, |using_project, spec| {
         for device in spec.devices.values_mut() {
-            if is_affected(user) {
+            if is_affected(using_project) {
                 rename_in_list(device, NETWORK.name(), name, to.as_str());
             }
             if id.project.is_default() {
@@ -118,11 +121,11 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
     });
 }
 
-/// Renames a network ACL in saved configurations. Nothing else uses it.
+/// Renames a network ACL in saved configurations. An ACL can be renamed only if nothing else uses it.
 pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
-    let before = state.clone();
-    change_saved_specs(state, |user, spec| {
-        if before.resolve_network_name(user, &id.name) == *id {
+    let old_state = state.clone();
+    change_saved_specs(state, |using_project, spec| {
+        if old_state.resolve_network_name(using_project, &id.name) == *id {
             for device in spec.devices.values_mut() {
                 rename_in_list(device, SECURITY_ACLS.name(), id.name.as_str(), to.as_str());
             }
@@ -131,12 +134,14 @@ pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
 }
 
 /// Renames a storage volume in saved configurations, also in those of instances that no longer use it.
-pub(super) fn volume(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) {
-    let before = state.clone();
-    change_saved_specs(state, |user, spec| {
-        if before.volume_project(user) == old.project {
-            for device in spec.devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
-                set_volume(device, &new.pool, &new.name);
+pub(super) fn volume(state: &mut ClusterState, old_volume: &CustomVolume, new_volume: &CustomVolume) {
+    let old_state = state.clone();
+    change_saved_specs(state, |using_project, spec| {
+        if old_state.volume_project(using_project) == old_volume.project {
+            for device in
+                spec.devices.values_mut().filter(|device| is_volume(device, &old_volume.pool, &old_volume.name))
+            {
+                set_volume(device, &new_volume.pool, &new_volume.name);
             }
         }
     });
@@ -148,31 +153,31 @@ fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &m
     if state.feature_level < LEVEL_11 {
         return;
     }
-    let before = state.clone();
-    for instance in before.instances.values() {
-        for present in before.snapshots_of(instance.id) {
-            let mut snapshot = present.clone();
+    let old_state = state.clone();
+    for instance in old_state.instances.values() {
+        for old_snapshot in old_state.snapshots_of(instance.id) {
+            let mut snapshot = old_snapshot.clone();
             change(&instance.project, &mut snapshot.spec);
-            if snapshot.spec != present.spec {
+            if snapshot.spec != old_snapshot.spec {
                 state.snapshots.insert((instance.id, snapshot.id), snapshot);
             }
         }
-        for present in before.backups_of(instance.id) {
-            let mut backup = present.clone();
+        for old_backup in old_state.backups_of(instance.id) {
+            let mut backup = old_backup.clone();
             if let Subject::Instance(spec) = &mut backup.subject {
                 change(&instance.project, spec);
             }
-            if backup.subject != present.subject {
+            if backup.subject != old_backup.subject {
                 state.backups.insert((backup.volume, backup.id), backup);
             }
         }
     }
     change_instances(state, |instance| {
-        if let Some(former) = &mut instance.pending.former_spec {
-            change(&instance.project, former);
+        if let Some(former_spec) = &mut instance.pending.former_spec {
+            change(&instance.project, former_spec);
         }
-        if let Placement::Moving(moving) = &mut instance.placement {
-            change(&moving.plan.project, &mut moving.plan.spec);
+        if let Placement::Moving(current_move) = &mut instance.placement {
+            change(&current_move.plan.project, &mut current_move.plan.spec);
         }
     });
 }
@@ -180,17 +185,20 @@ fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &m
 /// Replaces a name in the comma-separated list under `key`. An entry can have a suffix after a colon.
 fn rename_in_list(config: &mut BTreeMap<String, String>, key: &str, name: &str, to: &str) {
     let Some(list) = config.get_mut(key) else { return };
-    let suffix = |entry: &str| {
+    let suffix_after_name = |entry: &str| {
         let rest = entry.trim().strip_prefix(name)?;
         (rest.is_empty() || rest.starts_with(':')).then(|| rest.to_owned())
     };
-    if list.split(',').any(|entry| suffix(entry).is_some()) {
-        let renamed = |entry: &str| suffix(entry).map_or_else(|| entry.trim().to_owned(), |rest| format!("{to}{rest}"));
-        *list = list.split(',').map(renamed).collect::<Vec<_>>().join(",");
+    if list.split(',').any(|entry| suffix_after_name(entry).is_some()) {
+        let rename_entry = |entry: &str| {
+            suffix_after_name(entry).map_or_else(|| entry.trim().to_owned(), |rest| format!("{to}{rest}"))
+        };
+        *list = list.split(',').map(rename_entry).collect::<Vec<_>>().join(",");
     }
 }
 
-/// Drops the cloud-init instance ID. The next start generates a new one, so that the guest applies its new host name.
+/// Drops the cloud-init instance ID of a renamed instance. The next start generates a new ID, so that the guest applies
+/// its new host name.
 pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
     if state.feature_level >= LEVEL_10
         && let Some(mut instance) = state.instances.get_mut(&id)
@@ -199,27 +207,27 @@ pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
     }
 }
 
-fn replace_placement_target(state: &mut ClusterState, target: &Target, to: &Target) {
+fn replace_placement_target(state: &mut ClusterState, old_target: &Target, new_target: &Target) {
     change_instances(state, |instance| {
-        replace(std::slice::from_mut(&mut instance.target), target, to);
-        if let Placement::Moving(moving) = &mut instance.placement {
-            replace(std::slice::from_mut(&mut moving.plan.target), target, to);
+        replace(std::slice::from_mut(&mut instance.target), old_target, new_target);
+        if let Placement::Moving(current_move) = &mut instance.placement {
+            replace(std::slice::from_mut(&mut current_move.plan.target), old_target, new_target);
         }
     });
 }
 
 /// Applies `change` to all instances, but stores only those that it alters, so that agents do not process the others.
 fn change_instances(state: &mut ClusterState, change: impl Fn(&mut Instance)) {
-    let changed = |present: &Instance| {
-        let mut instance = present.clone();
+    let apply_if_altered = |old_instance: &Instance| {
+        let mut instance = old_instance.clone();
         change(&mut instance);
-        (instance != *present).then_some(instance)
+        (instance != *old_instance).then_some(instance)
     };
-    for instance in state.instances.values().filter_map(changed).collect::<Vec<_>>() {
+    for instance in state.instances.values().filter_map(apply_if_altered).collect::<Vec<_>>() {
         state.instances.insert(instance.id, instance);
     }
 }
 
-fn replace<T: Clone + PartialEq>(all: &mut [T], old: &T, new: &T) {
-    all.iter_mut().filter(|one| **one == *old).for_each(|one| one.clone_from(new));
+fn replace<T: Clone + PartialEq>(items: &mut [T], old: &T, new: &T) {
+    items.iter_mut().filter(|item| **item == *old).for_each(|item| item.clone_from(new));
 }

@@ -32,8 +32,8 @@ pub(super) fn begin(
     if !source_snapshot.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", source_snapshot.name)));
     }
-    if let Some(work) = old_instance.content_job_description() {
-        return Err(Rejected::Busy(format!("instance {name} {work}")));
+    if let Some(job) = old_instance.content_job_description() {
+        return Err(Rejected::Busy(format!("instance {name} {job}")));
     }
     if state.snapshots_of(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of instance {name} is being taken")));
@@ -62,11 +62,11 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Ends a restore whose result the owner has reported. If `why` gives a reason for failure, the instance reverts to its
-/// previous configuration.
-pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
+/// Ends a restore whose result the owner has reported. If `failure` is set, the instance reverts to its previous
+/// configuration.
+pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str>) -> Outcome {
     let mut instance = find_instance_mut(state, id)?;
-    let (Some(old_spec), Some(why)) = (instance.pending.former_spec.take(), why) else { return Ok(()) };
+    let (Some(old_spec), Some(failure)) = (instance.pending.former_spec.take(), failure) else { return Ok(()) };
     if let Some(report) = instance.report.as_mut().filter(|report| report.phase != Phase::Failed) {
         // Nothing is wrong with the instance itself.
         report.reason = None;
@@ -75,10 +75,10 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
     drop(instance);
     // Otherwise the reverted configuration could keep the image keys of the snapshot.
     restored_instance.spec.set_image_config(Config::new());
-    let why = match replace_spec(state, &restored_instance, &old_spec) {
-        Ok(()) => why.to_owned(),
-        Err(lost) => format!("{why}; its configuration remains that of the snapshot: {lost}"),
+    let failure = match replace_spec(state, &restored_instance, &old_spec) {
+        Ok(()) => failure.to_owned(),
+        Err(revert_error) => format!("{failure}; its configuration remains that of the snapshot: {revert_error}"),
     };
-    find_instance_mut(state, id)?.pending.restore_failed = Some(why);
+    find_instance_mut(state, id)?.pending.restore_failed = Some(failure);
     Ok(())
 }

@@ -6,25 +6,27 @@ use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
 
+/// Records a request to start, stop, freeze or delete an instance. `run.request` counts such requests, and `run.start`
+/// those that need a newly started guest.
 pub(super) fn set_run(
     state: &mut ClusterState,
     id: InstanceId,
     intent: Intent,
     restart: bool,
     stop: StopMode,
-    at: Timestamp,
+    requested_at: Timestamp,
 ) -> Outcome {
     if intent == Intent::Deleted {
         super::copy_source::check_not_being_copied(state, id, None)?;
     }
     if intent == Intent::Running
-        && let Some(found) = state.instances.get(&id)
+        && let Some(old_instance) = state.instances.get(&id)
     {
-        super::volume::check_usable(state, found, true)?;
+        super::volume::check_usable(state, old_instance, true)?;
     }
     let mut instance = find_instance_mut(state, id)?;
-    if let Placement::Moving(to) = &instance.placement {
-        return Err(to.busy_error(&instance.name));
+    if let Placement::Moving(current_move) = &instance.placement {
+        return Err(current_move.busy_error(&instance.name));
     }
     if instance.run.intent == Intent::Deleted {
         return match intent {
@@ -63,7 +65,7 @@ pub(super) fn set_run(
     run.stop = stop;
     run.memory = Memory::Usual;
     if intent == Intent::Running {
-        instance.last_used_at = at;
+        instance.last_used_at = requested_at;
     }
     drop(instance);
     if intent == Intent::Deleted {
@@ -77,18 +79,18 @@ pub(super) fn set_run_and_memory(
     id: InstanceId,
     intent: Intent,
     memory: Memory,
-    at: Timestamp,
+    requested_at: Timestamp,
 ) -> Outcome {
     let config = if memory == Memory::Save
-        && let Some(found) = state.instances.get(&id)
+        && let Some(old_instance) = state.instances.get(&id)
     {
-        let mut config = found.spec.config.clone();
-        quota::record_memory_size(state, found, &mut config);
+        let mut config = old_instance.spec.config.clone();
+        quota::record_memory_size(state, old_instance, &mut config);
         Some(config)
     } else {
         None
     };
-    set_run(state, id, intent, false, StopMode::default(), at)?;
+    set_run(state, id, intent, false, StopMode::default(), requested_at)?;
     if let Ok(mut instance) = find_instance_mut(state, id) {
         instance.run.memory = memory;
         if let Some(config) = config {
@@ -100,7 +102,7 @@ pub(super) fn set_run_and_memory(
 
 /// Keeps the recorded size of saved memory consistent with the key that names it, which the owner sets.
 pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId) -> Outcome {
-    if let Some(config) = state.instances.get(&id).and_then(|found| quota::with_memory_size(state, found)) {
+    if let Some(config) = state.instances.get(&id).and_then(|instance| quota::with_memory_size(state, instance)) {
         find_instance_mut(state, id)?.spec.config = config;
     }
     Ok(())
@@ -114,14 +116,16 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     if report.request > instance.run.request {
         return Err(Rejected::Stale(format!("request {} was never made", report.request)));
     }
-    let previous = instance.current_report();
+    let previous_report = instance.current_report();
     // Reports of one agent may arrive out of order when a reply is lost: an older one never wins.
-    if previous.is_some_and(|previous| previous.request > report.request || previous.at > report.at) {
+    if previous_report
+        .is_some_and(|previous_report| previous_report.request > report.request || previous_report.at > report.at)
+    {
         return Ok(());
     }
     // Once set, `has_root_volume` stays set: an agent that reports a failure may not have seen its own earlier report yet.
-    let has_root_volume = report.made || previous.is_some_and(|previous| previous.made);
-    let is_newly_created = has_root_volume && !previous.is_some_and(|previous| previous.made);
+    let has_root_volume = report.made || previous_report.is_some_and(|previous_report| previous_report.made);
+    let is_newly_created = has_root_volume && !previous_report.is_some_and(|previous_report| previous_report.made);
     instance.report = Some(Report { made: has_root_volume, ..report.clone() });
     quota::release_retained(&mut instance);
     if !report.phase.runs() && !report.starts_by_itself() {

@@ -1,4 +1,4 @@
-//! Snapshots of instances.
+//! Applies the commands for snapshots of instances.
 
 use super::lookup::{find_active_instance, find_at_epoch};
 use super::snapshot_stage::{self, check_name_free};
@@ -91,32 +91,36 @@ fn find_snapshot_mut(
 }
 
 fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
-    let (SnapshotCommand::Create { instance, id, name, at, expires_at }
-    | SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }
-    | SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at }) = command
+    let (SnapshotCommand::Create { instance, id, name, at: created_at, expires_at }
+    | SnapshotCommand::CreateWithMemory { instance, id, name, at: created_at, expires_at }
+    | SnapshotCommand::CreateWithVolumes { instance, id, name, at: created_at, expires_at }) = command
     else {
         return Ok(());
     };
-    if let Some(same) = state.snapshots.get(&(*instance, *id)) {
+    if let Some(existing_snapshot) = state.snapshots.get(&(*instance, *id)) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == *at { Ok(()) } else { Err(already_exists("snapshot id", id)) };
+        return if existing_snapshot.created_at == *created_at {
+            Ok(())
+        } else {
+            Err(already_exists("snapshot id", id))
+        };
     }
     if state.snapshot_tombstones.contains_key(id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
     }
-    let found = find_active_instance(state, *instance)?;
-    if !found.has_root_volume() {
-        return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
+    let source_instance = find_active_instance(state, *instance)?;
+    if !source_instance.has_root_volume() {
+        return Err(Rejected::Busy(format!("instance {} has no root file system yet", source_instance.name)));
     }
-    if let Some(work) = found.content_job_description() {
-        return Err(Rejected::Busy(format!("instance {} {work}", found.name)));
+    if let Some(job) = source_instance.content_job_description() {
+        return Err(Rejected::Busy(format!("instance {} {job}", source_instance.name)));
     }
     check_name_free(state, (*instance).into(), name)?;
     let has_memory = matches!(command, SnapshotCommand::CreateWithMemory { .. });
-    if has_memory && found.phase() != Some(Phase::Running) {
+    if has_memory && source_instance.phase() != Some(Phase::Running) {
         return Err(Rejected::Busy(format!(
             "instance {} is not running: only then can its memory be saved",
-            found.name
+            source_instance.name
         )));
     }
     if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
@@ -126,10 +130,10 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
                 volume: part.volume,
                 name: name.clone(),
                 spec: VolumeSpec {
-                    description: format!("Taken with instance {}", found.name),
+                    description: format!("Taken with instance {}", source_instance.name),
                     config: Default::default(),
                 },
-                created_at: *at,
+                created_at: *created_at,
                 expires_at: *expires_at,
                 stage: Stage::Pending,
                 size: 0,
@@ -144,16 +148,16 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
             VolumeCommand::AddSnapshot(Box::new(snapshot)).apply(state)
         })?;
     }
-    let mut spec = found.spec.clone();
+    let mut spec = source_instance.spec.clone();
     if has_memory {
-        crate::quota::record_memory_size(state, &found, &mut spec.config);
+        crate::quota::record_memory_size(state, &source_instance, &mut spec.config);
         spec.config.insert(VOLATILE_LAST_STATE_MEMORY.to_string(), id.to_string());
     }
     let snapshot = Snapshot {
         id: *id,
         volume: VolumeId::from(*instance),
         name: name.clone(),
-        created_at: *at,
+        created_at: *created_at,
         expires_at: *expires_at,
         spec,
         stage: Stage::Pending,
@@ -164,9 +168,9 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
 }
 
 fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: &SnapshotName) -> Outcome {
-    let found = find_snapshot_mut(state, instance, id)?;
-    if !found.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
+    let snapshot = find_snapshot_mut(state, instance, id)?;
+    if !snapshot.is_ready() {
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", snapshot.name)));
     }
     if state.instances.get(&instance).is_some_and(|i| i.pending.refresh.is_some()) {
         // If the refresh fails, the snapshots that it was going to replace need their names back.
