@@ -148,10 +148,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let names = BackupNames::new(&stored_backups);
             let chosen_backup = names.find_newest(&name, client.project())?;
             if chosen_backup.project != client.project() {
-                let from = &chosen_backup.project;
-                let to = client.project();
+                let from_project = &chosen_backup.project;
+                let to_project = client.project();
                 output::eprint_line(format!(
-                    "Warning: restoring a backup of project {from} into project {to}; --project selects another"
+                    "Warning: restoring a backup of project {from_project} into project {to_project}; --project selects another"
                 ));
             }
             let request = RestorePost {
@@ -166,8 +166,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 .wait_for(&client, &operation, "Restoring")
                 .await
                 .map_err(|error| explain_lost_contact(error, &operation.location))?;
-            let created = super::import::created_name(&operation).unwrap_or_else(|| old_name.to_owned());
-            context.report(format!("Created {created} from {}", names.label(chosen_backup)))
+            let created_name = super::import::created_name(&operation).unwrap_or_else(|| old_name.to_owned());
+            context.report(format!("Created {created_name} from {}", names.label(chosen_backup)))
         }
         Command::Verify { backup_target, name, storage, target } => {
             let client = context.client()?.with_target(target.as_deref());
@@ -177,8 +177,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 request.backup = BackupNames::new(&stored_backups).find_newest(&name, client.project())?.id.clone();
             }
             let operation = client.verify_stored_backup(&backup_target, &request).await?;
-            let finished = context.wait_for(&client, &operation, "Verifying").await?;
-            let id = finished.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
+            let final_operation = context.wait_for(&client, &operation, "Verifying").await?;
+            let id = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
             let stored_backups = client.stored_backups(&backup_target).await.unwrap_or_default();
             let Some(verified_backup) = stored_backups.iter().find(|backup| Some(backup.id.as_str()) == id) else {
                 return context.report("The backup can be restored");
@@ -206,11 +206,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 
 /// Explains the error of a restore whose `member` has stopped answering.
 fn explain_lost_contact(error: anyhow::Error, member: &str) -> anyhow::Error {
-    let is_lost = matches!(
+    let is_contact_lost = matches!(
         error.downcast_ref::<Error>(),
         Some(Error::Forgotten | Error::Connect { .. } | Error::Transport { .. } | Error::Api { code: 503, .. })
     );
-    if !is_lost {
+    if !is_contact_lost {
         return error;
     }
     anyhow!(
@@ -222,9 +222,10 @@ fn explain_lost_contact(error: anyhow::Error, member: &str) -> anyhow::Error {
 /// Returns the id and the name of a backup, or of one of the volumes in it.
 fn select_backup<'a>(backup: &'a StoredBackup, volume: Option<&str>) -> Result<(&'a String, &'a String)> {
     let Some(volume_name) = volume else { return Ok((&backup.id, &backup.name)) };
-    let found = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == volume_name);
-    let found = found.with_context(|| format!("the backup has no volume {volume_name}: see `basalt backup list`"))?;
-    Ok((&found.id, &found.name))
+    let stored_volume = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == volume_name);
+    let stored_volume =
+        stored_volume.with_context(|| format!("the backup has no volume {volume_name}: see `basalt backup list`"))?;
+    Ok((&stored_volume.id, &stored_volume.name))
 }
 
 fn volume_names(backup: &StoredBackup) -> String {
@@ -233,8 +234,8 @@ fn volume_names(backup: &StoredBackup) -> String {
 }
 
 /// Formats the time elapsed since an RFC 3339 timestamp.
-fn age_text(at: &str, now: OffsetDateTime) -> String {
-    match OffsetDateTime::parse(at, &Rfc3339).map(|at| (now - at).whole_minutes().max(0)) {
+fn age_text(timestamp: &str, now: OffsetDateTime) -> String {
+    match OffsetDateTime::parse(timestamp, &Rfc3339).map(|time| (now - time).whole_minutes().max(0)) {
         Ok(minutes @ ..120) => format!("{minutes}m ago"),
         Ok(minutes @ 120..2880) => format!("{}h ago", minutes / 60),
         Ok(minutes) => format!("{}d ago", minutes / 1440),
@@ -246,12 +247,12 @@ fn age_text(at: &str, now: OffsetDateTime) -> String {
 fn create_key(file: &Path) -> Result<()> {
     let mut key = [0u8; KEY_SIZE];
     File::open("/dev/urandom")?.read_exact(&mut key)?;
-    let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex_digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     if let Some(directory) = file.parent() {
         std::fs::create_dir_all(directory)?;
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(file)?;
-    writeln!(file, "{digits}")?;
+    writeln!(file, "{hex_digits}")?;
     Ok(file.sync_all()?)
 }
 
@@ -264,9 +265,9 @@ fn parse_backup_source(name: &str) -> RunPost {
 }
 
 async fn list(client: &Client, target: &str, name: Option<String>, output: Output) -> Result<()> {
-    let stored = client.stored_backups(target).await?;
-    let names = BackupNames::new(&stored);
-    let mut stored_backups = stored.clone();
+    let all_backups = client.stored_backups(target).await?;
+    let names = BackupNames::new(&all_backups);
+    let mut stored_backups = all_backups.clone();
     stored_backups.retain(|backup| name.as_ref().is_none_or(|name| names::is_backup_of(backup, name)));
     output.print_list(&stored_backups, || {
         // Scripts read CSV by position, so it keeps its six columns and their values.
@@ -274,30 +275,32 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
         let headings =
             ["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT", "VOLUMES", "LAST GOOD", "VERIFIED"];
         let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
-        // The list is oldest first, so the last entry of each series remains.
-        let newest: BTreeMap<_, _> = stored_backups.iter().map(|backup| (&backup.series, &backup.id)).collect();
-        let last_good = stored_backups.iter().filter(|backup| !backup.damaged);
-        let last_good: BTreeMap<_, _> = last_good.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
+        // A series is the backups of one instance or volume. The list is oldest first, so the maps keep the newest of
+        // each series.
+        let newest_ids: BTreeMap<_, _> = stored_backups.iter().map(|backup| (&backup.series, &backup.id)).collect();
+        let undamaged_backups = stored_backups.iter().filter(|backup| !backup.damaged);
+        let last_good_times: BTreeMap<_, _> =
+            undamaged_backups.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
         for backup in &stored_backups {
             let content = if backup.incremental { "CHANGES" } else { "WHOLE" };
             let content = String::from(if backup.damaged && !is_csv { "DAMAGED" } else { content });
-            let is_newest = newest.get(&backup.series) == Some(&&backup.id);
-            let [last_good, verified] =
-                [last_good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
-                    .map(|at| if is_newest { age_text(at, OffsetDateTime::now_utc()) } else { String::new() });
-            let at = output::format_date_time(&backup.created_at);
+            let is_newest = newest_ids.get(&backup.series) == Some(&&backup.id);
+            let [last_good_age, verification_age] =
+                [last_good_times.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
+                    .map(|time| if is_newest { age_text(time, OffsetDateTime::now_utc()) } else { String::new() });
+            let created_at = output::format_date_time(&backup.created_at);
             let size = output::format_bytes(backup.size);
             let kind = backup.kind.to_uppercase();
             table.add_row([
                 &names.label(backup),
                 &backup.project,
                 &kind,
-                &at,
+                &created_at,
                 &size,
                 &content,
                 &volume_names(backup),
-                &last_good,
-                &verified,
+                &last_good_age,
+                &verification_age,
             ]);
         }
         table

@@ -68,7 +68,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::SavedPlanArgs,
+        saved_plan: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -79,7 +79,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::SavedPlanArgs,
+        saved_plan: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -90,14 +90,14 @@ pub(crate) enum Command {
     Fence(fence::Fence),
     /// Move running instances off members whose memory or CPU is loaded much more than on other members
     ///
-    /// Containers restart at the end of their move. Instances that were placed on a member by name stay where they are, and so
-    /// do those that would have to be stopped.
+    /// Containers restart at the end of their move. Instances that were placed on a member by name are not moved, nor
+    /// are those that would have to be stopped.
     Rebalance {
         /// Only list the planned moves
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::SavedPlanArgs,
+        saved_plan: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -180,7 +180,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Fence(command) => return fence::run(context, command).await,
         Command::UpgradeCheck { output } => return Box::pin(upgrade_check::run(context, output)).await,
         Command::List { output } => return list(context, output).await,
-        Command::Rebalance { plan, saved, output } => return rebalance(context, plan, &saved, output).await,
+        Command::Rebalance { plan, saved_plan, output } => return rebalance(context, plan, &saved_plan, output).await,
         Command::ListTokens { output } => {
             return token::list(&context.client()?, token::TokenKind::Member, output).await;
         }
@@ -234,12 +234,12 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
             client.remove_member(&name, force).await?;
             context.report(format!("Removed {name}"))
         }
-        Command::Evacuate { name, action, plan, saved, output } => {
+        Command::Evacuate { name, action, plan, saved_plan, output } => {
             let mode = action.unwrap_or_default();
             if plan {
                 return plan::list(client.plan_evacuation(&name, &mode).await?, output);
             }
-            let operation = client.start_member_action(&name, "evacuate", &mode, saved.read().await?).await?;
+            let operation = client.start_member_action(&name, "evacuate", &mode, saved_plan.read().await?).await?;
             evacuation::wait_and_report(
                 context,
                 &operation,
@@ -250,8 +250,8 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Restore { name, plan: true, output, .. } => plan::list(client.plan_restore(&name).await?, output),
-        Command::Restore { name, saved, output, .. } => {
-            let operation = client.start_member_action(&name, "restore", "", saved.read().await?).await?;
+        Command::Restore { name, saved_plan, output, .. } => {
+            let operation = client.start_member_action(&name, "restore", "", saved_plan.read().await?).await?;
             evacuation::wait_and_report(
                 context,
                 &operation,
@@ -263,14 +263,17 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
         }
         Command::Rename { name, new_name } => Ok(client.rename_member(&name, &new_name).await?),
         Command::Edit { name } => {
-            let current = client.member(&name).await?;
-            let request =
-                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
-            Ok(client.replace_member(&name, &request, current.etag.as_deref()).await?)
+            let tagged_member = client.member(&name).await?;
+            let request = crate::edit::edit(
+                &writable_fields(tagged_member.value.clone()),
+                &tagged_member.value,
+                context.editor.as_deref(),
+            )?;
+            Ok(client.replace_member(&name, &request, tagged_member.etag.as_deref()).await?)
         }
         Command::Get { name, key } => {
-            let current = client.member(&name).await?.value;
-            key.print(&current, &current.config)
+            let member = client.member(&name).await?.value;
+            key.print(&member, &member.config)
         }
         Command::Set { name, pairs } => {
             let Some(keys) = pairs.keys_or_set_properties(&client, member_path(&name)).await? else { return Ok(()) };
@@ -299,8 +302,8 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
 
 async fn rotate_ca(context: &Context) -> Result<()> {
     let client = context.client()?;
-    let started = client.start_operation(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
-    context.wait_for(&client, &started, "Replacing the CA").await?;
+    let operation = client.start_operation(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
+    context.wait_for(&client, &operation, "Replacing the CA").await?;
     context.report(
         "Replaced the CA and the keys of all members; save the state again. If a state backup has leaked, also run \
          `basalt cluster update-certificate`",
@@ -329,24 +332,37 @@ async fn list(context: &Context, output: Output) -> Result<()> {
     output.print_list(&members, || {
         let headings = ["NAME", "URL", "ROLES", "ARCHITECTURE", "FAILURE DOMAIN", "DESCRIPTION", "STATE", "MESSAGE"];
         let mut table = Table::new(headings);
-        for m in &members {
-            let roles = m.roles.join("\n");
-            let status = m.status.to_uppercase();
-            let row = [&m.server_name, &m.url, &roles, &m.architecture, &m.failure_domain, &m.description, &status];
-            table.add_row(row.into_iter().chain([&m.message]));
+        for member in &members {
+            let roles = member.roles.join("\n");
+            let status = member.status.to_uppercase();
+            let row = [
+                &member.server_name,
+                &member.url,
+                &roles,
+                &member.architecture,
+                &member.failure_domain,
+                &member.description,
+                &status,
+            ];
+            table.add_row(row.into_iter().chain([&member.message]));
         }
         table
     })
 }
 
-async fn rebalance(context: &Context, is_plan_only: bool, saved: &plan::SavedPlanArgs, output: Output) -> Result<()> {
+async fn rebalance(
+    context: &Context,
+    is_plan_only: bool,
+    saved_plan: &plan::SavedPlanArgs,
+    output: Output,
+) -> Result<()> {
     let client = context.client()?;
     if is_plan_only {
         return plan::list(client.plan_rebalance().await?, output);
     }
-    let operation = client.rebalance(saved.read().await?).await?;
-    let ended = context.wait_for(&client, &operation, "Rebalancing").await?;
-    match ended.metadata.as_ref().and_then(|metadata| metadata.get("moved")?.as_u64()) {
+    let operation = client.rebalance(saved_plan.read().await?).await?;
+    let final_operation = context.wait_for(&client, &operation, "Rebalancing").await?;
+    match final_operation.metadata.as_ref().and_then(|metadata| metadata.get("moved")?.as_u64()) {
         Some(1..) => context.report("Moved instances: see `basalt list`"),
         Some(0) | None => context.report("There is nothing to move"),
     }
@@ -356,8 +372,8 @@ async fn run_role_command(context: &Context, command: RoleCommand) -> Result<()>
     match command {
         RoleCommand::Add { member, roles } => {
             modify_member(context, &member, |member| {
-                let new: Vec<String> = roles.into_iter().filter(|role| !member.roles.contains(role)).collect();
-                member.roles.extend(new);
+                let added_roles: Vec<String> = roles.into_iter().filter(|role| !member.roles.contains(role)).collect();
+                member.roles.extend(added_roles);
             })
             .await
         }
@@ -375,10 +391,10 @@ fn member_path(member: &str) -> Path {
 async fn modify_member<T>(context: &Context, name: &str, change: impl Clone + FnOnce(&mut Member) -> T) -> Result<T> {
     let client = context.client()?;
     retry_on_conflict(async || {
-        let current = client.member(name).await?;
-        let mut member = current.value;
+        let tagged_member = client.member(name).await?;
+        let mut member = tagged_member.value;
         let result = change.clone()(&mut member);
-        client.replace_member(name, &writable_fields(member), current.etag.as_deref()).await?;
+        client.replace_member(name, &writable_fields(member), tagged_member.etag.as_deref()).await?;
         Ok(result)
     })
     .await

@@ -1,4 +1,4 @@
-//! `basalt completion`: scripts that make shells ask this program for candidates.
+//! `basalt completion`: prints the script that makes a shell ask this program for completion candidates.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -66,10 +66,10 @@ impl<S: EnvCompleter> EnvCompleter for CustomScript<S> {
         _name: &str,
         _command: &str,
         program: &str,
-        out: &mut dyn Write,
+        writer: &mut dyn Write,
     ) -> io::Result<()> {
         let program = format!("'{}'", program.replace('\'', r"'\''"));
-        out.write_all(self.script.replace("VARIABLE", variable).replace("PROGRAM", &program).as_bytes())
+        writer.write_all(self.script.replace("VARIABLE", variable).replace("PROGRAM", &program).as_bytes())
     }
 
     fn write_complete(
@@ -77,8 +77,8 @@ impl<S: EnvCompleter> EnvCompleter for CustomScript<S> {
         command: &mut Command,
         words: Vec<OsString>,
         directory: Option<&Path>,
-        out: &mut dyn Write,
+        writer: &mut dyn Write,
     ) -> io::Result<()> {
-        self.shell.write_complete(command, words, directory, out)
+        self.shell.write_complete(command, words, directory, writer)
     }
 }

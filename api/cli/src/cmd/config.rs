@@ -82,21 +82,22 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberArgs {
-    /// Member whose own server keys, such as core.web_address, are meant [default: the one that answers]
+    /// Member whose member-specific server keys, such as core.web_address, are used [default: the member handling the
+    /// request]
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
 }
 
 /// Returns the `--target` member of a command. Fails if the command also names an instance.
 fn target(command: &Command) -> Result<Option<&str>> {
-    let (member, names_instance) = match command {
+    let (member, has_instance) = match command {
         Command::Get { words, member, .. } | Command::Unset { words, member, .. } => (member, words.len() == 2),
         // Server keys contain a dot, and instance names do not.
         Command::Set { words, member, .. } => (member, words.first().is_some_and(|word| !word.contains(['.', '=']))),
         Command::Show { instance, member, .. } | Command::Edit { instance, member } => (member, instance.is_some()),
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => return Ok(None),
     };
-    if names_instance && member.target.is_some() {
+    if has_instance && member.target.is_some() {
         bail!("--target is only for keys of the server: omit it, or move the instance with `basalt move`");
     }
     Ok(member.target.as_deref())
@@ -114,8 +115,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::Get { words, property: true, .. } => {
             let (instance, names) = split_instance(&words)?;
-            let current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
-            names.iter().try_for_each(|name| property::print(&current, name))
+            let instance_record = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+            names.iter().try_for_each(|name| property::print(&instance_record, name))
         }
         Command::Set { words, property: true, .. } => {
             let (instance, pairs) = split_instance(&words)?;
@@ -123,14 +124,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Unset { words, property: true, .. } => {
             let (instance, names) = split_instance(&words)?;
-            let empty = names.iter().map(|name| (name.clone(), String::new()));
-            property::set(&client, instance_path(instance), empty.collect()).await
+            let empty_values = names.iter().map(|name| (name.clone(), String::new()));
+            property::set(&client, instance_path(instance), empty_values.collect()).await
         }
         Command::Get { words, expanded, property: false, .. } => {
             let config = match &words[..] {
                 [instance, _] => {
-                    let current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
-                    if expanded { current.expanded_config } else { current.config }
+                    let instance_record =
+                        client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+                    if expanded { instance_record.expanded_config } else { instance_record.config }
                 }
                 _ => client.server().await?.value.config,
             };
@@ -148,31 +150,34 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             if was_set { Ok(()) } else { bail!("{key} is not set") }
         }
         Command::Show { instance: Some(name), expanded, .. } => {
-            let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?.value;
+            let instance_record = client.instance(&name).await.map_err(state::name_if_not_found(&name))?.value;
             if expanded {
-                let shown = Put {
-                    config: Some(current.expanded_config.clone()),
-                    devices: Some(current.expanded_devices.clone()),
-                    ..writable_fields(current)
+                let expanded_fields = Put {
+                    config: Some(instance_record.expanded_config.clone()),
+                    devices: Some(instance_record.expanded_devices.clone()),
+                    ..writable_fields(instance_record)
                 };
-                return output::print(&output::to_yaml(&shown)?);
+                return output::print(&output::to_yaml(&expanded_fields)?);
             }
-            output::print(&output::to_yaml(&writable_fields(current))?)
+            output::print(&output::to_yaml(&writable_fields(instance_record))?)
         }
         Command::Show { instance: None, .. } => output::print(&output::to_yaml(&client.server().await?.value.config)?),
         Command::Edit { instance: Some(name), .. } => {
-            let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?;
-            let new_value: Put =
-                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
-            client.replace_instance(&name, &new_value, current.etag.as_deref()).await?;
-            report_deferred_keys(context, &client, &current.value, new_value.config.as_ref()).await;
+            let tagged_instance = client.instance(&name).await.map_err(state::name_if_not_found(&name))?;
+            let new_value: Put = crate::edit::edit(
+                &writable_fields(tagged_instance.value.clone()),
+                &tagged_instance.value,
+                context.editor.as_deref(),
+            )?;
+            client.replace_instance(&name, &new_value, tagged_instance.etag.as_deref()).await?;
+            report_deferred_keys(context, &client, &tagged_instance.value, new_value.config.as_ref()).await;
             Ok(())
         }
         Command::Edit { instance: None, .. } => {
-            let current = client.server().await?;
-            let keys = &current.value.config;
+            let tagged_server = client.server().await?;
+            let keys = &tagged_server.value.config;
             let new_value: Map = crate::edit::edit(keys, keys, context.editor.as_deref())?;
-            replace_server(context, &client, new_value, current.etag.as_deref()).await
+            replace_server(context, &client, new_value, tagged_server.etag.as_deref()).await
         }
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => {
             unreachable!("handled above")
@@ -180,7 +185,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// Splits `INSTANCE NAME...`, since only instances have properties.
+/// Splits the arguments of `--property` into the instance and the rest. The instance is required: the server has no
+/// properties.
 fn split_instance(words: &[String]) -> Result<(&str, &[String])> {
     match words {
         [instance, rest @ ..] if !rest.is_empty() => Ok((instance.as_str(), rest)),
@@ -201,45 +207,51 @@ async fn modify_config<T>(
 ) -> Result<T> {
     let Some(name) = instance else {
         return retry_on_conflict(async || {
-            let mut current = client.server().await?;
-            let result = change.clone()(&mut current.value.config);
-            replace_server(context, client, current.value.config, current.etag.as_deref()).await?;
+            let mut tagged_server = client.server().await?;
+            let result = change.clone()(&mut tagged_server.value.config);
+            replace_server(context, client, tagged_server.value.config, tagged_server.etag.as_deref()).await?;
             Ok(result)
         })
         .await;
     };
-    let (before, new_value, result) = retry_on_conflict(async || {
-        let Tagged { value: before, etag } = client.instance(name).await.map_err(state::name_if_not_found(name))?;
-        let mut after = before.clone();
-        let result = change.clone()(&mut after.config);
-        let new_value = writable_fields(after);
+    let (old_instance, new_value, result) = retry_on_conflict(async || {
+        let Tagged { value: old_instance, etag } =
+            client.instance(name).await.map_err(state::name_if_not_found(name))?;
+        let mut new_instance = old_instance.clone();
+        let result = change.clone()(&mut new_instance.config);
+        let new_value = writable_fields(new_instance);
         client.replace_instance(name, &new_value, etag.as_deref()).await?;
-        Ok((before, new_value, result))
+        Ok((old_instance, new_value, result))
     })
     .await?;
-    report_deferred_keys(context, client, &before, new_value.config.as_ref()).await;
+    report_deferred_keys(context, client, &old_instance, new_value.config.as_ref()).await;
     Ok(result)
 }
 
 /// Prints the changed keys that take effect only at the next start of a running instance.
-async fn report_deferred_keys(context: &Context, client: &Client, before: &Instance, after: Option<&Map>) {
-    if context.is_quiet() || !state::is_active(before.status_code) {
+async fn report_deferred_keys(
+    context: &Context,
+    client: &Client,
+    old_instance: &Instance,
+    requested_config: Option<&Map>,
+) {
+    if context.is_quiet() || !state::is_active(old_instance.status_code) {
         return;
     }
-    let empty = Map::new();
-    let old = &before.config;
-    let new = after.unwrap_or(&empty);
-    let changed: BTreeSet<&String> =
-        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
+    let empty_config = Map::new();
+    let old_config = &old_instance.config;
+    let new_config = requested_config.unwrap_or(&empty_config);
+    let changed_keys: BTreeSet<&String> =
+        old_config.keys().chain(new_config.keys()).filter(|key| old_config.get(*key) != new_config.get(*key)).collect();
     // The change has succeeded, so a failure to read the key tables only omits the notes.
-    let Ok(tables) = reference::read(client).await else { return };
+    let Ok(key_tables) = reference::read(client).await else { return };
     // `boot.*` keys obviously apply to the next start, so they need no note.
     let is_deferred = |key: &&String| {
         !key.starts_with("boot.")
-            && reference::find(&tables, INSTANCE_KEYS, key).is_some_and(|entry| entry.liveupdate == "no")
+            && reference::find(&key_tables, INSTANCE_KEYS, key).is_some_and(|entry| entry.liveupdate == "no")
     };
-    for key in changed.into_iter().filter(is_deferred) {
-        output::eprint_line(format!("{key} takes effect at the next start of {}", before.name));
+    for key in changed_keys.into_iter().filter(is_deferred) {
+        output::eprint_line(format!("{key} takes effect at the next start of {}", old_instance.name));
     }
 }
 

@@ -1,4 +1,4 @@
-//! `basalt backup file`: single files of a backup.
+//! `basalt backup file`: lists and downloads single files of a backup.
 
 use anyhow::Result;
 use basalt_client::{Client, Tree};
@@ -42,24 +42,25 @@ pub(crate) struct BackupArgs {
 }
 
 impl BackupArgs {
+    /// Resolves the name to a backup, and returns that backup's file tree.
     async fn find_tree(self, client: &Client) -> Result<Tree> {
-        let all = client.stored_backups(&self.backup_target).await?;
-        let id = BackupNames::new(&all).find_newest(&self.name, client.project())?.id.clone();
+        let stored_backups = client.stored_backups(&self.backup_target).await?;
+        let id = BackupNames::new(&stored_backups).find_newest(&self.name, client.project())?.id.clone();
         Ok(Tree::Backup { target: self.backup_target, id })
     }
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let file_in = |tree, path: &str| RemotePath { tree, path: format!("/{}", path.trim_start_matches('/')) };
+    let make_remote_path = |tree, path: &str| RemotePath { tree, path: format!("/{}", path.trim_start_matches('/')) };
     match command {
         Command::List { backup, directory } => {
-            file::list(&client, file_in(backup.find_tree(&client).await?, &directory)).await
+            file::list(&client, make_remote_path(backup.find_tree(&client).await?, &directory)).await
         }
         Command::Pull { backup, mut paths, directories, dereference } => {
             let tree = backup.find_tree(&client).await?;
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| file_in(tree.clone(), path)).collect();
+            let sources = paths.iter().map(|path| make_remote_path(tree.clone(), path)).collect();
             Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await
         }
     }

@@ -1,4 +1,4 @@
-//! How users name the backups in a target.
+//! Resolves and formats the names by which users refer to the backups in a target.
 //!
 //! ```text
 //!  web, default/data                  the newest backup of an instance, or of a volume
@@ -14,7 +14,8 @@ use time::macros::format_description;
 
 /// Type of the backups of storage volumes.
 const VOLUME_TYPE: &str = "custom";
-/// Number of trailing characters that abbreviate a series ID. The leading characters are a timestamp.
+/// Number of trailing characters that abbreviate the ID of a series, the backups of one instance or volume. The leading
+/// characters are a timestamp.
 const SERIES_SUFFIX_LENGTH: usize = 8;
 
 /// The backups of a target, oldest first.
@@ -25,40 +26,41 @@ pub(super) struct BackupNames<'a> {
 }
 
 impl<'a> BackupNames<'a> {
-    pub(super) fn new(all: &'a [StoredBackup]) -> Self {
+    pub(super) fn new(backups: &'a [StoredBackup]) -> Self {
         let mut qualified_names = BTreeMap::<_, BTreeSet<String>>::new();
-        for backup in all {
+        for backup in backups {
             qualified_names
                 .entry((backup.project.as_str(), source_name(backup)))
                 .or_default()
                 .insert(qualified_name(backup));
         }
-        BackupNames { backups: all, qualified_names }
+        BackupNames { backups, qualified_names }
     }
 
     /// Returns the name of a backup, with the member only where that is needed.
     pub(super) fn label(&self, backup: &'a StoredBackup) -> String {
         let qualified_names = self.qualified_names.get(&(backup.project.as_str(), source_name(backup)));
-        let is_shared = qualified_names.is_some_and(|qualified_names| qualified_names.len() > 1);
+        let is_ambiguous = qualified_names.is_some_and(|qualified_names| qualified_names.len() > 1);
         format!(
             "{}/{}",
-            if is_shared { qualified_name(backup) } else { source_name(backup) },
+            if is_ambiguous { qualified_name(backup) } else { source_name(backup) },
             compact_timestamp(backup)
         )
     }
 
     /// Returns the backup with this name, or else the newest backup of the instance or volume with this name.
     pub(super) fn find_newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        let mut matching =
+        let mut matching_backups =
             self.backups.iter().filter(|backup| is_backup_of(backup, name) || has_backup_name(backup, name)).peekable();
-        let contains_volume =
-            |backup: &&StoredBackup| backup.volumes.iter().any(|one| format!("{}/{}", one.pool, one.name) == name);
-        if matching.peek().is_none()
+        let contains_volume = |backup: &&StoredBackup| {
+            backup.volumes.iter().any(|volume| format!("{}/{}", volume.pool, volume.name) == name)
+        };
+        if matching_backups.peek().is_none()
             && let Some(StoredBackup { name: instance, .. }) = self.backups.iter().rfind(contains_volume)
         {
             bail!("{name} is in the backups of instance {instance}: restore it with `{instance} --volume {name}`");
         }
-        choose_newest(matching, name, project)
+        choose_newest(matching_backups, name, project)
     }
 
     /// Returns the backup with this name.
@@ -94,8 +96,8 @@ fn source_name(backup: &StoredBackup) -> String {
     }
 }
 
-/// Returns the source name, for a volume with `@MEMBER`, or with `@SERIES` if the member is unknown. This name
-/// identifies one object at a time within a project, so several series that share it are consecutive.
+/// Returns the source name. For a volume, appends `@MEMBER`, or `@SERIES` if the member is unknown. Within a project,
+/// only one object at a time has this name, so series that share it do not overlap in time.
 fn qualified_name(backup: &StoredBackup) -> String {
     let series = backup.series.get(backup.series.len().saturating_sub(SERIES_SUFFIX_LENGTH)..).unwrap_or_default();
     match (backup.kind.as_str(), backup.location.as_str()) {
@@ -109,27 +111,29 @@ fn compact_timestamp(backup: &StoredBackup) -> String {
     crate::output::format_time(&backup.created_at, format_description!("[year][month][day]-[hour][minute][second]"))
 }
 
-/// Returns the newest of the backups with a name: in the current project, or else in the only one that has any. Scheduled
-/// backups of several projects or members have the same time.
+/// Returns the newest of the backups that match `name`, from the current project or else from the only project that has
+/// any. Fails if they belong to several projects or volumes, whose scheduled backups would have the same time.
 fn choose_newest<'a>(
-    matching: impl Iterator<Item = &'a StoredBackup>,
+    matching_backups: impl Iterator<Item = &'a StoredBackup>,
     name: &str,
     project: &str,
 ) -> Result<&'a StoredBackup> {
-    let mut matching: Vec<&StoredBackup> = matching.collect();
-    if matching.iter().any(|backup| backup.project == project) {
-        matching.retain(|backup| backup.project == project);
+    let mut matching_backups: Vec<&StoredBackup> = matching_backups.collect();
+    if matching_backups.iter().any(|backup| backup.project == project) {
+        matching_backups.retain(|backup| backup.project == project);
     }
-    let Some(newest) = matching.last().copied() else { bail!("there is no backup {name}: see `basalt backup list`") };
-    if matching.iter().any(|backup| backup.project != newest.project) {
+    let Some(newest_backup) = matching_backups.last().copied() else {
+        bail!("there is no backup {name}: see `basalt backup list`")
+    };
+    if matching_backups.iter().any(|backup| backup.project != newest_backup.project) {
         bail!("several projects have backups of {name}: choose one with --project");
     }
-    let volumes: BTreeSet<String> = matching.iter().map(|backup| qualified_name(backup)).collect();
+    let volumes: BTreeSet<String> = matching_backups.iter().map(|backup| qualified_name(backup)).collect();
     if volumes.len() > 1 {
         let volumes = Vec::from_iter(volumes).join(", ");
         bail!("{name} matches several volumes: specify one of {volumes}, or a backup as shown by `basalt backup list`");
     }
-    Ok(newest)
+    Ok(newest_backup)
 }
 
 #[cfg(test)]

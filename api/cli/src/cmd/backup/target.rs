@@ -1,4 +1,4 @@
-//! `basalt backup target`.
+//! `basalt backup target`: manages the destinations of scheduled backups.
 
 use anyhow::Result;
 use basalt_client::{Client, Object};
@@ -63,8 +63,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             context.report(format!("Created backup target {name}"))
         }
         Command::Object(command) => {
-            let label = |id: &object::Name| format!("backup target {}", id.name);
-            command.run::<BackupTarget>(context, |id| BackupTarget::path(&id.name), label).await
+            let format_label = |id: &object::Name| format!("backup target {}", id.name);
+            command.run::<BackupTarget>(context, |id| BackupTarget::path(&id.name), format_label).await
         }
     }
 }
@@ -77,9 +77,9 @@ async fn list(client: &Client, output: Output) -> Result<()> {
         let headings = ["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT", "STATUS"];
         let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
         for target in &targets {
-            let failing = target.runs.iter().filter(|run| !run.error.is_empty()).count().to_string();
-            let verified = match &target.verified {
-                Some(verified) if verified.error.is_empty() => output::format_date_time(&verified.at),
+            let failure_count = target.runs.iter().filter(|run| !run.error.is_empty()).count().to_string();
+            let verification_text = match &target.verified {
+                Some(verification) if verification.error.is_empty() => output::format_date_time(&verification.at),
                 Some(_) => "FAILED".to_owned(),
                 None => String::new(),
             };
@@ -89,8 +89,8 @@ async fn list(client: &Client, output: Output) -> Result<()> {
                 driver,
                 location,
                 description,
-                &failing,
-                &verified,
+                &failure_count,
+                &verification_text,
                 &target.verdict.summary.to_uppercase(),
             ]);
         }

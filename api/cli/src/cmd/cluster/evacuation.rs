@@ -18,7 +18,7 @@ pub(super) async fn wait_and_report(
 ) -> Result<()> {
     let client = context.client()?;
     let (final_operation, outcome) = match context.wait_for(&client, operation, activity).await {
-        Ok(ended) => (Some(ended), context.report(success_message)),
+        Ok(finished_operation) => (Some(finished_operation), context.report(success_message)),
         Err(error) => (client.operation(&operation.id).await.ok(), Err(error)),
     };
     let results = final_operation
@@ -31,8 +31,15 @@ pub(super) async fn wait_and_report(
         output.print_list(&results, || {
             let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "RESULT", "WHY"]);
             for result in &results {
-                let why = result.obstacles.join("\n");
-                table.add_row([&result.instance, &result.project, &result.from, &result.to, result_text(result), &why]);
+                let obstacles = result.obstacles.join("\n");
+                table.add_row([
+                    &result.instance,
+                    &result.project,
+                    &result.from,
+                    &result.to,
+                    result_text(result),
+                    &obstacles,
+                ]);
             }
             table
         })?;

@@ -16,12 +16,12 @@ pub(crate) struct Fence {
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
-    saved: SavedPlanArgs,
+    saved_plan: SavedPlanArgs,
     #[command(flatten)]
     output: Output,
 }
 
-pub(super) async fn run(context: &Context, Fence { name, confirm, saved, output }: Fence) -> Result<()> {
+pub(super) async fn run(context: &Context, Fence { name, confirm, saved_plan, output }: Fence) -> Result<()> {
     let client = context.client()?;
     if !confirm {
         print_plans(client.plan_fence(&name).await?, output)?;
@@ -30,12 +30,12 @@ pub(super) async fn run(context: &Context, Fence { name, confirm, saved, output 
         ));
         return Ok(());
     }
-    let operation = client.start_member_action(&name, "fence", "", saved.read().await?).await?;
-    let ended = context.wait_for(&client, &operation, &format!("Fencing {name}")).await?;
+    let operation = client.start_member_action(&name, "fence", "", saved_plan.read().await?).await?;
+    let final_operation = context.wait_for(&client, &operation, &format!("Fencing {name}")).await?;
     if !context.is_quiet() {
         output::eprint_line(format!("Fenced {name}"));
     }
-    let instances = ended.metadata.and_then(|mut metadata| metadata.remove("instances"));
+    let instances = final_operation.metadata.and_then(|mut metadata| metadata.remove("instances"));
     let instances = instances.map(serde_json::from_value).transpose();
     print_plans(instances.context("cannot read the resulting state of its instances")?.unwrap_or_default(), output)
 }
@@ -45,8 +45,8 @@ fn print_plans(mut plans: Vec<Plan>, output: Output) -> Result<()> {
     output.print_list(&plans, || {
         let mut table = Table::new(["INSTANCE", "PROJECT", "TO", "GUEST", "WHY"]);
         for plan in &plans {
-            let why = plan.obstacles.join("\n");
-            table.add_row([&plan.instance, &plan.project, &plan.to, planned_action(plan), &why]);
+            let obstacles = plan.obstacles.join("\n");
+            table.add_row([&plan.instance, &plan.project, &plan.to, planned_action(plan), &obstacles]);
         }
         table
     })

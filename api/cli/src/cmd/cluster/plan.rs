@@ -1,4 +1,5 @@
-//! `--plan` of `basalt cluster evacuate`, `restore` and `rebalance`, and of `basalt move`.
+//! Prints and reads plans, the previews of what would happen to each instance: `--plan` and `--from-plan` of `basalt
+//! cluster evacuate`, `restore` and `rebalance`, and `--plan` of `basalt move`.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -37,9 +38,9 @@ pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
         for plan in &plans {
             let downtime = plan.downtime_ms.map(Duration::from_millis);
             let downtime = downtime.map(|time| format!("{:.1}s", time.as_secs_f64())).unwrap_or_default();
-            let partial = if plan.size_is_fallback { " (root disk only)" } else { "" };
-            let size = plan.size.map(|size| output::format_bytes(size) + partial).unwrap_or_default();
-            let why = plan.obstacles.join("\n");
+            let size_note = if plan.size_is_fallback { " (root disk only)" } else { "" };
+            let size = plan.size.map(|size| output::format_bytes(size) + size_note).unwrap_or_default();
+            let obstacles = plan.obstacles.join("\n");
             table.add_row([
                 &plan.instance,
                 &plan.project,
@@ -48,14 +49,15 @@ pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
                 planned_action(plan),
                 &downtime,
                 &size,
-                &why,
+                &obstacles,
             ]);
         }
         table
     })
 }
 
-/// Shows what would happen to one instance. Without a `format`, programs get the YAML of earlier releases.
+/// Shows what would happen to one instance. The default format is a table on a terminal, and otherwise YAML, which
+/// scripts expect.
 pub(crate) fn show(plan: Plan, format: Option<Format>) -> Result<()> {
     let format = format.unwrap_or(if io::stdout().is_terminal() { Format::Table } else { Format::Yaml });
     if format == Format::Yaml {

@@ -43,7 +43,7 @@ struct Inventory {
     certificates: Vec<Certificate>,
     groups: Vec<Group>,
     api_tokens: Vec<Identity>,
-    /// The names in trust tokens that do not expire.
+    /// The client names of the trust tokens that never expire.
     tokens_without_expiry: Vec<String>,
 }
 
@@ -91,7 +91,7 @@ impl Inventory {
             api_tokens: read_collection(client, "auth/identities/bearer").await?,
             tokens_without_expiry: token::names_without_expiry(client).await?,
         };
-        // A tenant would get an incomplete list without an error.
+        // A tenant would get an incomplete list without an error, so require access to the default project.
         ensure!(inventory.projects.iter().any(|project| project.name == "default"), "the project default is hidden");
         Ok(inventory)
     }
@@ -100,7 +100,7 @@ impl Inventory {
         let mut changes = Vec::new();
         self.check_certificates(&mut changes);
         for token in &self.api_tokens {
-            if token.maker.as_ref().is_some_and(|maker| maker.starts_with("oidc/")) {
+            if token.maker.as_ref().is_some_and(|creator| creator.starts_with("oidc/")) {
                 changes.push(UpgradeEffect {
                     object: format!("API token {}", token.name),
                     change: "it and the tokens made with it work only while its OpenID Connect user is logged in",
@@ -138,9 +138,10 @@ impl Inventory {
     }
 
     fn check_certificates(&self, changes: &mut Vec<UpgradeEffect>) {
-        let api = self.server.environment.as_ref().map_or("", |environment| environment.certificate.as_str());
+        let api_certificate =
+            self.server.environment.as_ref().map_or("", |environment| environment.certificate.as_str());
         let certificates = [
-            ("API certificate", api),
+            ("API certificate", api_certificate),
             ("network.ovn.client_cert", config_value(&self.server.config, "network.ovn.client_cert")),
             ("network.ovn.ca_cert", config_value(&self.server.config, "network.ovn.ca_cert")),
         ];
@@ -158,18 +159,18 @@ impl Inventory {
     fn check_restricted_project(&self, project: &Project, changes: &mut Vec<UpgradeEffect>) {
         let name = &project.name;
         let config = &project.config;
-        let mut add =
+        let mut add_change =
             |change, remedy| changes.push(UpgradeEffect { object: format!("project {name}"), change, remedy });
-        add(
+        add_change(
             "its guests reach only the internet and each other: no hosts, private subnets or other projects",
             format!("after the upgrade: basalt project set {name} restricted.networks.reachable=SUBNET,PROJECT"),
         );
-        add(
+        add_change(
             "its guests can use only the MAC and IP addresses that were assigned to them",
             "set ipv4.address and ipv6.address on interfaces that are configured by hand".to_owned(),
         );
         if !is_enabled(config, "features.networks") && config_value(config, "restricted.networks.access").is_empty() {
-            add(
+            add_change(
                 "it can use only the default network and those that it uses now",
                 format!("basalt project set {name} restricted.networks.access=NETWORK,NETWORK"),
             );
@@ -177,16 +178,19 @@ impl Inventory {
         let has_quota = |pool: &Pool| {
             config.contains_key("limits.disk") || config.contains_key(&format!("limits.disk.pool.{}", pool.name))
         };
-        let is_unbounded = |(allowed, limit)| config_value(config, allowed) == "allow" && !config.contains_key(limit);
-        let counts = [("restricted.snapshots", "limits.snapshots"), ("restricted.backups", "limits.backups")];
-        if self.pools.iter().any(has_quota) && counts.into_iter().any(is_unbounded) {
-            add(
+        let is_unbounded = |(permission_key, limit_key)| {
+            config_value(config, permission_key) == "allow" && !config.contains_key(limit_key)
+        };
+        let permission_and_limit_keys =
+            [("restricted.snapshots", "limits.snapshots"), ("restricted.backups", "limits.backups")];
+        if self.pools.iter().any(has_quota) && permission_and_limit_keys.into_iter().any(is_unbounded) {
+            add_change(
                 "it gets a limit on its number of snapshots and backups: twice what it has, at least 100 and 10",
                 format!("basalt project set {name} limits.snapshots=NUMBER limits.backups=NUMBER"),
             );
         }
         if self.pools.iter().any(|pool| pool.driver == "dir" && has_quota(pool)) {
-            add(
+            add_change(
                 "it cannot create containers or filesystem volumes in a dir pool, which does not enforce its disk quota",
                 "add a ZFS or Btrfs pool, or unset the quota".to_owned(),
             );
@@ -201,9 +205,9 @@ impl Inventory {
             group.permissions.iter().any(|permission| permission.url == url && permission.entitlement != "viewer")
         });
         let certificates = certificates.map(|certificate| format!("client {}", certificate.name));
-        for holder in certificates.chain(groups.map(|group| format!("group {}", group.name))) {
+        for client_or_group in certificates.chain(groups.map(|group| format!("group {}", group.name))) {
             changes.push(UpgradeEffect {
-                object: format!("{holder} in project {}", project.name),
+                object: format!("{client_or_group} in project {}", project.name),
                 change: "it loses access to the hosts: privileged containers, raw keys, host paths and host devices",
                 remedy: "if it needs them, restrict the project and allow them with its restricted.* keys".to_owned(),
             });
@@ -219,9 +223,10 @@ impl Inventory {
         let config = &network.config;
         let has_subnet = !["", "none"].contains(&config_value(config, "ipv4.address"));
         let has_dhcp = has_subnet && (config_value(config, "ipv4.dhcp").is_empty() || is_enabled(config, "ipv4.dhcp"));
-        let leads_outside = config.keys().any(|key| key == "bridge.external_interfaces" || key.starts_with("tunnel."));
+        let has_external_ports =
+            config.keys().any(|key| key == "bridge.external_interfaces" || key.starts_with("tunnel."));
         let has_fixed_address = device.contains_key("ipv4.address") || device.contains_key("ipv6.address");
-        network.managed && network.kind == "bridge" && (!has_dhcp || leads_outside && has_fixed_address)
+        network.managed && network.kind == "bridge" && (!has_dhcp || has_external_ports && has_fixed_address)
     }
 
     /// Whether a device has a limit that its pool cannot enforce for a container.
@@ -234,10 +239,10 @@ impl Inventory {
         }
     }
 
-    fn check_instance(&self, full: &Full, changes: &mut Vec<UpgradeEffect>) {
-        let instance = &full.instance;
+    fn check_instance(&self, full_instance: &Full, changes: &mut Vec<UpgradeEffect>) {
+        let instance = &full_instance.instance;
         let object = format!("instance {} in project {}", instance.name, instance.project);
-        let mut add = |change, remedy: &str| {
+        let mut add_change = |change, remedy: &str| {
             changes.push(UpgradeEffect { object: object.clone(), change, remedy: remedy.to_owned() });
         };
         let project = self.projects.iter().find(|project| project.name == instance.project);
@@ -245,13 +250,16 @@ impl Inventory {
             is_enabled(&project.config, "restricted") && !project.config.contains_key("limits.processes")
         });
         let configured_limit = config_value(&instance.expanded_config, "limits.processes").parse().unwrap_or(0);
-        let processes = full.state.processes.max(configured_limit);
+        let processes = full_instance.state.processes.max(configured_limit);
         if gets_process_limit && instance.kind == "container" && processes > PROCESS_LIMIT {
-            add("it is limited to 10,000 processes", "set limits.processes on the project and on its containers");
+            add_change(
+                "it is limited to 10,000 processes",
+                "set limits.processes on the project and on its containers",
+            );
         }
         let devices = &instance.expanded_devices;
         if devices.values().any(|device| !config_value(device, "security.acls").is_empty()) {
-            add(
+            add_change(
                 "the ACLs of its interfaces apply to other instances on the bridge, to broadcasts and to VLAN tags",
                 "add rules that allow the traffic that it needs",
             );
@@ -262,7 +270,7 @@ impl Inventory {
                 && !is_enabled(device, "readonly")
         };
         if devices.values().any(is_writable_disk) {
-            add(
+            add_change(
                 "copies get their own volumes and no writable host path; exports include the volumes",
                 "use copy --share-disks or export --without-volumes for the former behavior",
             );
@@ -272,22 +280,23 @@ impl Inventory {
             self.pools.iter().any(|pool| pool.driver == "dir" && pool.name == config_value(device, "pool"))
         };
         if is_container && devices.values().any(is_in_directory_pool) {
-            add(
+            add_change(
                 "it is frozen briefly for each snapshot, backup, copy and standby transfer in its dir pool",
                 "if that matters, move it to a ZFS or Btrfs pool",
             );
         }
         if is_container && devices.values().any(|device| self.has_unenforced_limit(device)) {
-            add(
+            add_change(
                 "its pool does not enforce its size or I/O limit; it keeps working, but new containers with these are refused",
                 "unset the key, also in its profiles, or move it: ZFS and Btrfs limit sizes, Btrfs and dir limit I/O",
             );
         }
         let paths: Vec<&str> =
             devices.values().map(|device| config_value(device, "path").trim_end_matches('/')).collect();
-        let is_repeated = |path: &&str| !path.is_empty() && paths.iter().filter(|other| *other == path).count() > 1;
+        let is_repeated =
+            |path: &&str| !path.is_empty() && paths.iter().filter(|other_path| *other_path == path).count() > 1;
         if is_container && paths.iter().any(is_repeated) {
-            add(
+            add_change(
                 "two of its devices have one path; it keeps working, but new containers with both are refused",
                 "remove one, or give both the same name",
             );
@@ -296,14 +305,14 @@ impl Inventory {
             config_value(device, "type") == "disk" && config_value(device, "source").starts_with("/dev/")
         };
         if is_container && devices.values().any(is_device_disk) {
-            add(
+            add_change(
                 "it does not start if the source of a disk is a block device",
                 "use type=unix-block, or mount it on the host",
             );
         }
         let is_restricted = project.is_some_and(|project| is_enabled(&project.config, "restricted"));
         if is_restricted && devices.values().any(|device| self.needs_assigned_subnet(device)) {
-            add(
+            add_change(
                 "it loses its traffic unless its addresses are assigned to its project, because Basalt does not hand them out",
                 "before the upgrade: set restricted.networks.subnets on the project, and ipv4.address on the interface",
             );
@@ -319,13 +328,13 @@ impl Inventory {
             || !["", "0"].contains(&config_value(config, "limits.kernel.rtprio"))
             || has_memory_quota && config_value(config, "limits.memory.enforce") == "soft";
         if is_container && blocks_lowlevel && weakens_confinement {
-            add(
+            add_change(
                 "it does not start with its own system call list, real-time priority or a soft memory limit",
                 "unset those keys, or set restricted.containers.lowlevel=allow on the project",
             );
         }
         if is_container && (is_set("raw.apparmor") || instance.architecture == "i686") {
-            add(
+            add_change(
                 "it does not start on a host without AppArmor, because of raw.apparmor or its 32-bit architecture",
                 "check that `basalt doctor` finds AppArmor on all members",
             );
@@ -336,13 +345,13 @@ impl Inventory {
                 && is_enabled(device, "readonly")
         };
         if is_container && devices.values().any(is_read_only_directory) {
-            add(
+            add_change(
                 "file systems below its read-only host directories become read-only, and later ones do not appear",
                 "add those that it writes to, or that are mounted later, as disks of their own",
             );
         }
         if is_enabled(&instance.expanded_config, "replication.failover") {
-            add(
+            add_change(
                 "its failover needs three members that can vote, and a recent standby copy",
                 "fence a lost member to start an old copy: basalt cluster fence MEMBER",
             );
