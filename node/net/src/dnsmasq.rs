@@ -1,10 +1,11 @@
 //! DHCP, DNS and router advertisements for bridges: one dnsmasq process each.
 //!
-//! dnsmasq daemonizes itself and outlives the agent. A running process is adopted if it is in our namespaces, its
-//! argument list matches exactly, and its environment contains the interface index and addresses that it was started
-//! for. Any other process with the same pid file or bridge is stopped and replaced. Static leases and names are in files that
-//! dnsmasq rereads on SIGHUP. When a static lease is removed, its client is gone too, so the leased address is
-//! released. `hosts.loaded` is written after both steps, so that they are repeated after a crash in between.
+//! dnsmasq daemonizes itself and outlives the agent. A running process is adopted if it is in the agent's namespaces,
+//! its argument list matches exactly, and its environment contains the interface index and addresses that it was
+//! started for (its "tag"). Any other process with the same pid file or bridge is stopped and replaced. Static leases
+//! and names are in files that dnsmasq rereads on SIGHUP. When a static lease is removed, its client is gone too, so
+//! the leased address is released. `hosts.loaded` is written after the SIGHUP and the release, so that both are
+//! repeated after a crash in between.
 
 mod argv;
 mod hosts;
@@ -48,7 +49,8 @@ const PID_FILE: &str = "dnsmasq.pid";
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// `index` is the bridge's interface index: when the bridge is recreated, dnsmasq has to be restarted.
+/// Starts, reloads or restarts the bridge's dnsmasq to match `spec`. `index` is the bridge's interface index: when the
+/// bridge is recreated, dnsmasq has to be restarted.
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,
@@ -83,8 +85,8 @@ pub(crate) async fn ensure(
         return Ok(());
     }
     // If the pid file is lost or wrong, dnsmasq may still be running.
-    let running = find_daemons(state, bridge).await?;
-    if let [daemon] = running.as_slice()
+    let running_daemons = find_daemons(state, bridge).await?;
+    if let [daemon] = running_daemons.as_slice()
         && daemon.matches_invocation(&args, &tag)
         && reload(state, spec, daemon, &hosts).await?
     {
@@ -92,7 +94,7 @@ pub(crate) async fn ensure(
     }
     // Write before stopping the old process, so that it keeps serving if the disk is full.
     write_tags(state, spec)?;
-    if !running.is_empty() {
+    if !running_daemons.is_empty() {
         info!(%bridge, "restarting dnsmasq: its configuration changed");
         stop(state, bridge).await?;
     }
@@ -108,23 +110,24 @@ pub(crate) async fn ensure(
         state.write(LEASES_FILE, &remaining_leases)?;
     }
     state.remove_file(LOADED_HOSTS_FILE)?;
-    let run = |(args, tag): (Vec<String>, String)| {
+    let start_dnsmasq = |args: Vec<String>, tag: String| {
         runner.run(Invocation::new(argv::PROGRAM).args(args).env(argv::TAG_VARIABLE, tag))
     };
-    let mut done = Ok(());
-    if let Err(error) = run((args, tag)).await {
-        let failed = command_error(bridge, "start dnsmasq", error);
+    let mut result = Ok(());
+    if let Err(error) = start_dnsmasq(args, tag).await {
+        let start_error = command_error(bridge, "start dnsmasq", error);
         // The user's `raw.dnsmasq` lines may be the cause, so try without them.
-        let Some(lines) = state.read(lines::ACCEPTED_LINES)? else { return Err(failed) };
+        let Some(lines) = state.read(lines::ACCEPTED_LINES)? else { return Err(start_error) };
         state.remove_file(lines::ACCEPTED_LINES)?;
-        if run(build_arguments()?).await.is_err() {
+        let (args, tag) = build_arguments()?;
+        if start_dnsmasq(args, tag).await.is_err() {
             state.write(lines::ACCEPTED_LINES, &lines)?;
-            return Err(failed);
+            return Err(start_error);
         }
-        done = Err(lines::record_failing_lines(state, spec, &lines));
+        result = Err(lines::record_failing_lines(state, spec, &lines));
     }
     state.write(LOADED_HOSTS_FILE, &hosts.text())?;
-    done
+    result
 }
 
 /// Makes an adopted dnsmasq reload its static leases and names if they have changed, and release the leases of removed
@@ -141,22 +144,22 @@ async fn reload(state: &StateDirectory, spec: &BridgeSpec, daemon: &Daemon, host
         return Ok(false);
     }
     signal(&spec.name, daemon.pid, Signal::SIGHUP, "reload dnsmasq")?;
-    let gone = hosts.removed_clients(&old_text);
-    if !release::release(state, spec.ipv4.map(|net| net.addr()), &gone).await? {
+    let removed_clients = hosts.removed_clients(&old_text);
+    if !release::release(state, spec.ipv4.map(|net| net.addr()), &removed_clients).await? {
         return Ok(false);
     }
     state.write(LOADED_HOSTS_FILE, &new_text)?;
     Ok(true)
 }
 
-/// Releases the IPv4 leases in `ended` that exist. If dnsmasq keeps one, the next call tries again.
+/// Releases the IPv4 leases in `ended_leases` that exist. If dnsmasq keeps one, the next call tries again.
 pub(crate) async fn end_leases(
     state: &StateDirectory,
     spec: &BridgeSpec,
-    ended: &BTreeSet<(HwAddr, IpAddr)>,
+    ended_leases: &BTreeSet<(HwAddr, IpAddr)>,
 ) -> Result<(), Error> {
-    let held = read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address)));
-    let clients = held.filter(|lease| ended.contains(lease)).map(|(mac, _)| mac).collect();
+    let current_leases = read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address)));
+    let clients = current_leases.filter(|lease| ended_leases.contains(lease)).map(|(mac, _)| mac).collect();
     release::release(state, spec.ipv4.map(|net| net.addr()), &clients).await.map(drop)
 }
 
@@ -169,21 +172,21 @@ pub(crate) async fn ensure_names(
 ) -> Result<(), Error> {
     let Some(domain) = &spec.dns_domain else { return Ok(()) };
     // Otherwise, dnsmasq would answer a name without a domain from the leases, which differ between hosts.
-    let line = |(name, ip): &(DnsName, IpAddr)| {
+    let format_line = |(name, ip): &(DnsName, IpAddr)| {
         let alias = if name.as_str().contains('.') { "" } else { name.as_str() };
         format!("{ip} {name}.{domain} {alias}\n")
     };
-    let text: String = names.iter().map(line).collect();
+    let text: String = names.iter().map(format_line).collect();
     if state.read(LOADED_NAMES_FILE)?.as_deref() == Some(&text) {
         return Ok(());
     }
     state.remove_file(LOADED_NAMES_FILE)?;
     state.write(ALL_NAMES_FILE, &text)?;
-    let running = match process::from_pid_file(&state.path(PID_FILE)) {
+    let running_daemons = match process::from_pid_file(&state.path(PID_FILE)) {
         Some(daemon) => vec![daemon],
         None => find_daemons(state, &spec.name).await?,
     };
-    for daemon in running {
+    for daemon in running_daemons {
         signal(&spec.name, daemon.pid, Signal::SIGHUP, "reload dnsmasq")?;
     }
     state.write(LOADED_NAMES_FILE, &text)
@@ -192,15 +195,15 @@ pub(crate) async fn ensure_names(
 /// Stops every dnsmasq of this bridge, and waits until their sockets are closed.
 pub(crate) async fn stop(state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
     for stop_signal in [Signal::SIGTERM, Signal::SIGKILL] {
-        let running = find_daemons(state, bridge).await?;
-        for daemon in &running {
+        let running_daemons = find_daemons(state, bridge).await?;
+        for daemon in &running_daemons {
             signal(bridge, daemon.pid, stop_signal, "stop dnsmasq")?;
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
-        while running.iter().any(|daemon| process::is_alive(daemon.pid)) && Instant::now() < deadline {
+        while running_daemons.iter().any(|daemon| process::is_alive(daemon.pid)) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        // Searched again, because another process may have taken the pid by now.
+        // Searches again instead of trusting the pids, because another process may have reused one.
         if find_daemons(state, bridge).await?.is_empty() {
             return Ok(());
         }
@@ -220,43 +223,52 @@ fn write_tags(state: &StateDirectory, spec: &BridgeSpec) -> Result<(), Error> {
     if spec.span.is_some() { state.write(TAGS_FILE, &search::tags_file()) } else { Ok(()) }
 }
 
-/// `lines` names the file with the user's `raw.dnsmasq` lines.
-fn file_paths(state: &StateDirectory, lines: Option<&str>) -> Files {
-    let pid = state.path(PID_FILE);
+/// `user_lines_file` names the file with the user's `raw.dnsmasq` lines.
+fn file_paths(state: &StateDirectory, user_lines_file: Option<&str>) -> Files {
+    let pid_file = state.path(PID_FILE);
     let leases = state.path(LEASES_FILE);
     let hosts = state.path(HOSTS_FILE);
     let names = state.path(NAMES_FILE);
     let all_names = state.path(ALL_NAMES_FILE);
     let options = state.path(OPTIONS_FILE);
     let tags = state.path(TAGS_FILE);
-    Files { pid, leases, hosts, names, all_names, options, tags, user_lines: lines.map(|file| state.path(file)) }
+    Files {
+        pid: pid_file,
+        leases,
+        hosts,
+        names,
+        all_names,
+        options,
+        tags,
+        user_lines: user_lines_file.map(|file| state.path(file)),
+    }
 }
 
 async fn find_daemons(state: &StateDirectory, bridge: &IfName) -> Result<Vec<Daemon>, Error> {
     let pid_file = state.path(PID_FILE);
     let name = bridge.clone();
-    let failed = |source| Error::Daemon { bridge: bridge.clone(), step: "find dnsmasq", source };
-    let found = spawn_blocking("find dnsmasq", move || process::find(&pid_file, &name)).await;
-    found.map_err(|panicked| failed(io::Error::other(panicked)))?.map_err(failed)
+    let to_error = |source| Error::Daemon { bridge: bridge.clone(), step: "find dnsmasq", source };
+    let result = spawn_blocking("find dnsmasq", move || process::find(&pid_file, &name)).await;
+    result.map_err(|panic| to_error(io::Error::other(panic)))?.map_err(to_error)
 }
 
 fn signal(bridge: &IfName, pid: i32, signal: Signal, step: &'static str) -> Result<(), Error> {
     match kill(Pid::from_raw(pid), signal) {
-        // It has exited meanwhile.
+        // ESRCH: the process has already exited.
         Ok(()) | Err(nix::Error::ESRCH) => Ok(()),
         Err(errno) => Err(Error::Daemon { bridge: bridge.clone(), step, source: errno.into() }),
     }
 }
 
 /// Chooses the user that dnsmasq runs as: an unprivileged one, unless only root can reach the files.
-fn choose_user(hosts: &Path) -> String {
+fn choose_user(hosts_file: &Path) -> String {
     block_in_place(|| {
-        let reachable = hosts.ancestors().skip(1).all(|dir| {
+        let is_reachable = hosts_file.ancestors().skip(1).all(|dir| {
             // The last ancestor of a relative path is empty: the working directory.
             dir.as_os_str().is_empty() || dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 != 0)
         });
-        let known = |name: &&str| matches!(User::from_name(name), Ok(Some(_)));
-        let unprivileged = if reachable { ["dnsmasq", "nobody"].into_iter().find(known) } else { None };
-        unprivileged.unwrap_or("root").to_owned()
+        let user_exists = |name: &&str| matches!(User::from_name(name), Ok(Some(_)));
+        let unprivileged_user = if is_reachable { ["dnsmasq", "nobody"].into_iter().find(user_exists) } else { None };
+        unprivileged_user.unwrap_or("root").to_owned()
     })
 }

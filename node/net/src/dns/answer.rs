@@ -1,4 +1,4 @@
-//! Builds the reply to one request. Pure, except for the clock that signatures need.
+//! Builds the DNS server's reply to one request. Pure, except for the clock that TSIG signatures need.
 
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,14 +12,15 @@ use domain::tsig::{Key, ServerSequence};
 
 use super::zone_set::{ServedZone, ZoneSet};
 
-/// Size limit of a UDP reply, in bytes: without EDNS, and with it whatever size the client offers.
+/// The size limit of a UDP reply without EDNS.
 const MAX_PLAIN_UDP_BYTES: usize = 512;
+/// The size limit of a UDP reply with EDNS, even if the client offers more.
 const MAX_EDNS_UDP_BYTES: u16 = 1232;
-/// Bytes of each transfer message to fill. Compression pointers only reach the first 16 KiB (RFC 1035, 4.1.4), but the
-/// library writes pointers beyond that, which no client can read. Any single record fits.
+/// The maximum size of a transfer message, in bytes. Compression pointers only reach the first 16 KiB (RFC 1035,
+/// 4.1.4), but the library writes pointers beyond that, which no client can read. Any single record fits.
 const MAX_TRANSFER_MESSAGE: usize = 16_000;
 
-type Target = HashCompressor<Vec<u8>>;
+type MessageBuffer = HashCompressor<Vec<u8>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transport {
@@ -35,44 +36,45 @@ pub(super) enum Reply {
 }
 
 /// Replies to a request. If the DNS library panics on malformed input, the request is dropped.
-pub(super) fn reply_or_drop(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
-    catch_unwind(AssertUnwindSafe(|| build_reply(zones, request, from, transport))).unwrap_or_else(|_| {
-        tracing::error!(%from, length = request.len(), "dropped a DNS request that the parser panicked on");
+pub(super) fn reply_or_drop(zones: &ZoneSet, request: &[u8], client: IpAddr, transport: Transport) -> Reply {
+    catch_unwind(AssertUnwindSafe(|| build_reply(zones, request, client, transport))).unwrap_or_else(|_| {
+        tracing::error!(from = %client, length = request.len(), "dropped a DNS request that the parser panicked on");
         Reply::Drop
     })
 }
 
-pub(super) fn build_reply(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
+pub(super) fn build_reply(zones: &ZoneSet, request: &[u8], client: IpAddr, transport: Transport) -> Reply {
     let Ok(mut message) = Message::from_octets(request.to_vec()) else { return Reply::Drop };
     if message.header().qr() {
         return Reply::Drop;
     }
-    let signed = match ServerSequence::request(&zones.keys, &mut message, Time48::now()) {
-        Ok(signed) => signed,
+    let signer = match ServerSequence::request(&zones.keys, &mut message, Time48::now()) {
+        Ok(signer) => signer,
         Err(error) => {
-            let built = builder().and_then(|builder| match has_signature(&message) {
-                // The library removes the signature only if it is valid, so an invalid one is still there to answer.
+            let reply = builder().and_then(|builder| match has_signature(&message) {
+                // The library removes the signature only if it is valid, so the error reply can still refer to an
+                // invalid one.
                 true => error.build_message(&message, builder).ok(),
                 false => Some(builder.start_error(&message, Rcode::FORMERR).additional()),
             });
-            return built.map_or(Reply::Drop, |built| Reply::Message(built.finish().into_target()));
+            return reply.map_or(Reply::Drop, |reply| Reply::Message(reply.finish().into_target()));
         }
     };
-    let request = Request { message, signer: signed, transport };
+    let request = Request { message, signer, transport };
     if request.message.opt().is_some_and(|opt| opt.version() > 0) {
-        let built = request.start_reply(Rcode::NOERROR);
-        return request.finish(built, OptRcode::BADVERS);
+        let reply = request.start_reply(Rcode::NOERROR);
+        return request.finish(reply, OptRcode::BADVERS);
     }
-    match request.authorize(zones, from) {
+    match request.authorize(zones, client) {
         Ok((zone, Rtype::SOA)) => request.soa_reply(&zone),
         Ok((zone, Rtype::IXFR)) if transport == Transport::Udp => request.soa_reply(&zone),
         // IXFR is answered with a full transfer (RFC 1995, 4): zones are small, and no history is kept.
         Ok((zone, Rtype::AXFR | Rtype::IXFR)) if transport == Transport::Tcp => {
-            let edns = request.message.opt().is_some();
+            let has_edns = request.message.opt().is_some();
             Reply::Transfer(Box::new(Transfer {
                 zone,
                 next_record: 0,
-                has_edns: edns,
+                has_edns,
                 question: request.message,
                 signer: request.signer,
             }))
@@ -82,7 +84,8 @@ pub(super) fn build_reply(zones: &ZoneSet, request: &[u8], from: IpAddr, transpo
     }
 }
 
-/// Whether a message ends in a readable signature (RFC 8945, 5.2). The library panics when it answers any other.
+/// Whether a message ends in a readable signature (RFC 8945, 5.2). The library panics when it builds a signature error
+/// for any other message.
 fn has_signature(message: &Message<Vec<u8>>) -> bool {
     let Ok(mut section) = message.additional() else { return false };
     while let Some(Ok(record)) = section.next() {
@@ -95,7 +98,7 @@ fn has_signature(message: &Message<Vec<u8>>) -> bool {
     false
 }
 
-fn builder() -> Option<MessageBuilder<Target>> {
+fn builder() -> Option<MessageBuilder<MessageBuffer>> {
     MessageBuilder::from_target(HashCompressor::new(Vec::new())).ok()
 }
 
@@ -108,14 +111,14 @@ struct Request {
 
 impl Request {
     /// The requested zone, if the sender may have it, and the query type.
-    fn authorize(&self, zones: &ZoneSet, from: IpAddr) -> Result<(Arc<ServedZone>, Rtype), Rcode> {
+    fn authorize(&self, zones: &ZoneSet, client: IpAddr) -> Result<(Arc<ServedZone>, Rtype), Rcode> {
         if self.message.header().opcode() != Opcode::QUERY {
             return Err(Rcode::REFUSED);
         }
         let question = self.message.sole_question().map_err(|_| Rcode::FORMERR)?;
         let name = question.qname().to_string().to_ascii_lowercase();
-        let key = self.signer.as_ref().map(|signed| signed.key().name());
-        let zone = zones.zone(name.trim_end_matches('.')).filter(|zone| zone.allows(from, key));
+        let key = self.signer.as_ref().map(|signer| signer.key().name());
+        let zone = zones.zone(name.trim_end_matches('.')).filter(|zone| zone.allows(client, key));
         match (zone, question.qclass()) {
             (Some(zone), Class::IN) => Ok((zone.clone(), question.qtype())),
             (Some(_) | None, _) => Err(Rcode::REFUSED),
@@ -123,63 +126,64 @@ impl Request {
     }
 
     fn soa_reply(self, zone: &ServedZone) -> Reply {
-        let built = self.start_reply(Rcode::NOERROR).and_then(|mut answer| {
+        let reply = self.start_reply(Rcode::NOERROR).and_then(|mut answer| {
             answer.header_mut().set_aa(true);
             answer.push(&zone.soa).ok()?;
             Some(answer)
         });
-        self.finish(built, OptRcode::NOERROR)
+        self.finish(reply, OptRcode::NOERROR)
     }
 
     fn error_reply(self, rcode: Rcode) -> Reply {
-        let built = self.start_reply(rcode);
-        self.finish(built, rcode.into())
+        let reply = self.start_reply(rcode);
+        self.finish(reply, rcode.into())
     }
 
-    fn start_reply(&self, rcode: Rcode) -> Option<AnswerBuilder<Target>> {
+    fn start_reply(&self, rcode: Rcode) -> Option<AnswerBuilder<MessageBuffer>> {
         Some(builder()?.start_error(&self.message, rcode))
     }
 
     /// Signs the reply, and truncates it if it does not fit into a datagram. A request with an OPT record gets one back
-    /// (RFC 6891, 6.1.1); only that can hold the upper bits of `rcode`.
-    fn finish(self, answer: Option<AnswerBuilder<Target>>, rcode: OptRcode) -> Reply {
+    /// (RFC 6891, 6.1.1); only the OPT record can hold the upper bits of `rcode`.
+    fn finish(self, answer: Option<AnswerBuilder<MessageBuffer>>, rcode: OptRcode) -> Reply {
         let Some(answer) = answer else { return Reply::Drop };
-        let offered = self.message.opt().map(|opt| opt.udp_payload_size());
-        let edns = offered.map(|_| rcode);
-        let complete = sign_and_encode(answer.additional(), edns, self.signer.clone());
-        let limit = match (self.transport, offered) {
+        let offered_size = self.message.opt().map(|opt| opt.udp_payload_size());
+        let opt_rcode = offered_size.map(|_| rcode);
+        let full_reply = sign_and_encode(answer.additional(), opt_rcode, self.signer.clone());
+        let limit = match (self.transport, offered_size) {
             (Transport::Tcp, _) => usize::from(u16::MAX),
             (Transport::Udp, Some(size)) => usize::from(size.min(MAX_EDNS_UDP_BYTES)).max(MAX_PLAIN_UDP_BYTES),
             (Transport::Udp, None) => MAX_PLAIN_UDP_BYTES,
         };
-        match complete {
+        match full_reply {
             Ok(bytes) if bytes.len() <= limit => Reply::Message(bytes),
             Ok(_) => {
-                let Some(mut truncated) = self.start_reply(Rcode::NOERROR) else { return Reply::Drop };
-                truncated.header_mut().set_tc(true);
-                sign_and_encode(truncated.additional(), edns, self.signer).map_or(Reply::Drop, Reply::Message)
+                let Some(mut truncated_reply) = self.start_reply(Rcode::NOERROR) else { return Reply::Drop };
+                truncated_reply.header_mut().set_tc(true);
+                sign_and_encode(truncated_reply.additional(), opt_rcode, self.signer)
+                    .map_or(Reply::Drop, Reply::Message)
             }
             Err(_) => Reply::Drop,
         }
     }
 }
 
-/// Adds the OPT record, with this result, and then the signature, which must be the last record.
+/// Adds an OPT record if `opt_rcode` is given, and then the signature, which must be the last record.
 fn sign_and_encode(
-    mut message: AdditionalBuilder<Target>,
-    edns: Option<OptRcode>,
-    signed: Option<ServerSequence<Key>>,
+    mut message: AdditionalBuilder<MessageBuffer>,
+    opt_rcode: Option<OptRcode>,
+    signer: Option<ServerSequence<Key>>,
 ) -> Result<Vec<u8>, PushError> {
-    if let Some(rcode) = edns {
+    if let Some(rcode) = opt_rcode {
         add_opt(&mut message, rcode)?;
     }
-    if let Some(mut signed) = signed {
-        signed.answer(&mut message, Time48::now())?;
+    if let Some(mut signer) = signer {
+        signer.answer(&mut message, Time48::now())?;
     }
     Ok(message.finish().into_target())
 }
 
-fn add_opt(message: &mut AdditionalBuilder<Target>, rcode: OptRcode) -> Result<(), PushError> {
+fn add_opt(message: &mut AdditionalBuilder<MessageBuffer>, rcode: OptRcode) -> Result<(), PushError> {
     message.opt(|opt| {
         opt.set_udp_payload_size(MAX_EDNS_UDP_BYTES);
         opt.set_rcode(rcode);
@@ -212,24 +216,24 @@ impl Transfer {
         builder.set_push_limit(MAX_TRANSFER_MESSAGE);
         let mut answer = builder.start_answer(&self.question, Rcode::NOERROR)?;
         answer.header_mut().set_aa(true);
-        let before = self.next_record;
-        let last = self.zone.records.len() + 1;
-        while self.next_record <= last {
-            let is_soa = self.next_record == 0 || self.next_record == last;
+        let first_index = self.next_record;
+        let last_index = self.zone.records.len() + 1;
+        while self.next_record <= last_index {
+            let is_soa = self.next_record == 0 || self.next_record == last_index;
             let record = if is_soa { &self.zone.soa } else { &self.zone.records[self.next_record - 1] };
             match answer.push(record) {
                 Ok(()) => self.next_record += 1,
-                Err(_) if self.next_record > before => break,
+                Err(_) if self.next_record > first_index => break,
                 Err(error) => return Err(error),
             }
         }
         answer.clear_push_limit();
         let mut message = answer.additional();
-        if self.has_edns && before == 0 {
+        if self.has_edns && first_index == 0 {
             add_opt(&mut message, OptRcode::NOERROR)?;
         }
-        if let Some(signed) = &mut self.signer {
-            signed.answer(&mut message, Time48::now())?;
+        if let Some(signer) = &mut self.signer {
+            signer.answer(&mut message, Time48::now())?;
         }
         Ok(message.finish().into_target())
     }

@@ -1,4 +1,4 @@
-//! The UDP and TCP listeners.
+//! The UDP and TCP listeners of the DNS server for network zones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use super::zone_set::ZoneSet;
 /// Connections at a time: in total, and from one address.
 const MAX_CONNECTIONS: usize = 64;
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
-/// Requests over one connection.
+/// The maximum number of requests over one connection.
 const MAX_REQUESTS_PER_CONNECTION: usize = 128;
 /// Largest request, in bytes. A request is a name and a signature; nothing legitimate is longer.
 const MAX_REQUEST_BYTES: usize = 4096;
@@ -34,32 +34,32 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
     let udp = UdpSocket::bind(address).await?;
     let tcp = TcpListener::bind(address).await?;
     tracing::info!(%address, "serving network zones to their peers");
-    let connected: ConnectionCounts = Arc::default();
+    let connection_counts: ConnectionCounts = Arc::default();
     let mut connections = JoinSet::new();
     let mut datagram = vec![0; MAX_REQUEST_BYTES + 1];
     loop {
-        // Cancel-safe: receiving and accepting are, and their results are handled before the next iteration.
+        // Receiving and accepting are cancel-safe, and their results are handled before the next iteration.
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             Some(_) = connections.join_next() => {}
-            received = udp.recv_from(&mut datagram) => match received {
-                Ok((length, from)) if length <= MAX_REQUEST_BYTES => {
+            receive_result = udp.recv_from(&mut datagram) => match receive_result {
+                Ok((length, client)) if length <= MAX_REQUEST_BYTES => {
                     let current_zones = zones.borrow().clone();
-                    if let Reply::Message(answer) = reply_or_drop(&current_zones, &datagram[..length], from.ip(), Transport::Udp) {
+                    if let Reply::Message(answer) = reply_or_drop(&current_zones, &datagram[..length], client.ip(), Transport::Udp) {
                         // The client retries if the reply is lost.
-                        let _ = udp.try_send_to(&answer, from);
+                        let _ = udp.try_send_to(&answer, client);
                     }
                 }
                 Ok(_) => {}
                 Err(error) => pause_after_error("cannot receive datagrams", &error).await,
             },
-            received = tcp.accept() => match received {
-                Ok((stream, from)) => {
-                    if let Some(slot) = ConnectionSlot::try_acquire(&connected, from.ip()) {
+            accept_result = tcp.accept() => match accept_result {
+                Ok((stream, client)) => {
+                    if let Some(slot) = ConnectionSlot::try_acquire(&connection_counts, client.ip()) {
                         let zones = zones.clone();
                         connections.spawn(async move {
                             let _slot = slot;
-                            serve_connection(stream, from.ip(), &zones).await;
+                            serve_connection(stream, client.ip(), &zones).await;
                         });
                     }
                 }
@@ -78,43 +78,43 @@ async fn pause_after_error(message: &str, error: &io::Error) {
 /// The number of connections from each address.
 type ConnectionCounts = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
 
-/// One of the limited connections; freed on drop.
+/// Counts one connection towards the limits until it is dropped.
 struct ConnectionSlot {
-    connected: ConnectionCounts,
-    from: IpAddr,
+    connection_counts: ConnectionCounts,
+    client: IpAddr,
 }
 
 impl ConnectionSlot {
-    fn try_acquire(connected: &ConnectionCounts, from: IpAddr) -> Option<Self> {
-        let mut counts = connected.lock();
-        let all: usize = counts.values().sum();
-        let from_this_address = counts.get(&from).copied().unwrap_or(0);
-        if all >= MAX_CONNECTIONS || from_this_address >= MAX_CONNECTIONS_PER_ADDRESS {
+    fn try_acquire(connection_counts: &ConnectionCounts, client: IpAddr) -> Option<Self> {
+        let mut counts = connection_counts.lock();
+        let total: usize = counts.values().sum();
+        let from_this_address = counts.get(&client).copied().unwrap_or(0);
+        if total >= MAX_CONNECTIONS || from_this_address >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
-        counts.insert(from, from_this_address + 1);
-        Some(ConnectionSlot { connected: connected.clone(), from })
+        counts.insert(client, from_this_address + 1);
+        Some(ConnectionSlot { connection_counts: connection_counts.clone(), client })
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut counts = self.connected.lock();
-        match counts.get_mut(&self.from) {
+        let mut counts = self.connection_counts.lock();
+        match counts.get_mut(&self.client) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => {
-                counts.remove(&self.from);
+                counts.remove(&self.client);
             }
         }
     }
 }
 
 /// Answers requests one after the other until the client disconnects or reaches the limit.
-async fn serve_connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Receiver<Arc<ZoneSet>>) {
+async fn serve_connection(mut stream: TcpStream, client: IpAddr, zones: &watch::Receiver<Arc<ZoneSet>>) {
     for _ in 0..MAX_REQUESTS_PER_CONNECTION {
         let Ok(Ok(request)) = timeout(TIMEOUT, read_request(&mut stream)).await else { return };
         let current_zones = zones.borrow().clone();
-        let outcome = match reply_or_drop(&current_zones, &request, from, Transport::Tcp) {
+        let outcome = match reply_or_drop(&current_zones, &request, client, Transport::Tcp) {
             Reply::Drop => return,
             Reply::Message(message) => send(&mut stream, &message).await,
             Reply::Transfer(mut transfer) => {
@@ -132,14 +132,14 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Re
             }
         };
         if let Err(error) = outcome {
-            tracing::debug!(%from, %error, "disconnected a DNS client");
+            tracing::debug!(%client, %error, "disconnected a DNS client");
             return;
         }
     }
 }
 
 async fn read_request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length = usize::from(stream.read_u16().await?);
+    let length = usize::client(stream.read_u16().await?);
     if length > MAX_REQUEST_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }
@@ -150,6 +150,6 @@ async fn read_request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    let framed = [&length.to_be_bytes(), message].concat();
-    timeout(TIMEOUT, stream.write_all(&framed)).await?
+    let framed_message = [&length.to_be_bytes(), message].concat();
+    timeout(TIMEOUT, stream.write_all(&framed_message)).await?
 }

@@ -1,4 +1,4 @@
-//! The zones to serve, rebuilt whenever anything changes.
+//! The zones that the DNS server serves, encoded and with their serials. The set is rebuilt whenever anything changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use domain::tsig::{Algorithm, Key, KeyName};
 
 use super::wire::{self, WireRecord};
 
-/// SHA-1 is left out: no current name server needs it.
+/// The accepted TSIG algorithms. SHA-1 is left out: no current name server needs it.
 const ALGORITHMS: [Algorithm; 3] = [Algorithm::Sha256, Algorithm::Sha384, Algorithm::Sha512];
 
-/// Keys by name and algorithm, the way signatures are looked up.
+/// TSIG keys by name and algorithm, which is how a signature refers to its key.
 pub(super) type Keys = HashMap<(KeyName, Algorithm), Key>;
 
 /// A name server that may transfer a zone.
@@ -36,12 +36,12 @@ pub(super) struct ServedZone {
 }
 
 impl ServedZone {
-    /// Whether a client at `from` that signed with `key` (or did not sign) may have the zone.
-    pub(super) fn allows(&self, from: IpAddr, key: Option<&KeyName>) -> bool {
+    /// Whether `client`, which signed with `key` (or did not sign), may have the zone.
+    pub(super) fn allows(&self, client: IpAddr, key: Option<&KeyName>) -> bool {
         self.peers.iter().any(|peer| {
-            let address_matches = peer.address.is_none_or(|address| address.to_canonical() == from.to_canonical());
-            let signed = peer.key.as_ref().is_none_or(|wanted| key == Some(wanted));
-            address_matches && signed && (peer.address.is_some() || peer.key.is_some())
+            let address_matches = peer.address.is_none_or(|address| address.to_canonical() == client.to_canonical());
+            let key_matches = peer.key.as_ref().is_none_or(|required_key| key == Some(required_key));
+            address_matches && key_matches && (peer.address.is_some() || peer.key.is_some())
         })
     }
 }
@@ -55,23 +55,28 @@ pub struct ZoneSet {
 
 impl ZoneSet {
     /// Encodes every zone, with serials that continue from earlier sets.
-    pub fn build(view: &StateView, seen: &ObservedAddresses, serials: &mut Serials) -> Self {
+    pub fn build(view: &StateView, observed_addresses: &ObservedAddresses, serials: &mut Serials) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self::build_at(view, seen, serials, now.as_secs())
+        Self::build_at(view, observed_addresses, serials, now.as_secs())
     }
 
     /// Like [`ZoneSet::build`], with the current time given in seconds since 1970.
-    pub(super) fn build_at(view: &StateView, seen: &ObservedAddresses, serials: &mut Serials, now: u64) -> Self {
+    pub(super) fn build_at(
+        view: &StateView,
+        observed_addresses: &ObservedAddresses,
+        serials: &mut Serials,
+        now: u64,
+    ) -> Self {
         serials.0.retain(|name, _| view.zones.contains_key(name));
         let mut set = ZoneSet::default();
         for zone in view.zones.values() {
-            let records = content(view, zone, seen);
-            let encoded: Vec<WireRecord> = records.iter().filter_map(wire::encode).collect();
+            let records = content(view, zone, observed_addresses);
+            let encoded_records: Vec<WireRecord> = records.iter().filter_map(wire::encode).collect();
             let serial = serials.update_serial(zone, records, now);
             let Some(soa) = wire::soa(zone, serial) else { continue };
             let peers =
                 zone.peers().into_iter().filter_map(|(name, peer)| set.register_peer(zone, &name, peer)).collect();
-            set.zones.insert(zone.name.to_string(), Arc::new(ServedZone { soa, records: encoded, peers }));
+            set.zones.insert(zone.name.to_string(), Arc::new(ServedZone { soa, records: encoded_records, peers }));
         }
         set
     }
@@ -98,7 +103,8 @@ fn key_name(text: &str) -> Option<KeyName> {
     wire::name(&text.to_ascii_lowercase())?.try_to_name().ok()
 }
 
-/// The serial of each zone with the content it was given for: the name servers in order, and the other records.
+/// For each zone: its serial, and the content that the serial stands for (the name servers in order, and the other
+/// records).
 ///
 /// A serial is the time of the last change in seconds, so that it also grows when the member restarts, and when name
 /// servers ask another member.
@@ -123,7 +129,7 @@ impl Serials {
     }
 }
 
-/// Whether one serial comes after another (RFC 1982, 3.2).
-fn is_later_serial(one: u32, other: u32) -> bool {
-    one != other && one.wrapping_sub(other) < 1 << 31
+/// Whether `serial` comes after `other_serial` (RFC 1982, 3.2).
+fn is_later_serial(serial: u32, other_serial: u32) -> bool {
+    serial != other_serial && serial.wrapping_sub(other_serial) < 1 << 31
 }

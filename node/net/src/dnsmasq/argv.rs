@@ -1,4 +1,5 @@
-//! The argument list and environment tag of dnsmasq: pure functions.
+//! Pure functions that build the argument list of a bridge's dnsmasq, and its tag: an environment variable with the
+//! settings that the arguments do not show.
 
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,6 +14,7 @@ pub(super) const PROGRAM: &str = "dnsmasq";
 /// Environment variable with the interface and addresses that dnsmasq was started for; the arguments do not show them.
 pub(super) const TAG_VARIABLE: &str = "BASALT_BRIDGE";
 
+/// The paths of the files that dnsmasq reads and writes.
 pub(super) struct Files {
     pub(super) pid: PathBuf,
     pub(super) leases: PathBuf,
@@ -25,7 +27,7 @@ pub(super) struct Files {
     pub(super) user_lines: Option<PathBuf>,
 }
 
-/// The argument that identifies our dnsmasq processes.
+/// The argument that identifies Basalt's dnsmasq processes.
 pub(super) fn pid_file_argument(path: &std::path::Path) -> String {
     format!("--pid-file={}", path.display())
 }
@@ -73,10 +75,10 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
         args.push(format!("--addn-hosts={}", files.names.display()));
         args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.all_names.display())));
     }
-    let before = args.len();
+    let count_before_dhcp = args.len();
     args.extend(dhcp4_arguments(spec));
     args.extend(dhcp6_arguments(spec));
-    if args.len() > before {
+    if args.len() > count_before_dhcp {
         args.extend([
             format!("--dhcp-leasefile={}", files.leases.display()),
             format!("--dhcp-hostsfile={}", files.hosts.display()),
@@ -108,10 +110,10 @@ fn dhcp4_arguments(spec: &BridgeSpec) -> Vec<String> {
     let Some(net) = spec.ipv4 else { return Vec::new() };
     let mask = net.netmask();
     let expiry = spec.ipv4_dhcp_expiry.as_secs();
-    let range = |(first, last): (Ipv4Addr, Ipv4Addr)| format!("--dhcp-range={first},{last},{mask},{expiry}");
+    let range_argument = |(first, last): (Ipv4Addr, Ipv4Addr)| format!("--dhcp-range={first},{last},{mask},{expiry}");
     let mut args: Vec<String> = match spec.span {
         Some(_) => vec![format!("--dhcp-range={},static,{mask},{expiry}", net.network())],
-        None => ranges(spec, net).into_iter().map(range).collect(),
+        None => ranges(spec, net).into_iter().map(range_argument).collect(),
     };
     match spec.ipv4_dhcp_gateway {
         Some(gateway) => args.push(format!("--dhcp-option=option:router,{gateway}")),
@@ -135,12 +137,12 @@ fn ranges(spec: &BridgeSpec, net: Ipv4Net) -> Vec<(Ipv4Addr, Ipv4Addr)> {
 /// Enough leases for all addresses, of both families, and at least dnsmasq's default.
 fn lease_limit(spec: &BridgeSpec) -> u64 {
     let ranges = spec.ipv4.map(|net| ranges(spec, net)).unwrap_or_default();
-    let count = |(first, last): (Ipv4Addr, Ipv4Addr)| u64::from(u32::from(last).saturating_sub(first.into())) + 1;
-    let clients = ranges.into_iter().map(count).sum::<u64>().max(1000);
-    if spec.ipv6.is_some() { 2 * clients } else { clients }
+    let range_size = |(first, last): (Ipv4Addr, Ipv4Addr)| u64::from(u32::from(last).saturating_sub(first.into())) + 1;
+    let client_count = ranges.into_iter().map(range_size).sum::<u64>().max(1000);
+    if spec.ipv6.is_some() { 2 * client_count } else { client_count }
 }
 
-/// A DHCP option with these values; none if there are none.
+/// The argument that sends a DHCP option with these values; `None` if there are no values.
 fn option<T: ToString>(name: &str, values: impl IntoIterator<Item = T>) -> Option<String> {
     let values: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     (!values.is_empty()).then(|| format!("--dhcp-option-force={name},{}", values.join(",")))
@@ -150,14 +152,14 @@ fn option<T: ToString>(name: &str, values: impl IntoIterator<Item = T>) -> Optio
 /// default route is added to them.
 fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
     let default_gateway = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
-    let default = default_gateway.map(|gateway| (Ipv4Net::default(), gateway));
-    let configured = &spec.ipv4_dhcp_routes;
-    let lacks_default = !configured.is_empty() && configured.iter().all(|(net, _)| net.prefix_len() > 0);
-    let missing = if lacks_default { default } else { None };
-    configured
+    let default_route = default_gateway.map(|gateway| (Ipv4Net::default(), gateway));
+    let configured_routes = &spec.ipv4_dhcp_routes;
+    let lacks_default = !configured_routes.is_empty() && configured_routes.iter().all(|(net, _)| net.prefix_len() > 0);
+    let added_route = if lacks_default { default_route } else { None };
+    configured_routes
         .iter()
         .copied()
-        .chain(missing)
+        .chain(added_route)
         .flat_map(|(net, gateway)| [net.to_string(), gateway.to_string()])
         .collect()
 }
@@ -181,15 +183,16 @@ fn dhcp6_arguments(spec: &BridgeSpec) -> Vec<String> {
     } else if spec.ipv6_dhcp_stateful {
         let network = u128::from(net.network());
         let last = u128::from(net.broadcast());
-        let whole = [(Ipv6Addr::from(network + 2), Ipv6Addr::from(last))];
-        let ranges = if spec.ipv6_dhcp_ranges.is_empty() { &whole[..] } else { &spec.ipv6_dhcp_ranges };
+        let whole_subnet = [(Ipv6Addr::from(network + 2), Ipv6Addr::from(last))];
+        let ranges = if spec.ipv6_dhcp_ranges.is_empty() { &whole_subnet[..] } else { &spec.ipv6_dhcp_ranges };
         let prefix = net.prefix_len();
         let expiry = spec.ipv6_dhcp_expiry.as_secs();
         ranges.iter().map(|(first, last)| format!("--dhcp-range={first},{last},{prefix},{expiry}")).collect()
     } else {
         // With `static`, DHCPv6 gives only fixed addresses; all clients still choose their own too.
-        let fixed = spec.static_leases.iter().filter_map(|lease| lease.ipv6).any(|ip| spec.can_assign(ip.into()));
-        let mode = if fixed { "static,slaac" } else { "ra-stateless" };
+        let has_fixed_addresses =
+            spec.static_leases.iter().filter_map(|lease| lease.ipv6).any(|ip| spec.can_assign(ip.into()));
+        let mode = if has_fixed_addresses { "static,slaac" } else { "ra-stateless" };
         vec![format!("--dhcp-range=::,constructor:{},{mode},ra-names", spec.name)]
     };
     let mut args = vec!["--enable-ra".to_owned()];

@@ -11,35 +11,37 @@ use crate::{BridgeSpec, DnsName, HwAddr, StaticLease};
 pub(super) struct Hosts {
     /// For `--dhcp-hostsfile`: one line per static lease, in a stable order.
     pub(super) leases: String,
-    /// For `--addn-hosts`: names that cannot belong to a lease. dnsmasq takes only the first label of those with dots.
+    /// For `--addn-hosts`: names that cannot be put into a lease, such as names with dots, of which dnsmasq would keep
+    /// only the first label.
     pub(super) names: String,
     /// For `--dhcp-optsfile`.
     pub(super) options: String,
 }
 
 impl Hosts {
-    /// `current_leases` are the current leases. A fixed address is left out if it is outside the subnet or an earlier
-    /// line has it; its client gets a dynamic address.
+    /// A fixed address is left out if it is outside the subnet or an earlier line has it; its client then gets a
+    /// dynamic address.
     pub(super) fn new(spec: &BridgeSpec, current_leases: &[Lease]) -> Self {
-        let mut all: Vec<&StaticLease> = spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
-        all.sort();
-        let mut assigned: BTreeSet<IpAddr> = BTreeSet::new();
-        let mut assign = |ip: IpAddr| spec.can_assign(ip) && assigned.insert(ip);
+        let mut static_leases: Vec<&StaticLease> =
+            spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
+        static_leases.sort();
+        let mut assigned_addresses: BTreeSet<IpAddr> = BTreeSet::new();
+        let mut assign = |ip: IpAddr| spec.can_assign(ip) && assigned_addresses.insert(ip);
         let current_leases: BTreeMap<HwAddr, IpAddr> =
             current_leases.iter().filter_map(|lease| Some((lease.mac?, lease.address))).collect();
         let mut leases = String::new();
         let mut names = String::new();
-        for lease in all {
+        for lease in static_leases {
             let ipv4 = lease.ipv4.map(IpAddr::V4).filter(|ip| assign(*ip));
             let ipv6 = lease.ipv6.map(IpAddr::V6).filter(|ip| assign(*ip));
-            let short = lease.hostname.as_ref().filter(|name| !name.as_str().contains('.') && !is_option(name));
+            let lease_name = lease.hostname.as_ref().filter(|name| !name.as_str().contains('.') && !is_option(name));
             // dnsmasq ignores a line with only an IPv4 address when it serves IPv6, and vice versa. So add a line
             // without addresses for the other family. The last matching line wins.
             if spec.ipv4.is_some() && spec.ipv6.is_some() && ipv4.is_some() != ipv6.is_some() {
-                leases += &hosts_file_line(lease.mac, [None, None], short);
+                leases += &hosts_file_line(lease.mac, [None, None], lease_name);
             }
-            leases += &hosts_file_line(lease.mac, [ipv4, ipv6], short);
-            if let (Some(name), None, Some(domain)) = (&lease.hostname, short, &spec.dns_domain) {
+            leases += &hosts_file_line(lease.mac, [ipv4, ipv6], lease_name);
+            if let (Some(name), None, Some(domain)) = (&lease.hostname, lease_name, &spec.dns_domain) {
                 let addresses = ipv4.or_else(|| current_leases.get(&lease.mac).copied()).into_iter().chain(ipv6);
                 names.extend(addresses.map(|ip| format!("{ip} {name}.{domain}\n")));
             }
@@ -52,15 +54,15 @@ impl Hosts {
         format!("{}{}{}", self.leases, self.names, self.options)
     }
 
-    /// Returns the hardware addresses that are in `before`, an earlier [`Hosts::text`], and have been removed since.
-    pub(super) fn removed_clients(&self, before: &str) -> BTreeSet<HwAddr> {
-        &macs(before.lines()) - &macs(self.leases.lines())
+    /// Returns the hardware addresses that are in `old_text`, an earlier [`Hosts::text`], and have been removed since.
+    pub(super) fn removed_clients(&self, old_text: &str) -> BTreeSet<HwAddr> {
+        &macs(old_text.lines()) - &macs(self.leases.lines())
     }
 
-    /// Whether a remaining client had a name in `before`, an earlier [`Hosts::text`], and has none now.
-    pub(super) fn removes_names(&self, before: &str) -> bool {
-        let named = |text: &str| macs(text.lines().filter(|line| assigned_name(line).is_some()));
-        !(&named(before) - &named(&self.leases)).is_disjoint(&macs(self.leases.lines()))
+    /// Whether a remaining client had a name in `old_text`, an earlier [`Hosts::text`], and has none now.
+    pub(super) fn removes_names(&self, old_text: &str) -> bool {
+        let named_clients = |text: &str| macs(text.lines().filter(|line| assigned_name(line).is_some()));
+        !(&named_clients(old_text) - &named_clients(&self.leases)).is_disjoint(&macs(self.leases.lines()))
     }
 
     /// The names that belong to leases.
@@ -76,8 +78,8 @@ fn macs<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<HwAddr> {
 /// Returns the name at the end of a line for `--dhcp-hostsfile`, after the addresses.
 fn assigned_name(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(',')?;
-    let last = rest.rsplit(',').next()?;
-    Some(last).filter(|last| !last.contains(':') && last.parse::<IpAddr>().is_err())
+    let last_field = rest.rsplit(',').next()?;
+    Some(last_field).filter(|last_field| !last_field.contains(':') && last_field.parse::<IpAddr>().is_err())
 }
 
 /// Whether dnsmasq reads `name` as an option of the lease: its duration, such as `2d`, or a keyword.

@@ -1,4 +1,4 @@
-//! dnsmasq's lease file: one line per lease; IPv6 leases follow a line with the server's DUID.
+//! Parses and edits dnsmasq's lease file: one line per lease; IPv6 leases follow a line with the server's DUID.
 //!
 //! ```text
 //! 1700000000 00:16:3e:00:00:02 10.1.2.9 web 01:00:16:3e:00:00:02
@@ -47,7 +47,7 @@ pub(super) fn without_clients(text: &str, removed_clients: &BTreeSet<HwAddr>) ->
 
 /// Returns the lease file with every host name that is not in `assigned_names` removed.
 pub(super) fn without_names(text: &str, assigned_names: &BTreeSet<&str>) -> String {
-    let changed = |line: &str| {
+    let strip_name = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             [expires, client, address, name, id] if !assigned_names.contains(name) => {
@@ -56,7 +56,7 @@ pub(super) fn without_names(text: &str, assigned_names: &BTreeSet<&str>) -> Stri
             _ => line.to_owned(),
         }
     };
-    text.split_inclusive('\n').map(changed).collect()
+    text.split_inclusive('\n').map(strip_name).collect()
 }
 
 fn parse_line(line: &str) -> Option<Lease> {

@@ -1,9 +1,9 @@
-//! Lines for dnsmasq's configuration file that a user has written. dnsmasq reads them when it starts.
+//! The user's lines for dnsmasq's configuration file (`raw.dnsmasq`). dnsmasq reads them when it starts.
 //!
 //! ```text
-//!  given --dnsmasq --test--> taken --start--> applied
-//!             |                 '-- does not start with them --> blamed: it runs without them, and tries again later
-//!             '-- refused: the lines taken before stay applied
+//!  candidate --dnsmasq --test--> accepted --start--> applied
+//!                 |                 '-- the start fails --> failing: dnsmasq runs without them; retried later
+//!                 '-- refused: the lines accepted earlier stay applied
 //! ```
 
 use std::time::Duration;
@@ -14,7 +14,9 @@ use basalt_runtime::{CommandRunner, Invocation};
 use super::{argv, file_paths, write_tags};
 use crate::{BridgeSpec, Error, state::StateDirectory};
 
+/// The file with the lines that are being tested.
 const CANDIDATE_LINES: &str = "lines.given";
+/// The file with the lines that dnsmasq is started with.
 pub(super) const ACCEPTED_LINES: &str = "lines.taken";
 /// The file with lines that pass `dnsmasq --test`, but keep dnsmasq from starting.
 const FAILING_LINES: &str = "lines.blamed";
@@ -27,24 +29,24 @@ pub(crate) async fn store_user_lines(
     state: &StateDirectory,
     spec: &BridgeSpec,
 ) -> Result<(), Error> {
-    let given = configured_lines(spec);
-    if given.is_empty() {
+    let lines = configured_lines(spec);
+    if lines.is_empty() {
         state.remove_file(FAILING_LINES)?;
         return state.remove_file(ACCEPTED_LINES);
     }
-    if state.read(ACCEPTED_LINES)?.as_deref() == Some(given) {
+    if state.read(ACCEPTED_LINES)?.as_deref() == Some(lines) {
         return Ok(());
     }
-    if state.read(FAILING_LINES)?.as_deref() == Some(given) {
+    if state.read(FAILING_LINES)?.as_deref() == Some(lines) {
         if state.age(FAILING_LINES).is_some_and(|age| age < RETRY_INTERVAL) {
             return Err(not_applied_error(spec, "dnsmasq does not start with it"));
         }
         state.remove_file(FAILING_LINES)?;
     }
-    if let Some(why) = check_user_lines(runner, state, spec).await? {
-        return Err(not_applied_error(spec, &why));
+    if let Some(reason) = check_user_lines(runner, state, spec).await? {
+        return Err(not_applied_error(spec, &reason));
     }
-    state.write(ACCEPTED_LINES, given)
+    state.write(ACCEPTED_LINES, lines)
 }
 
 fn configured_lines(spec: &BridgeSpec) -> &str {
@@ -66,9 +68,9 @@ pub(crate) async fn check_user_lines(
     state.run_blocking(write_files).await?;
     let args = argv::args(spec, &file_paths(state, Some(CANDIDATE_LINES)), "root");
     let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await else { return Ok(None) };
-    // The message of dnsmasq ends with the path of our file, which means nothing to the user.
-    let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
-    Ok(Some(why.unwrap_or_else(|| error.to_string())))
+    // The message of dnsmasq ends with the path of Basalt's file, which means nothing to the user.
+    let reason = error.stderr().trim().split(" of /").next().filter(|reason| !reason.is_empty()).map(str::to_owned);
+    Ok(Some(reason.unwrap_or_else(|| error.to_string())))
 }
 
 /// Records that dnsmasq started only without these lines.
@@ -79,8 +81,8 @@ pub(super) fn record_failing_lines(state: &StateDirectory, spec: &BridgeSpec, li
     }
 }
 
-fn not_applied_error(spec: &BridgeSpec, why: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {why}") }
+fn not_applied_error(spec: &BridgeSpec, reason: &str) -> Error {
+    Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {reason}") }
 }
 
 #[cfg(test)]

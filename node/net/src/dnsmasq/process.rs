@@ -1,4 +1,4 @@
-//! Finds our dnsmasq processes on this host.
+//! Finds the dnsmasq processes that Basalt has started on this host.
 //!
 //! Processes of containers are visible too and may have any argument list. They are in other pid namespaces, and are
 //! skipped.
@@ -15,39 +15,40 @@ use crate::process::{same_namespace, words};
 pub(super) struct Daemon {
     pub(super) pid: i32,
     args: Vec<String>,
+    /// The value of the environment variable `TAG_VARIABLE`: the bridge, and the settings that dnsmasq was started for.
     tag: Option<String>,
-    /// Whether it is in our own network namespace.
+    /// Whether the process is in the agent's network namespace.
     in_our_namespace: bool,
 }
 
 impl Daemon {
-    /// Whether it runs in our network namespace with exactly these arguments and this tag.
+    /// Whether the process runs in the agent's network namespace with exactly these arguments and this tag.
     pub(super) fn matches_invocation(&self, args: &[String], tag: &str) -> bool {
         self.in_our_namespace && self.args == args && self.tag.as_deref() == Some(tag)
     }
 }
 
-/// The process that the pid file names, if it is one of ours. Avoids reading all of /proc.
+/// The process that the pid file names, if it is a dnsmasq with this pid file. Avoids reading all of /proc.
 pub(super) fn from_pid_file(pid_file: &Path) -> Option<Daemon> {
     let pid = fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
     inspect(pid).filter(|daemon| daemon.args.contains(&argv::pid_file_argument(pid_file)))
 }
 
-/// Every dnsmasq with this pid file, in any network namespace; and those that we started for this bridge while the state
-/// directory was elsewhere.
+/// Finds every dnsmasq with this pid file, in any network namespace, and every dnsmasq that Basalt started for this
+/// bridge from another state directory.
 pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> {
     let pid_file_argument = argv::pid_file_argument(pid_file);
-    let is_ours = |daemon: &Daemon| {
-        let served = daemon.tag.as_deref().and_then(|tag| tag.split(' ').next());
-        daemon.args.contains(&pid_file_argument) || (daemon.in_our_namespace && served == Some(bridge.as_str()))
+    let is_match = |daemon: &Daemon| {
+        let served_bridge = daemon.tag.as_deref().and_then(|tag| tag.split(' ').next());
+        daemon.args.contains(&pid_file_argument) || (daemon.in_our_namespace && served_bridge == Some(bridge.as_str()))
     };
-    let mut found = Vec::new();
+    let mut daemons = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let pid = entry?.file_name().to_str().and_then(|name| name.parse().ok());
         // A process that exits meanwhile is skipped.
-        found.extend(pid.and_then(inspect).filter(is_ours));
+        daemons.extend(pid.and_then(inspect).filter(is_match));
     }
-    Ok(found)
+    Ok(daemons)
 }
 
 fn inspect(pid: i32) -> Option<Daemon> {
@@ -68,8 +69,8 @@ fn inspect(pid: i32) -> Option<Daemon> {
     Some(Daemon { pid, args: args.to_vec(), tag, in_our_namespace: same_namespace(pid, "net") })
 }
 
-/// Whether a process still runs. An exiting process has an empty argument list, but its sockets are still open; a
-/// zombie has none left.
+/// Whether a process still runs. An exiting process counts, because its sockets are still open although its argument
+/// list is empty; a zombie has no sockets left.
 pub(super) fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may contain any character.

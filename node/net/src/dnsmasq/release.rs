@@ -1,4 +1,4 @@
-//! Ends leases of clients that no longer exist, on their behalf.
+//! Releases the DHCP leases of clients that no longer exist, by sending DHCPRELEASE on their behalf.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,19 +13,19 @@ use crate::state::StateDirectory;
 use crate::{Error, HwAddr};
 
 const SERVER_PORT: u16 = 67;
-/// dnsmasq writes its lease file at once.
+/// How long to wait for a release. dnsmasq normally updates its lease file at once.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends a DHCPRELEASE for each IPv4 lease of these clients, and waits until dnsmasq has removed them from its file.
-/// Returns whether none of their leases is left: those of IPv6 cannot be released this way.
+/// Returns whether none of their leases is left: IPv6 leases cannot be released this way.
 pub(super) async fn release(
     state: &StateDirectory,
     server: Option<Ipv4Addr>,
     removed_clients: &BTreeSet<HwAddr>,
 ) -> Result<bool, Error> {
     let deadline = Instant::now() + TIMEOUT;
-    let mut sent = false;
+    let mut has_sent = false;
     loop {
         let text = state.read(super::LEASES_FILE)?.unwrap_or_default();
         let active_leases: Vec<(HwAddr, Ipv4Addr)> =
@@ -37,12 +37,12 @@ pub(super) async fn release(
         if Instant::now() >= deadline {
             return Ok(false);
         }
-        if !sent {
+        if !has_sent {
             if let Err(error) = send(server, &active_leases).await {
                 tracing::warn!(%server, %error, "cannot release the leases of deleted interfaces");
                 return Ok(false);
             }
-            sent = true;
+            has_sent = true;
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -1,5 +1,5 @@
-//! IPv4 addresses that this host reserves for confined guests, on bridges whose DHCP server chooses addresses by itself. A
-//! filter needs the address before the guest asks for it.
+//! IPv4 addresses that this host reserves for confined guests (those of restricted projects), on bridges whose DHCP
+//! server chooses addresses by itself. The source address filter needs the address before the guest asks for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,14 +28,15 @@ pub struct Reservations {
     pub have_changed: bool,
 }
 
-/// Reserves addresses for exactly these clients. A bridge that has not been created yet has no reservations.
+/// Reserves addresses for exactly these clients, each given with the address that it requests, if any. A bridge that
+/// has not been created yet has no reservations.
 pub(crate) fn update(
     state: &StateDirectory,
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
 ) -> Result<Reservations, Error> {
-    let before = read(state)?;
-    if !state.exists() || (clients.is_empty() && before.is_empty()) {
+    let old_reservations = read(state)?;
+    if !state.exists() || (clients.is_empty() && old_reservations.is_empty()) {
         return Ok(Reservations::default());
     }
     let mut holders = BTreeMap::new();
@@ -46,26 +47,26 @@ pub(crate) fn update(
             holders.insert(address, mac);
         }
     }
-    let addresses = choose_addresses(pool, clients, &before, holders);
+    let addresses = choose_addresses(pool, clients, &old_reservations, holders);
     let text: String = addresses.iter().map(|(mac, address)| format!("{mac} {address}\n")).collect();
     state.write(RESERVED_FILE, &text)?;
-    Ok(Reservations { have_changed: addresses != before, addresses })
+    Ok(Reservations { have_changed: addresses != old_reservations, addresses })
 }
 
 /// Chooses an address for each client. `holders` maps the currently leased addresses to their clients.
 fn choose_addresses(
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
-    before: &BTreeMap<HwAddr, Ipv4Addr>,
+    old_reservations: &BTreeMap<HwAddr, Ipv4Addr>,
     mut holders: BTreeMap<Ipv4Addr, HwAddr>,
 ) -> BTreeMap<HwAddr, Ipv4Addr> {
-    let leased: BTreeMap<HwAddr, Ipv4Addr> = holders.iter().map(|(address, mac)| (*mac, *address)).collect();
+    let leased_addresses: BTreeMap<HwAddr, Ipv4Addr> = holders.iter().map(|(address, mac)| (*mac, *address)).collect();
     // Existing reservations come first: a tenant must not take an address from another by requesting it.
-    for (mac, address) in before.iter().filter(|(mac, _)| clients.contains_key(*mac)) {
+    for (mac, address) in old_reservations.iter().filter(|(mac, _)| clients.contains_key(*mac)) {
         holders.entry(*address).or_insert(*mac);
     }
-    let requested: BTreeSet<Ipv4Addr> = clients.values().flatten().copied().collect();
-    let mut chosen = BTreeMap::new();
+    let requested_addresses: BTreeSet<Ipv4Addr> = clients.values().flatten().copied().collect();
+    let mut reservations = BTreeMap::new();
     for (mac, request) in clients {
         let is_free = |address: &Ipv4Addr| {
             let is_special = [pool.subnet.addr(), pool.subnet.network(), pool.subnet.broadcast()].contains(address);
@@ -75,24 +76,25 @@ fn choose_addresses(
         let address = match request {
             Some(request) => Some(*request).filter(is_free),
             None => {
-                let previous = before.get(mac).into_iter().chain(leased.get(mac)).copied();
-                let others = candidates(pool, *mac).filter(|address| !requested.contains(address));
-                previous.chain(others).find(is_free)
+                let previous_addresses =
+                    old_reservations.get(mac).into_iter().chain(leased_addresses.get(mac)).copied();
+                let other_addresses = candidates(pool, *mac).filter(|address| !requested_addresses.contains(address));
+                previous_addresses.chain(other_addresses).find(is_free)
             }
         };
         if let Some(address) = address {
             holders.insert(address, *mac);
-            chosen.insert(*mac, address);
+            reservations.insert(*mac, address);
         }
     }
-    chosen
+    reservations
 }
 
-/// Returns the addresses of the ranges, from a position that depends on the client: so it usually has the same address on
-/// every host, and keeps it through a live migration.
+/// Returns the addresses of the ranges, starting at a position that depends on the MAC address. So a client usually has
+/// the same address on every host, and keeps it through a live migration.
 fn candidates(pool: &AddressPool, mac: HwAddr) -> impl Iterator<Item = Ipv4Addr> {
-    let [_, _, high, upper, lower, low] = mac.0;
-    let position = u32::from_be_bytes([high, upper, lower, low]);
+    let [_, _, low_bytes @ ..] = mac.0;
+    let position = u32::from_be_bytes(low_bytes);
     pool.ranges.iter().flat_map(move |(first, last)| {
         let first = u32::from(*first);
         let last = u32::from(*last);
@@ -115,14 +117,14 @@ pub(super) async fn with_reservations(state: &StateDirectory, spec: &BridgeSpec)
     if spec.span.is_some() {
         return Ok(spec);
     }
-    let mut reserved = state.run_blocking(read).await?;
-    let addresses: BTreeSet<Ipv4Addr> = reserved.values().copied().collect();
+    let mut reservations = state.run_blocking(read).await?;
+    let addresses: BTreeSet<Ipv4Addr> = reservations.values().copied().collect();
     for lease in &mut spec.static_leases {
-        let fixed = lease.ipv4.filter(|address| !addresses.contains(address));
-        lease.ipv4 = reserved.remove(&lease.mac).or(fixed);
+        let fixed_address = lease.ipv4.filter(|address| !addresses.contains(address));
+        lease.ipv4 = reservations.remove(&lease.mac).or(fixed_address);
     }
     // The remaining reservations belong to guests that are migrating to this host.
-    for (mac, address) in reserved {
+    for (mac, address) in reservations {
         spec.static_leases.push(StaticLease { mac, ipv4: Some(address), ipv6: None, hostname: None, subdomain: None });
     }
     Ok(spec)

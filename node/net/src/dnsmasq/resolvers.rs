@@ -1,9 +1,11 @@
-//! The name servers of confined guests. dnsmasq gives all its clients the same answers, so each group has a process of its
-//! own, on a port to which the firewall sends the group's queries.
+//! The name servers of confined guests (those of restricted projects). A group is the guests of one project on one
+//! bridge. dnsmasq gives all its clients the same answers, so each group has a process of its own, on a port to which
+//! the firewall sends the group's queries.
 //!
 //! Such a process answers for the bridge's domain and subnets from the names of its group alone. It passes all other
-//! queries to the bridge's dnsmasq, so `raw.dnsmasq` applies to them. It outlives the agent, and the next one adopts it.
-//! Groups without running guests have one too, so that it is ready when a guest starts.
+//! queries to the bridge's dnsmasq, so `raw.dnsmasq` applies to them. It outlives the agent, and is adopted when the
+//! agent restarts. Groups without running guests ("idle" groups) have a process too, so that it is ready when a guest
+//! starts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +28,7 @@ const PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// How many ports are tried for a new process: another program may be using one.
 const PORT_ATTEMPTS: usize = 3;
 /// The file with the bridge and the project of a process.
-const OWNER_FILE: &str = "owner";
+const GROUP_FILE: &str = "owner";
 /// Maximum number of processes for groups without running guests. Each takes about 0.5 MB and a port.
 const MAX_IDLE_RESOLVERS: usize = 1000;
 /// Maximum number of such processes that one call starts: running guests must not wait for hundreds after a boot.
@@ -54,10 +56,11 @@ struct Resolver {
 pub struct Resolvers {
     runner: Arc<dyn CommandRunner>,
     state: StateDirectory,
-    is_adopted: bool,
+    has_read_recorded_ports: bool,
     ports: ResolverPorts,
-    serving: BTreeMap<GroupId, Resolver>,
-    /// Ports are reused as late as possible: tracked connections may still lead to them.
+    running_resolvers: BTreeMap<GroupId, Resolver>,
+    /// The most recently allocated port. Ports are reused as late as possible, because tracked connections may still
+    /// lead to them.
     last_port: u16,
     has_deferred_work: bool,
 }
@@ -67,9 +70,9 @@ impl Resolvers {
         Resolvers {
             runner,
             state,
-            is_adopted: false,
+            has_read_recorded_ports: false,
             ports: BTreeMap::new(),
-            serving: BTreeMap::new(),
+            running_resolvers: BTreeMap::new(),
             last_port: 0,
             has_deferred_work: false,
         }
@@ -77,32 +80,35 @@ impl Resolvers {
 
     /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which is
     /// safe, so failures of a process are only logged.
-    pub async fn ensure(&mut self, policy: &Policy, check: CheckScope) -> Result<ResolverPorts, Error> {
-        if !self.is_adopted {
+    pub async fn ensure(&mut self, policy: &Policy, scope: CheckScope) -> Result<ResolverPorts, Error> {
+        if !self.has_read_recorded_ports {
             self.ports = recorded_ports(&self.state).await;
-            self.is_adopted = true;
+            self.has_read_recorded_ports = true;
         }
         self.has_deferred_work = false;
         let bridge_settings = bridge_settings(policy).await?;
-        let mut wanted = BTreeMap::new();
+        let mut desired_groups = BTreeMap::new();
         let mut idle_count = 0;
         for (id, group) in &policy.groups {
             let Some(settings) = bridge_settings.get(&id.bridge) else { continue };
             idle_count += usize::from(!group.is_active);
             if group.is_active || idle_count <= MAX_IDLE_RESOLVERS {
-                wanted.insert(id, (settings, group));
+                desired_groups.insert(id, (settings, group));
             }
         }
-        let unwanted: Vec<GroupId> = self.ports.keys().filter(|id| !wanted.contains_key(*id)).cloned().collect();
-        for id in unwanted {
+        let obsolete_groups: Vec<GroupId> =
+            self.ports.keys().filter(|id| !desired_groups.contains_key(*id)).cloned().collect();
+        for id in obsolete_groups {
             self.remove(&id).await;
         }
         let count_before = self.ports.len();
         let mut new_idle_count = 0;
-        for (id, (settings, group)) in wanted {
-            let is_current =
-                self.serving.get(id).is_some_and(|known| known.settings == *settings && known.names == group.names);
-            if is_current && check == CheckScope::Changes {
+        for (id, (settings, group)) in desired_groups {
+            let is_current = self
+                .running_resolvers
+                .get(id)
+                .is_some_and(|resolver| resolver.settings == *settings && resolver.names == group.names);
+            if is_current && scope == CheckScope::Changes {
                 continue;
             }
             if !group.is_active && !self.ports.contains_key(id) {
@@ -113,7 +119,7 @@ impl Resolvers {
             }
             self.serve(id, Resolver { settings: settings.clone(), names: group.names.clone() }, !is_current).await;
         }
-        // If none could be started, another call would fail too.
+        // If no process could be started, another call would fail too.
         self.has_deferred_work = new_idle_count > MAX_NEW_IDLE_RESOLVERS && self.ports.len() > count_before;
         Ok(self.ports.clone())
     }
@@ -124,7 +130,7 @@ impl Resolvers {
     }
 
     async fn serve(&mut self, id: &GroupId, resolver: Resolver, has_changed: bool) {
-        self.serving.remove(id);
+        self.running_resolvers.remove(id);
         for _ in 0..PORT_ATTEMPTS {
             let Some(port) = self.allocate_port(id) else { break };
             match start_or_adopt(
@@ -138,7 +144,7 @@ impl Resolvers {
             .await
             {
                 Ok(()) => {
-                    self.serving.insert(id.clone(), resolver);
+                    self.running_resolvers.insert(id.clone(), resolver);
                     return;
                 }
                 Err(error) => {
@@ -156,21 +162,21 @@ impl Resolvers {
         }
         let last_port = self.last_port;
         let mut candidates = PORTS.filter(|port| *port > last_port).chain(PORTS);
-        let port = candidates.find(|port| !self.ports.values().any(|used| used == port))?;
+        let port = candidates.find(|port| !self.ports.values().any(|used_port| used_port == port))?;
         self.last_port = port;
         self.ports.insert(id.clone(), port);
         Some(port)
     }
 
     async fn remove(&mut self, id: &GroupId) {
-        self.serving.remove(id);
+        self.running_resolvers.remove(id);
         let Some(port) = self.ports.remove(id) else { return };
         let state = self.state.subdirectory(&port.to_string());
-        let removed = async {
+        let removal = async {
             stop(&state, &id.bridge).await?;
             state.run_blocking(StateDirectory::remove).await
         };
-        if let Err(error) = removed.await {
+        if let Err(error) = removal.await {
             tracing::warn!(project = id.project, port, error = chain(&error), "cannot remove its name server");
         }
     }
@@ -187,9 +193,9 @@ pub(crate) async fn recorded_ports(state: &StateDirectory) -> ResolverPorts {
 fn read_ports(state: &StateDirectory) -> Result<ResolverPorts, Error> {
     let mut ports = BTreeMap::new();
     for directory in state::list_bridges(&state.path(""))? {
-        let owner = state.subdirectory(directory.as_str()).read(OWNER_FILE)?.unwrap_or_default();
+        let group_text = state.subdirectory(directory.as_str()).read(GROUP_FILE)?.unwrap_or_default();
         if let Ok(port) = directory.as_str().parse()
-            && let Some((bridge, project)) = owner.split_once(' ')
+            && let Some((bridge, project)) = group_text.split_once(' ')
             && let Ok(bridge) = IfName::new(bridge)
         {
             ports.insert(GroupId { bridge, project: project.to_owned() }, port);
@@ -205,8 +211,8 @@ async fn bridge_settings(policy: &Policy) -> Result<BTreeMap<IfName, BridgeSetti
         if !policy.groups.keys().any(|id| id.bridge == *name) {
             continue;
         }
-        let failed = |source| Error::Netlink { name: name.to_string(), step: "look it up", source };
-        let Some(link) = netlink::link(name).await.map_err(failed)? else { continue };
+        let to_error = |source| Error::Netlink { name: name.to_string(), step: "look it up", source };
+        let Some(link) = netlink::link(name).await.map_err(to_error)? else { continue };
         let gateways = gateways(&link);
         if !gateways.is_empty() {
             bridge_settings
@@ -217,8 +223,9 @@ async fn bridge_settings(policy: &Policy) -> Result<BTreeMap<IfName, BridgeSetti
 }
 
 fn gateways(link: &Link) -> Vec<IpNet> {
-    let global = link.addresses.iter().filter(|address| address.scope == Scope::Global);
-    let mut gateways: Vec<IpNet> = global.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()).collect();
+    let global_addresses = link.addresses.iter().filter(|address| address.scope == Scope::Global);
+    let mut gateways: Vec<IpNet> =
+        global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()).collect();
     gateways.sort();
     gateways
 }
@@ -226,11 +233,11 @@ fn gateways(link: &Link) -> Vec<IpNet> {
 /// Returns the names in the format of `/etc/hosts`.
 fn hosts_file(project: &str, resolver: &Resolver) -> String {
     let Some(domain) = &resolver.settings.domain else { return String::new() };
-    let own_suffix = format!(".{}", project.to_lowercase());
+    let project_suffix = format!(".{}", project.to_lowercase());
     let mut text = String::new();
     for (name, address) in &resolver.names {
-        let short = name.as_str().strip_suffix(own_suffix.as_str()).unwrap_or_default();
-        text += &format!("{address} {name}.{domain} {short}\n");
+        let short_name = name.as_str().strip_suffix(project_suffix.as_str()).unwrap_or_default();
+        text += &format!("{address} {name}.{domain} {short_name}\n");
     }
     text.extend(resolver.settings.gateways.iter().map(|gateway| format!("{} _gateway.{domain}\n", gateway.addr())));
     text
@@ -268,20 +275,20 @@ async fn start_or_adopt(
     port: u16,
     has_changed: bool,
 ) -> Result<(), Error> {
-    let owner = format!("{} {}", id.bridge, id.project);
-    // The tag must not begin with the name of the bridge, which identifies the bridge's own dnsmasq.
+    let group_text = format!("{} {}", id.bridge, id.project);
+    // The environment tag must not begin with the name of the bridge, which identifies the bridge's own dnsmasq.
     let tag = format!(".resolver {} {:?}", resolver.settings.index, resolver.settings.gateways);
     let bridge = id.bridge.clone();
     let settings = resolver.settings.clone();
     let names = hosts_file(&id.project, resolver);
     let prepare = move |state: &StateDirectory| {
         state.create()?;
-        state.write(OWNER_FILE, &owner)?;
+        state.write(GROUP_FILE, &group_text)?;
         state.write(NAMES_FILE, &names)?;
         Ok((arguments(state, &bridge, &settings, port), process::from_pid_file(&state.path(PID_FILE))))
     };
-    let (arguments, running) = state.run_blocking(prepare).await?;
-    match running {
+    let (arguments, running_daemon) = state.run_blocking(prepare).await?;
+    match running_daemon {
         Some(daemon) if daemon.matches_invocation(&arguments, &tag) => {
             if has_changed {
                 signal(&id.bridge, daemon.pid, Signal::SIGHUP, "reload dnsmasq")?;
@@ -304,7 +311,7 @@ async fn start_or_adopt(
     state.run_blocking(unsubscribe).await
 }
 
-/// Ends a process, and waits until its sockets are closed. It has nothing to save.
+/// Kills a process, which has no state to save, and waits until its sockets are closed.
 async fn stop(state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
     let Some(daemon) = state.run_blocking(|state| Ok(process::from_pid_file(&state.path(PID_FILE)))).await? else {
         return Ok(());

@@ -15,11 +15,11 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 pub(super) fn cancel(pid: i32) -> io::Result<()> {
     let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty())?;
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        let Some(number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let descriptor = match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
-            // It was closed meanwhile.
+        let Some(fd_number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let descriptor = match pidfd_getfd(&process, fd_number, PidfdGetfdFlags::empty()) {
+            // The descriptor was closed after the directory was read.
             Err(rustix::io::Errno::BADF) => continue,
-            other => other?,
+            result => result?,
         };
         if let Ok(address) = getsockname::<NetlinkAddr>(descriptor.as_raw_fd()) {
             bind(descriptor.as_raw_fd(), &NetlinkAddr::new(address.pid(), 0))?;
