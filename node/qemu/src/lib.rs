@@ -14,6 +14,13 @@
 //! **Invariants.**
 //! - No state exists only in `basaltd`: after a restart, the driver finds every guest by its runtime directory, and its
 //!   process by pid and start time.
+//! - QMP serves one client at a time, so no connection is kept open: each caller connects, and waits for its turn.
+//! - A VM runs (`cont`) only after its setup is complete. If `basaltd` crashes earlier, the VM never ran, and is
+//!   removed.
+//! - `machine.json` lists the hot-pluggable devices of a running VM: see `driver::plug`.
+//! - The hardware that a VM keeps from one start to the next is recorded on its own volume: see `hardware::recorded`.
+//!   Its memory can be saved there, too: see `driver::migrate::saved`.
+//! - A host device that is passed through stays reserved for its VM until the host has it back: see `passthrough`.
 //!
 //! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
 //!

@@ -1,7 +1,7 @@
 //! Files of saved VM memory: a header line, then QEMU's migration stream, all compressed.
 //!
 //! A file is renamed to its final name once it is complete. The directory may have been imported, so only regular files
-//! are accepted. All functions block.
+//! are accepted. All functions do blocking I/O.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -22,20 +22,20 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Limit on the header line, far above any that is written.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
-/// Writes a file until `memory` ends. It may take at most `limit` bytes.
+/// Writes `header` and all of `memory` to the partial file, whose size may be at most `max_bytes`.
 ///
 /// # Errors
-/// [`io::ErrorKind::FileTooLarge`] if it would take more.
-pub(crate) fn write(directory: &Path, header: &str, memory: impl Read, limit: Option<u64>) -> io::Result<()> {
+/// [`io::ErrorKind::FileTooLarge`] if the file would be larger.
+pub(crate) fn write(directory: &Path, header: &str, memory: impl Read, max_bytes: Option<u64>) -> io::Result<()> {
     let path = directory.join(PARTIAL_FILE);
     ignore_missing(fs::remove_file(&path))?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let mut out =
-        Encoder::new(SizeLimitedFile { file, remaining_bytes: limit.unwrap_or(u64::MAX) }, COMPRESSION_LEVEL)?;
-    out.include_checksum(true)?;
-    writeln!(out, "{header}")?;
-    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, memory), &mut out)?;
-    out.finish()?.file.sync_all()
+    let mut encoder =
+        Encoder::new(SizeLimitedFile { file, remaining_bytes: max_bytes.unwrap_or(u64::MAX) }, COMPRESSION_LEVEL)?;
+    encoder.include_checksum(true)?;
+    writeln!(encoder, "{header}")?;
+    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, memory), &mut encoder)?;
+    encoder.finish()?.file.sync_all()
 }
 
 /// Renames a completely written file to its final name.
@@ -44,7 +44,7 @@ pub(crate) fn commit(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Opens a complete file. Returns its line of text, and the memory. `None` if there is no such file.
+/// Opens a complete file. Returns its header line, and a reader for the memory. `None` if there is no such file.
 pub(crate) fn open(directory: &Path) -> io::Result<Option<(String, impl Read + use<>)>> {
     if !exists(directory)? {
         return Ok(None);
@@ -59,7 +59,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<Option<(String, impl Read + u
 pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(directory.join(MEMORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        found => Ok(found?.is_file()),
+        metadata => Ok(metadata?.is_file()),
     }
 }
 
@@ -68,9 +68,9 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.join(PARTIAL_FILE)))?;
     match fs::remove_file(directory.join(MEMORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => {
-            removed?;
-            // The VM is about to change its disk. If the host crashes after that, the file must not be there again.
+        result => {
+            result?;
+            // The VM is about to change its disk, so the file must not reappear after a crash of the host.
             File::open(directory)?.sync_all()
         }
     }
@@ -87,9 +87,9 @@ impl Write for SizeLimitedFile {
         if bytes.len() as u64 > self.remaining_bytes {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let written = self.file.write(bytes)?;
-        self.remaining_bytes -= written as u64;
-        Ok(written)
+        let written_bytes = self.file.write(bytes)?;
+        self.remaining_bytes -= written_bytes as u64;
+        Ok(written_bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -31,8 +31,8 @@ impl Topology {
     }
 
     fn read(directory: &Path) -> Result<Self, String> {
-        let read_error = |name: &str, why: &dyn Display| {
-            format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {why}")
+        let read_error = |name: &str, reason: &dyn Display| {
+            format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {reason}")
         };
         let read_text = |name: &str| fs::read_to_string(directory.join(name)).map_err(|error| read_error(name, &error));
         let read_set = |name: &str| match read_text(name)?.trim() {
@@ -51,40 +51,45 @@ impl Topology {
         read_set("online")?.into_iter().map(read_node).collect::<Result<_, String>>().map(Topology)
     }
 
-    /// Chooses the nodes for a VM with this `memory`. Other VMs have `used` bytes on each node.
+    /// Chooses the nodes for a VM with `memory_bytes`. `used_bytes` is the memory of other VMs on each node.
     ///
     /// # Errors
     /// A node does not exist on the host, or the nodes are too small: the kernel would kill the VM later, although
     /// other nodes have free memory.
     pub(crate) fn choose(
         &self,
-        configured: &NumaNodes,
-        memory: u64,
-        used: &BTreeMap<u32, u64>,
+        configured_nodes: &NumaNodes,
+        memory_bytes: u64,
+        used_bytes: &BTreeMap<u32, u64>,
     ) -> Result<Vec<u32>, String> {
-        let error_message = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
-        let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));
-        let chosen = match configured {
+        let error_message = |reason: String| format!("{LIMITS_CPU_NODES}: {reason}");
+        let free_bytes =
+            |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used_bytes.get(number).copied().unwrap_or(0));
+        let chosen_nodes = match configured_nodes {
             NumaNodes::Set(set) => set.clone(),
             // Reversed, so that the lowest node wins a tie: `max_by_key` returns the last maximum.
             NumaNodes::Balanced => {
-                let best = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free);
-                vec![best.map_or(0, |(number, _)| *number)]
+                let best_node = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free_bytes);
+                vec![best_node.map_or(0, |(number, _)| *number)]
             }
         };
-        if let Some(missing) = chosen.iter().find(|number| !self.0.contains_key(number)) {
-            let all: Vec<String> = self.0.keys().map(u32::to_string).collect();
-            return Err(error_message(format!("this member has no NUMA node {missing}, only [{}]", all.join(", "))));
+        if let Some(missing_node) = chosen_nodes.iter().find(|number| !self.0.contains_key(number)) {
+            let node_numbers: Vec<String> = self.0.keys().map(u32::to_string).collect();
+            return Err(error_message(format!(
+                "this member has no NUMA node {missing_node}, only [{}]",
+                node_numbers.join(", ")
+            )));
         }
-        let total_bytes: u64 = chosen.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
-        if total_bytes < memory {
+        let total_bytes: u64 =
+            chosen_nodes.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
+        if total_bytes < memory_bytes {
             Err(error_message(format!(
-                "{chosen:?} has {} MiB of the {} MiB needed: name more nodes",
+                "{chosen_nodes:?} has {} MiB of the {} MiB needed: name more nodes",
                 total_bytes >> 20,
-                memory >> 20
+                memory_bytes >> 20
             )))
         } else {
-            Ok(chosen)
+            Ok(chosen_nodes)
         }
     }
 

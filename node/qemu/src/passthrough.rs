@@ -1,12 +1,13 @@
-//! PCI and USB devices that VMs take from the host.
+//! Passes PCI and USB devices of the host through to VMs. A claim is a file that reserves a device for one VM.
 //!
 //! ```text
-//!   find     what the configuration names, in sysfs; changes nothing                    see `pci`, `usb`
-//!   take     claim -> the host's driver lets go -> QEMU's user may open the device      see `claim`
-//!   return   the host's driver has it again -> the claim is removed
+//!   find     look up the configured device in sysfs; changes nothing                      see `pci`, `usb`
+//!   take     write the claim -> unbind the host's driver -> let QEMU's user open it       see `claim`
+//!   return   bind the host's driver again -> remove the claim
 //! ```
-//! **Invariants.** A device is claimed from before the host loses it until the host has it back. So a later agent can
-//! finish either step, and no VM returns a device that another VM uses: the kernel would block until that VM ends.
+//! **Invariants.** A device is claimed from before the host loses it until the host has it back. So `basaltd` can
+//! finish either step after a restart, and no VM returns a device that another VM uses: the kernel would block until
+//! that VM ends.
 
 mod claim;
 mod pci;
@@ -47,10 +48,10 @@ pub(crate) enum HostDevice {
     Usb(UsbDevice),
 }
 
-/// Finds the hardware for the device `name`. `None` if it is not there, and the VM can do without it.
-pub(crate) fn find(name: &str, configured: &Passthrough) -> Result<Option<HostDevice>, String> {
+/// Finds the hardware for the device `name`. `None` if it is absent and not required.
+pub(crate) fn find(name: &str, device_config: &Passthrough) -> Result<Option<HostDevice>, String> {
     let sysfs = Path::new(SYSFS);
-    Ok(match configured {
+    Ok(match device_config {
         Passthrough::Pci(address) => Some(HostDevice::Pci(PciDevice::find_at_address(sysfs, name, *address)?)),
         Passthrough::Gpu(filter) => Some(HostDevice::Pci(PciDevice::find_graphics_card(sysfs, name, filter)?)),
         Passthrough::Usb(filter) => UsbDevice::find(sysfs, name, filter)?.map(HostDevice::Usb),
@@ -60,49 +61,49 @@ pub(crate) fn find(name: &str, configured: &Passthrough) -> Result<Option<HostDe
 /// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`return_to_host`].
 pub(crate) async fn take_from_host(
     runner: &dyn CommandRunner,
-    owner: &ClaimingVm,
+    vm: &ClaimingVm,
     device: HostDevice,
 ) -> Result<(), String> {
-    let owner = owner.clone();
+    let vm = vm.clone();
     let sysfs = Path::new(SYSFS);
-    let taken = match device {
+    let result = match device {
         HostDevice::Pci(device) => {
             // A failure is harmless if the driver is built in. Otherwise, the next step reports that it is missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::VFIO_DRIVER)).await {
                 tracing::debug!(%error, "cannot load the PCI passthrough driver");
             }
-            spawn_blocking("qemu passthrough", move || device.take_from_host(sysfs, &Claims::of_host(), &owner)).await
+            spawn_blocking("qemu passthrough", move || device.take_from_host(sysfs, &Claims::of_host(), &vm)).await
         }
         HostDevice::Usb(device) => {
-            spawn_blocking("qemu passthrough", move || device.claim_for_vm(&Claims::of_host(), &owner)).await
+            spawn_blocking("qemu passthrough", move || device.claim_for_vm(&Claims::of_host(), &vm)).await
         }
     };
-    taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
+    result.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
 /// Lets QEMU lock all memory of its VM, which PCI devices access by DMA.
 pub(crate) async fn allow_memory_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
-    let limit = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
-    runner.run(limit).await.map(drop)
+    let invocation = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
+    runner.run(invocation).await.map(drop)
 }
 
-/// Returns a VM's devices to the host, except for those in `still_used`. QEMU must have closed the others. Idempotent.
-pub(crate) async fn return_to_host(id: InstanceId, still_used: &[HostDevice]) -> io::Result<()> {
+/// Returns a VM's devices to the host, except for `devices_in_use`. QEMU must have closed the others. Idempotent.
+pub(crate) async fn return_to_host(id: InstanceId, devices_in_use: &[HostDevice]) -> io::Result<()> {
     let claims = Claims::of_host();
-    let kept: BTreeSet<String> = still_used.iter().flat_map(claim_keys).collect();
-    let mut to_release = claims.of_vm(id);
-    to_release.retain(|(key, _)| !kept.contains(key));
-    if to_release.is_empty() {
+    let keys_in_use: BTreeSet<String> = devices_in_use.iter().flat_map(claim_keys).collect();
+    let mut unused_claims = claims.of_vm(id);
+    unused_claims.retain(|(key, _)| !keys_in_use.contains(key));
+    if unused_claims.is_empty() {
         return Ok(());
     }
-    let work = move || {
-        to_release.into_iter().try_for_each(|(key, claim)| {
+    let release_claims = move || {
+        unused_claims.into_iter().try_for_each(|(key, claim)| {
             pci::return_to_host(Path::new(SYSFS), &claim.functions)?;
             claim.usb.iter().try_for_each(|device| device.return_to_host(Path::new(SYSFS)))?;
             claims.remove(&key)
         })
     };
-    spawn_blocking("qemu passthrough", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+    spawn_blocking("qemu passthrough", release_claims).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
 /// Whether a VM has claimed any host device.
@@ -110,7 +111,7 @@ pub(crate) fn has_claims(id: InstanceId) -> bool {
     !Claims::of_host().of_vm(id).is_empty()
 }
 
-/// The claims that a device needs.
+/// Returns the keys of the claims that a device needs.
 fn claim_keys(device: &HostDevice) -> Vec<String> {
     match device {
         HostDevice::Pci(device) => device.functions.iter().map(|function| pci::claim_key(function.group)).collect(),
@@ -154,9 +155,9 @@ fn check_unused_by_host(sysfs: &Path, device: &Path) -> Result<(), String> {
         |disk: &PathBuf| is_below_device(disk) || sorted_entries(&disk.join("device")).iter().any(is_below_device);
     for name in disks.iter().filter(|disk| belongs_to_device(disk)).map(|disk| file_name(disk)) {
         // Mounts, swap, pools and arrays all hold their disks exclusively, see open(2).
-        let opened =
+        let open_result =
             std::fs::File::options().read(true).custom_flags(nix::libc::O_EXCL).open(Path::new("/dev").join(&name));
-        if opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+        if open_result.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
             return Err(format!("this member uses its disk {name}: unmount it first"));
         }
     }
@@ -168,8 +169,9 @@ fn check_unused_by_host(sysfs: &Path, device: &Path) -> Result<(), String> {
 pub(crate) struct UsbDevice {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
-    /// What the kernel calls its socket: `1-2.4`.
+    /// The kernel's name of its physical port, such as `1-2.4`.
     socket: String,
     bus: u16,
+    /// The device number on its bus.
     number: u16,
 }

@@ -17,7 +17,7 @@ use crate::vsock::{self, Vsock};
 /// The guests' architecture is the host's.
 const QEMU_PROGRAM: &str = "qemu-system-x86_64";
 
-/// QEMU's version.
+/// QEMU's version: major, minor and micro.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(pub(crate) u32, pub(crate) u32, pub(crate) u32);
 
@@ -66,26 +66,26 @@ async fn run_qemu(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -
 }
 
 /// Checks that the host has enough huge pages for a VM with this memory.
-pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
-    let free = free_huge_page_bytes(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
-    if memory <= free {
+pub(crate) fn check_huge_pages(memory_bytes: u64) -> Result<(), String> {
+    let free_bytes = free_huge_page_bytes(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+    if memory_bytes <= free_bytes {
         return Ok(());
     }
-    let memory = memory >> 20;
-    let free = free >> 20;
+    let memory_mib = memory_bytes >> 20;
+    let free_mib = free_bytes >> 20;
     Err(format!(
-        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the VM needs {memory} \
+        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free_mib} MiB in free huge pages, and the VM needs {memory_mib} \
          MiB: reserve more with vm.nr_hugepages"
     ))
 }
 
-/// Bytes in huge pages that nobody uses, or has reserved.
+/// Returns the bytes in huge pages that are neither used nor reserved.
 fn free_huge_page_bytes(meminfo: &str) -> u64 {
-    let value = |name: &str| {
+    let read_field = |name: &str| {
         let number = meminfo.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
         number.unwrap_or(0_u64)
     };
-    value("HugePages_Free:").saturating_sub(value("HugePages_Rsvd:")) * value("Hugepagesize:") * 1024
+    read_field("HugePages_Free:").saturating_sub(read_field("HugePages_Rsvd:")) * read_field("Hugepagesize:") * 1024
 }
 
 fn parse_machine_types(text: &str) -> BTreeSet<String> {
@@ -106,18 +106,19 @@ fn no_vsock_message() -> String {
     )
 }
 
-/// The full probe, given QEMU's version.
+/// Reports the VM features of this host and what is missing, given QEMU's version or the error in querying it.
 pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) -> Probe {
     let exists = |path: &str| fs::exists(path);
-    let vsock = Vsock::of_host() != Vsock::Absent;
-    let agent = agent::find_agent_program().is_ok();
+    let has_vsock = Vsock::of_host() != Vsock::Absent;
+    let has_agent = agent::find_agent_program().is_ok();
+    // With secure boot, and without it.
     let has_firmware = [true, false].map(Firmware::is_installed);
-    let tap = exists("/dev/net/tun");
-    let kvm = accelerator == Accelerator::Kvm;
+    let has_tap = exists("/dev/net/tun");
+    let has_kvm = accelerator == Accelerator::Kvm;
     let mut problems = Vec::new();
     let mut require = |is_present: bool, problem: &str| problems.extend((!is_present).then(|| problem.to_owned()));
     require(
-        kvm,
+        has_kvm,
         if exists("/dev/kvm") {
             "/dev/kvm cannot run ordinary guests, so virtual machines are emulated and slow: enable nested \
              virtualisation in the host's own hypervisor"
@@ -128,19 +129,28 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     );
     require(has_firmware[0], &firmware::missing_message(true));
     require(has_firmware[1], &firmware::missing_message(false));
-    require(agent, "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent");
-    require(vsock, &no_vsock_message());
-    require(tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
+    require(
+        has_agent,
+        "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent",
+    );
+    require(has_vsock, &no_vsock_message());
+    require(has_tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
     require(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");
     let version = match version {
         Ok(version) if has_firmware.contains(&true) => Some(version.to_string()),
         Ok(_) => None,
-        Err(why) => {
-            problems.insert(0, why);
+        Err(reason) => {
+            problems.insert(0, reason);
             None
         }
     };
-    let features = [("kvm", kvm), ("secure_boot", has_firmware[0]), ("vsock", vsock), ("agent", agent), ("tap", tap)];
+    let features = [
+        ("kvm", has_kvm),
+        ("secure_boot", has_firmware[0]),
+        ("vsock", has_vsock),
+        ("agent", has_agent),
+        ("tap", has_tap),
+    ];
     Probe {
         version,
         missing: problems,

@@ -39,7 +39,8 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_LINE: u64 = 1 << 20;
 /// Delay between requests to release a device: a guest that is booting misses them.
 const RELEASE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// QEMU may still hold the backend of a device that it has reported as deleted: how long to wait for that, and how often to ask.
+/// QEMU may still hold the backend of a device that it has reported as deleted. These are the time limit and the
+/// interval for retrying the removal of the backend.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -101,13 +102,13 @@ pub(crate) struct Qmp {
     stream: BufReader<UnixStream>,
     /// The beginning of the next message.
     partial_line: Vec<u8>,
-    /// Devices that the guest has released since the connection was made, by name and by path.
+    /// The ids and paths of the devices that the guest has released since this connection was opened.
     released_devices: BTreeSet<String>,
 }
 
 impl Qmp {
-    /// Connects, and waits for QEMU's greeting for at most `limit`.
-    pub(crate) async fn connect(socket: &Path, limit: Duration) -> Result<Self, QmpError> {
+    /// Connects, and waits for QEMU's greeting for at most `time_limit`.
+    pub(crate) async fn connect(socket: &Path, time_limit: Duration) -> Result<Self, QmpError> {
         let handshake = async {
             let stream = loop {
                 match UnixStream::connect(socket).await {
@@ -124,7 +125,9 @@ impl Qmp {
             qmp.send_and_receive(&command::Capabilities {}, None).await?;
             Ok(qmp)
         };
-        timeout(limit, handshake).await.unwrap_or(Err(QmpError::Timeout { command: "the connection", after: limit }))
+        timeout(time_limit, handshake)
+            .await
+            .unwrap_or(Err(QmpError::Timeout { command: "the connection", after: time_limit }))
     }
 
     /// Runs a command and returns its answer.
@@ -159,13 +162,14 @@ impl Qmp {
         }
     }
 
-    /// Adds a disk that is opened here. `node` returns its arguments for the name under which QEMU finds the file.
+    /// Adds a block node for `file`. `build_node` returns the node's arguments, given the name under which QEMU can
+    /// open the file.
     pub(crate) async fn add_disk(
         &mut self,
         file: &File,
-        node: impl FnOnce(&str) -> Value + Send,
+        build_node: impl FnOnce(&str) -> Value + Send,
     ) -> Result<(), QmpError> {
-        self.run_with_fdset(file, |filename| BlockdevAdd { node: node(&filename) }).await.map(drop)
+        self.run_with_fdset(file, |filename| BlockdevAdd { node: build_node(&filename) }).await.map(drop)
     }
 
     /// Passes `file` to QEMU, and runs a command that is built from the name under which QEMU can open it.
@@ -181,7 +185,7 @@ impl Qmp {
     }
 
     /// Asks the guest to release a device, named by its ID or path, and waits until it has. A missing device is a success.
-    pub(crate) async fn unplug(&mut self, id: &str, limit: Duration) -> Result<(), QmpError> {
+    pub(crate) async fn unplug(&mut self, id: &str, time_limit: Duration) -> Result<(), QmpError> {
         self.released_devices.remove(id);
         let started_at = Instant::now();
         loop {
@@ -190,9 +194,9 @@ impl Qmp {
                 Err(error) if !error.is_unplug_pending() => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            match timeout(RELEASE_RETRY_INTERVAL.min(limit), self.wait_for_release(id)).await {
-                Ok(released) => return released,
-                Err(_) if started_at.elapsed() < limit => {}
+            match timeout(RELEASE_RETRY_INTERVAL.min(time_limit), self.wait_for_release(id)).await {
+                Ok(result) => return result,
+                Err(_) if started_at.elapsed() < time_limit => {}
                 Err(_) => return Err(QmpError::NotReleased),
             }
         }
@@ -217,11 +221,11 @@ impl Qmp {
     async fn send_and_receive<C: Command>(&mut self, command: &C, file: Option<&File>) -> Result<C::Answer, QmpError> {
         let mut line = serde_json::to_vec(&json!({ "execute": C::NAME, "arguments": command }))?;
         line.push(b'\n');
-        let sent = match file {
+        let sent_bytes = match file {
             Some(file) => self.send_with_descriptor(&line, file).await?,
             None => 0,
         };
-        self.stream.write_all(&line[sent..]).await?;
+        self.stream.write_all(&line[sent_bytes..]).await?;
         loop {
             match self.next_message().await? {
                 Message::Answer { value } => return Ok(serde_json::from_value(value)?),
@@ -237,10 +241,10 @@ impl Qmp {
     async fn send_with_descriptor(&self, line: &[u8], file: &File) -> io::Result<usize> {
         let stream = self.stream.get_ref();
         let send = || -> io::Result<usize> {
-            let text = [IoSlice::new(line)];
-            let files = [file.as_raw_fd()];
-            let files = [ControlMessage::ScmRights(&files)];
-            Ok(sendmsg::<()>(stream.as_raw_fd(), &text, &files, MsgFlags::empty(), None)?)
+            let buffers = [IoSlice::new(line)];
+            let descriptors = [file.as_raw_fd()];
+            let control_messages = [ControlMessage::ScmRights(&descriptors)];
+            Ok(sendmsg::<()>(stream.as_raw_fd(), &buffers, &control_messages, MsgFlags::empty(), None)?)
         };
         stream.async_io(Interest::WRITABLE, send).await
     }

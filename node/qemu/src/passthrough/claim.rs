@@ -1,4 +1,5 @@
-//! Records which VM has which host device: one file per device in `/run`, because a reboot also resets the devices.
+//! Claims, which record the VM that has a host device: one file per device. They are in `/run`, because a reboot also
+//! resets the devices.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,19 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClaimingVm, UsbDevice, file_name, sorted_entries};
 
-/// All nodes on a host share it, as they share the hardware.
+/// All members that run on one host share this directory, as they share the hardware.
 const CLAIMS_DIRECTORY: &str = "/run/basalt/passthrough";
 
 /// A VM's claim on an IOMMU group or a USB device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
+    /// The VM that holds the claim.
     owner: InstanceId,
+    /// The instance name of that VM, for error messages.
     name: String,
     /// PCI functions to return to their drivers. Excludes those that the administrator has bound to `vfio-pci`.
     pub(super) functions: Vec<PciAddress>,
     pub(super) usb: Option<UsbDevice>,
 }
 
+/// The directory of the claim files. A claim's key is its file name.
 #[derive(Debug)]
 pub(super) struct Claims(pub(super) PathBuf);
 
@@ -35,29 +39,29 @@ impl Claims {
     ///
     /// # Errors
     /// Another VM has the claim. The error names it.
-    pub(super) fn acquire(&self, key: &str, owner: &ClaimingVm, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
-        let taken_message =
+    pub(super) fn acquire(&self, key: &str, vm: &ClaimingVm, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
+        let conflict_message =
             |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
         let write_error = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
-        let existing = self.read(key);
-        let mut claim = match existing.clone() {
-            Some(claim) if claim.owner != owner.id => return Err(taken_message(claim)),
+        let existing_claim = self.read(key);
+        let mut claim = match existing_claim.clone() {
+            Some(claim) if claim.owner != vm.id => return Err(conflict_message(claim)),
             Some(claim) => claim,
-            None => Claim { owner: owner.id, name: owner.name.clone(), functions: Vec::new(), usb: None },
+            None => Claim { owner: vm.id, name: vm.name.clone(), functions: Vec::new(), usb: None },
         };
         change(&mut claim);
         let path = self.0.join(key);
-        let temporary_path = self.0.join(format!(".{}", owner.id));
-        let written =
+        let temporary_path = self.0.join(format!(".{}", vm.id));
+        let write_result =
             fs::create_dir_all(&self.0).and_then(|()| fs::write(&temporary_path, serde_json::to_vec(&claim)?));
-        written.map_err(write_error)?;
-        if existing.is_some() {
+        write_result.map_err(write_error)?;
+        if existing_claim.is_some() {
             return fs::rename(temporary_path, path).map_err(write_error);
         }
         // Unlike a rename, a hard link does not replace a claim that another VM has just created.
-        let linked = std::fs::hard_link(&temporary_path, path);
+        let link_result = std::fs::hard_link(&temporary_path, path);
         fs::remove_file(temporary_path).map_err(write_error)?;
-        linked.map_err(|error| self.read(key).map_or_else(|| write_error(error), taken_message))
+        link_result.map_err(|error| self.read(key).map_or_else(|| write_error(error), conflict_message))
     }
 
     /// The claims of one VM, with their keys.

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::claim::Claims;
 use super::{ClaimingVm, check_unused_by_host, file_name, read_attribute, sorted_entries};
 
-/// The driver that hands devices to programs.
+/// The kernel driver that gives user space access to devices.
 pub(super) const VFIO_DRIVER: &str = "vfio-pci";
 /// Drivers that only hold a device, without using it.
 const PASSIVE_DRIVERS: [&str; 2] = [VFIO_DRIVER, "pci-stub"];
@@ -29,7 +29,7 @@ const BRIDGE_CLASS: &str = "0x06";
 pub(crate) struct PciDevice {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
-    /// At least one. The guest counts them from 0.
+    /// At least one function. The guest numbers them from 0.
     pub(crate) functions: Vec<PciFunction>,
 }
 
@@ -48,42 +48,44 @@ impl PciDevice {
 
     /// The graphics card that matches, with all its functions.
     pub(super) fn find_graphics_card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
-        let all = list_addresses(&sysfs.join("bus/pci/devices"));
-        let has_id = |address, name, expected: Option<HardwareId>| {
-            expected.is_none()
-                || read_attribute(&device_directory(sysfs, address), name).and_then(|id| id.parse().ok()) == expected
+        let addresses = list_addresses(&sysfs.join("bus/pci/devices"));
+        let has_id = |address, name, expected_value: Option<HardwareId>| {
+            expected_value.is_none()
+                || read_attribute(&device_directory(sysfs, address), name).and_then(|id| id.parse().ok())
+                    == expected_value
         };
-        let matches = |address: &PciAddress| {
+        let matches_filter = |address: &PciAddress| {
             is_of_class(sysfs, *address, DISPLAY_CLASS)
-                && filter.address.is_none_or(|expected| expected == *address)
+                && filter.address.is_none_or(|expected_value| expected_value == *address)
                 && has_id(*address, "vendor", filter.vendor)
                 && has_id(*address, "device", filter.product)
         };
-        let card = match all.iter().copied().filter(matches).collect::<Vec<_>>()[..] {
+        let card = match addresses.iter().copied().filter(matches_filter).collect::<Vec<_>>()[..] {
             [] => return Err("this member has no such graphics card: `lspci -nn` lists the available ones".into()),
             [card] => card,
-            ref several => {
-                return Err(format!("the cards {} all match: choose one with the key pci", join_addresses(several)));
+            ref cards => {
+                return Err(format!("the cards {} all match: choose one with the key pci", join_addresses(cards)));
             }
         };
         // The virtual functions of an SR-IOV card share its slot, but each is a card for another VM.
         let is_virtual_function = |address: &PciAddress| fs::exists(device_directory(sysfs, *address).join("physfn"));
         let is_sibling_function =
             |address: &PciAddress| *address != card && address.shares_slot(card) && !is_virtual_function(address);
-        let others = all.into_iter().filter(|address| is_sibling_function(address) && !is_virtual_function(&card));
-        let functions = std::iter::once(card).chain(others).map(|address| read_function(sysfs, address));
+        let sibling_functions =
+            addresses.into_iter().filter(|address| is_sibling_function(address) && !is_virtual_function(&card));
+        let functions = std::iter::once(card).chain(sibling_functions).map(|address| read_function(sysfs, address));
         Ok(PciDevice { name: name.to_owned(), functions: functions.collect::<Result<_, _>>()? })
     }
 
     /// The devices that the guest sees at this port, without their names: one for each function.
     pub(crate) fn frontend_arguments(&self, port: usize) -> Vec<Value> {
-        let frontend = |(number, function): (usize, &PciFunction)| {
+        let to_arguments = |(number, function): (usize, &PciFunction)| {
             json!({
                 "driver": VFIO_DRIVER, "host": function.address.to_string(), "bus": format!("port{port}"),
                 "addr": format!("0.{number}"), "multifunction": self.functions.len() > 1,
             })
         };
-        self.functions.iter().enumerate().map(frontend).collect()
+        self.functions.iter().enumerate().map(to_arguments).collect()
     }
 
     /// Whether both have a function in common.
@@ -91,27 +93,27 @@ impl PciDevice {
         self.functions.iter().any(|function| other.functions.contains(function))
     }
 
-    /// Takes its groups from the host. Blocks: a driver may take seconds to let go.
-    pub(super) fn take_from_host(&self, sysfs: &Path, claims: &Claims, owner: &ClaimingVm) -> Result<(), String> {
+    /// Takes the device's IOMMU groups from the host. May block for seconds while a driver unbinds.
+    pub(super) fn take_from_host(&self, sysfs: &Path, claims: &Claims, vm: &ClaimingVm) -> Result<(), String> {
         let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
         for group in groups {
             // Claim first, so that an error names the VM that has the group, rather than its devices.
-            claims.acquire(&claim_key(group), owner, |_| ())?;
-            let to_unbind = functions_to_unbind(sysfs, group, &owner.functions)?;
+            claims.acquire(&claim_key(group), vm, |_| ())?;
+            let addresses = functions_to_unbind(sysfs, group, &vm.functions)?;
             if !sysfs.join("bus/pci/drivers").join(VFIO_DRIVER).exists() {
                 return Err(format!("this member's kernel does not have the {VFIO_DRIVER} driver"));
             }
-            claims.acquire(&claim_key(group), owner, |claim| claim.functions.extend(&to_unbind))?;
-            for address in to_unbind {
-                let bound =
+            claims.acquire(&claim_key(group), vm, |claim| claim.functions.extend(&addresses))?;
+            for address in addresses {
+                let bind_result =
                     bind(sysfs, address, VFIO_DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
-                if bound.is_err() || bound_driver(sysfs, address).as_deref() != Some(VFIO_DRIVER) {
-                    return bound.and(Err(format!("{VFIO_DRIVER} does not take {address}: see the kernel log")));
+                if bind_result.is_err() || bound_driver(sysfs, address).as_deref() != Some(VFIO_DRIVER) {
+                    return bind_result.and(Err(format!("{VFIO_DRIVER} does not take {address}: see the kernel log")));
                 }
             }
             // A running QEMU has dropped its privileges. The file disappears with the group's last device.
             let file = format!("/dev/vfio/{group}");
-            chown(&file, Some(owner.user), None).map_err(|error| format!("{file}: {error}"))?;
+            chown(&file, Some(vm.user), None).map_err(|error| format!("{file}: {error}"))?;
         }
         Ok(())
     }
@@ -122,26 +124,32 @@ pub(super) fn claim_key(group: u32) -> String {
     format!("iommu-group-{group}")
 }
 
-/// Returns functions to the host's drivers. Blocks.
+/// Returns functions to the host's drivers. Does blocking I/O.
 pub(super) fn return_to_host(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
-    let existing: Vec<PciAddress> =
+    let present_functions: Vec<PciAddress> =
         functions.iter().copied().filter(|address| device_directory(sysfs, *address).exists()).collect();
     // Unbind all first: the kernel binds no device to another driver while one of its group is bound to VFIO.
-    for address in existing.iter().filter(|address| bound_driver(sysfs, **address).as_deref() == Some(VFIO_DRIVER)) {
+    for address in
+        present_functions.iter().filter(|address| bound_driver(sysfs, **address).as_deref() == Some(VFIO_DRIVER))
+    {
         unbind(sysfs, *address)?;
     }
-    existing.into_iter().try_for_each(|address| offer_to_driver(sysfs, address, ""))
+    present_functions.into_iter().try_for_each(|address| offer_to_driver(sysfs, address, ""))
 }
 
-/// Returns the functions of a group that must be unbound from their drivers to give the `assigned` ones to a VM.
+/// Returns the functions of a group that must be unbound from their drivers to give `assigned_functions` to a VM.
 ///
 /// # Errors
-/// The host uses one of them, or has another one of the group.
-fn functions_to_unbind(sysfs: &Path, group: u32, assigned: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
-    let all = list_addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
-    let (mut for_vm, others): (Vec<PciAddress>, Vec<PciAddress>) =
-        all.into_iter().partition(|address| assigned.contains(address));
-    for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE_CLASS)) {
+/// The host uses one of those functions, or another function of the group.
+fn functions_to_unbind(
+    sysfs: &Path,
+    group: u32,
+    assigned_functions: &BTreeSet<PciAddress>,
+) -> Result<Vec<PciAddress>, String> {
+    let group_functions = list_addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
+    let (mut vm_functions, other_functions): (Vec<PciAddress>, Vec<PciAddress>) =
+        group_functions.into_iter().partition(|address| assigned_functions.contains(address));
+    for address in other_functions.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE_CLASS)) {
         if let Some(driver) = bound_driver(sysfs, address).filter(|driver| !PASSIVE_DRIVERS.contains(&driver.as_str()))
         {
             return Err(format!(
@@ -150,9 +158,9 @@ fn functions_to_unbind(sysfs: &Path, group: u32, assigned: &BTreeSet<PciAddress>
             ));
         }
     }
-    for_vm.retain(|address| bound_driver(sysfs, *address).as_deref() != Some(VFIO_DRIVER));
-    for_vm.iter().try_for_each(|address| check_unused_by_host(sysfs, &device_directory(sysfs, *address)))?;
-    Ok(for_vm)
+    vm_functions.retain(|address| bound_driver(sysfs, *address).as_deref() != Some(VFIO_DRIVER));
+    vm_functions.iter().try_for_each(|address| check_unused_by_host(sysfs, &device_directory(sysfs, *address)))?;
+    Ok(vm_functions)
 }
 
 fn read_function(sysfs: &Path, address: PciAddress) -> Result<PciFunction, String> {

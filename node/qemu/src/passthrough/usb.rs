@@ -1,4 +1,5 @@
-//! USB devices. QEMU takes them from the host's drivers by itself, once it has opened their files.
+//! Finds and claims USB devices for passthrough; a claim is a file that reserves a device for one VM. QEMU detaches the
+//! host's drivers by itself, once it has opened the device file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,33 +14,41 @@ use super::{ClaimingVm, SYSFS, UsbDevice, check_unused_by_host, file_name, read_
 const HUB_CLASS: &str = "09";
 
 impl UsbDevice {
-    /// The device that matches. `None` if there is none, and the VM can do without it.
+    /// Finds the device that matches `filter`. `None` if there is none, and the device is not required.
     pub(super) fn find(sysfs: &Path, name: &str, filter: &UsbFilter) -> Result<Option<Self>, String> {
-        fn has<T: std::str::FromStr + PartialEq>(directory: &Path, name: &str, wanted: &Option<T>) -> bool {
-            wanted.is_none() || read_attribute(directory, name).and_then(|value| value.parse().ok()) == *wanted
+        fn has_attribute<T: std::str::FromStr + PartialEq>(
+            directory: &Path,
+            name: &str,
+            expected_value: &Option<T>,
+        ) -> bool {
+            expected_value.is_none()
+                || read_attribute(directory, name).and_then(|value| value.parse().ok()) == *expected_value
         }
-        let matches = |directory: &PathBuf| {
+        let matches_filter = |directory: &PathBuf| {
             read_attribute(directory, "bDeviceClass").is_some_and(|class| class != HUB_CLASS)
-                && has(directory, "idVendor", &filter.vendor)
-                && has(directory, "idProduct", &filter.product)
-                && has(directory, "serial", &filter.serial)
-                && has(directory, "busnum", &filter.bus)
-                && has(directory, "devnum", &filter.number)
+                && has_attribute(directory, "idVendor", &filter.vendor)
+                && has_attribute(directory, "idProduct", &filter.product)
+                && has_attribute(directory, "serial", &filter.serial)
+                && has_attribute(directory, "busnum", &filter.bus)
+                && has_attribute(directory, "devnum", &filter.number)
         };
-        let read = |directory: PathBuf| {
-            let number = |name| read_attribute(&directory, name)?.parse().ok();
+        let read_device = |directory: PathBuf| {
+            let read_number = |name| read_attribute(&directory, name)?.parse().ok();
             Some(UsbDevice {
                 name: name.to_owned(),
                 socket: file_name(&directory),
-                bus: number("busnum")?,
-                number: number("devnum")?,
+                bus: read_number("busnum")?,
+                number: read_number("devnum")?,
             })
         };
-        let mut matching: Vec<Self> =
-            sorted_entries(&sysfs.join("bus/usb/devices")).into_iter().filter(matches).filter_map(read).collect();
-        match matching.len() {
+        let mut matching_devices: Vec<Self> = sorted_entries(&sysfs.join("bus/usb/devices"))
+            .into_iter()
+            .filter(matches_filter)
+            .filter_map(read_device)
+            .collect();
+        match matching_devices.len() {
             0 if filter.required => Err("this member has no such USB device: `lsusb` lists the available ones".into()),
-            0 | 1 => Ok(matching.pop()),
+            0 | 1 => Ok(matching_devices.pop()),
             count => {
                 Err(format!("{count} USB devices match: choose one with the key serial, or with busnum and devnum"))
             }
@@ -67,16 +76,16 @@ impl UsbDevice {
         claims.acquire(&self.claim_key(), owner, |claim| claim.usb = Some(self.clone()))
     }
 
-    /// Offers the device to the host's drivers: a QEMU that was killed has not done that. Blocks.
+    /// Offers the device to the host's drivers, which a killed QEMU has not done. Does blocking I/O.
     pub(super) fn return_to_host(&self, sysfs: &Path) -> io::Result<()> {
         let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
         for interface in
             sorted_entries(&self.sysfs_directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface)
         {
             match std::fs::write(sysfs.join("bus/usb/drivers_probe"), interface) {
-                // It was just unplugged.
+                // The device was just unplugged.
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
-                offered => offered?,
+                result => result?,
             }
         }
         Ok(())
