@@ -1,4 +1,4 @@
-//! Sparse files that hold the file system of a pool.
+//! Creates, lists and enlarges loop files: sparse files that each hold the file system of a pool.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::{Error, filesystem};
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The size that is configured for the file of a pool.
+/// The configured size of a pool's loop file, in bytes.
 pub(crate) fn configured_size(pool: &PoolName, config: &BTreeMap<String, String>) -> Result<Option<u64>, Error> {
     let size = keys::pool::SIZE.of(config).filter(|size| *size > 0);
     match (keys::pool::SIZE.text(config), size) {
@@ -24,35 +24,37 @@ pub(crate) fn configured_size(pool: &PoolName, config: &BTreeMap<String, String>
     }
 }
 
-/// The pools that have a file of this kind in a state directory.
+/// The pools that have a loop file with this extension in a state directory, each with the path of its file.
 pub(crate) fn list_files(state_dir: &Path, extension_name: &str) -> io::Result<Vec<(PoolName, PathBuf)>> {
     let files = match std::fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let paths: Vec<PathBuf> = files.map(|file| Ok(file?.path())).collect::<io::Result<_>>()?;
-    let pool = |path: PathBuf| {
+    let parse_pool_file = |path: PathBuf| {
         if path.extension()? != extension_name {
             return None;
         }
         let name = path.file_stem()?;
         Some((PoolName::new(name.to_str()?).ok()?, path))
     };
-    Ok(paths.into_iter().filter_map(pool).collect())
+    Ok(paths.into_iter().filter_map(parse_pool_file).collect())
 }
 
-/// Returns the pools whose files can still grow, if together they would use the reserve of their disk. Blocks.
+/// Returns the pools whose loop files have holes, if filling all holes would use the reserve of their disk. Does
+/// blocking I/O.
 pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
-    let mut unwritten = 0_u64;
+    let mut unallocated_bytes = 0_u64;
     for (pool, path) in [list_files(state_dir, "img")?, list_files(state_dir, "btrfs")?].concat() {
-        let file = std::fs::metadata(path)?;
-        let holes = file.len().saturating_sub(file.blocks().saturating_mul(512));
-        unwritten = unwritten.saturating_add(holes);
-        pools.extend((holes > 0).then_some(pool));
+        let metadata = std::fs::metadata(path)?;
+        let hole_bytes = metadata.len().saturating_sub(metadata.blocks().saturating_mul(512));
+        unallocated_bytes = unallocated_bytes.saturating_add(hole_bytes);
+        pools.extend((hole_bytes > 0).then_some(pool));
     }
-    let fits = pools.is_empty() || unwritten <= reserve::spare_bytes_blocking(&state_dir.join("disks"))?;
-    Ok(if fits { Vec::new() } else { pools })
+    let has_enough_space =
+        pools.is_empty() || unallocated_bytes <= reserve::spare_bytes_blocking(&state_dir.join("disks"))?;
+    Ok(if has_enough_space { Vec::new() } else { pools })
 }
 
 /// Creates a sparse file of this size, or of the default size. An existing file is truncated.
@@ -71,22 +73,22 @@ pub(crate) fn create(path: &Path, size: Option<u64>) -> io::Result<()> {
 
 /// Enlarges the file of a pool that is in use. Refuses to shrink it, which would cut off the end of its file system.
 pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error> {
-    let failed = |error: io::Error| match error.kind() {
+    let resize_error = |error: io::Error| match error.kind() {
         io::ErrorKind::FileTooLarge | io::ErrorKind::InvalidInput => {
             Error::invalid(pool, "size exceeds the maximum file size on the disk that holds the pool")
         }
         _ => Error::io(pool, "enlarge file", error),
     };
-    let file = block_in_place(|| File::options().write(true).open(path)).map_err(failed)?;
-    let length = block_in_place(|| file.metadata()).map_err(failed)?.len();
+    let file = block_in_place(|| File::options().write(true).open(path)).map_err(resize_error)?;
+    let length = block_in_place(|| file.metadata()).map_err(resize_error)?.len();
     if size < length {
-        let why =
+        let reason =
             format!("size must be at least {}MiB, its current size: a pool can only grow", length.div_ceil(1 << 20));
-        return Err(Error::invalid(pool, why));
+        return Err(Error::invalid(pool, reason));
     }
-    block_in_place(|| file.set_len(size)).map_err(failed)?;
+    block_in_place(|| file.set_len(size)).map_err(resize_error)?;
     // The file system must not be larger than its file after a crash.
-    spawn_blocking("sync loop file", move || file.sync_all()).await?.map_err(failed)
+    spawn_blocking("sync loop file", move || file.sync_all()).await?.map_err(resize_error)
 }
 
 /// The error of a pool that has no loop file, or one that its driver cannot enlarge.
@@ -95,9 +97,9 @@ pub(crate) fn cannot_grow_error(pool: &str) -> Error {
 }
 
 /// Returns a fifth of the free space, between 5 and 30 GiB. A full pool must not fill its disk, so the result is capped
-/// at `spare`, but is always large enough for a file system.
-fn default_size(free: u64, spare: u64) -> u64 {
-    (free / 5).clamp(5 * GIB, 30 * GIB).min(spare / MIB * MIB).max(128 * MIB)
+/// at `spare_bytes`, the free space outside the reserve. It is always large enough for a file system.
+fn default_size(free_bytes: u64, spare_bytes: u64) -> u64 {
+    (free_bytes / 5).clamp(5 * GIB, 30 * GIB).min(spare_bytes / MIB * MIB).max(128 * MIB)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ const DIRECTORY: &str = "disks";
 /// The recorded location of one pool: a small file in the state directory.
 #[derive(Debug, Clone)]
 pub(crate) struct LocationRecord {
+    /// The directory and the name of the record file.
     directory: PathBuf,
     name: String,
     /// The directory, file, device or dataset that holds the pool.
@@ -42,7 +43,7 @@ impl LocationRecord {
     pub(crate) fn was_created(&self) -> io::Result<bool> {
         match fs::read(self.directory.join(&self.name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            found => Ok(found? == self.recorded_location.as_os_str().as_encoded_bytes()),
+            content => Ok(content? == self.recorded_location.as_os_str().as_encoded_bytes()),
         }
     }
 
@@ -62,7 +63,7 @@ impl LocationRecord {
     /// Records the location of a complete pool.
     pub(crate) fn save(&self) -> Result<(), Error> {
         block_in_place(|| {
-            let keep = || -> io::Result<()> {
+            let write_record = || -> io::Result<()> {
                 if self.was_created()? {
                     return Ok(());
                 }
@@ -71,11 +72,11 @@ impl LocationRecord {
                 directory.replace(&self.name, self.recorded_location.as_os_str().as_encoded_bytes(), 0o600)?;
                 directory.sync()
             };
-            keep().map_err(|error| Error::io(&self.error_context, "remember its place", error))
+            write_record().map_err(|error| Error::io(&self.error_context, "remember its place", error))
         })
     }
 
-    /// Forgets a pool that is about to be removed.
+    /// Deletes the record of a pool that is about to be removed.
     pub(crate) fn forget(&self) -> Result<(), Error> {
         ignore_missing(fs::remove_file(self.directory.join(&self.name)))
             .map_err(|error| Error::io(&self.error_context, "forget its place", error))
@@ -86,7 +87,7 @@ impl LocationRecord {
 pub(crate) fn is_mount_point_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
     match fs::read(state_dir.join(DIRECTORY).join(record_file_name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        found => Ok(found? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
+        content => Ok(content? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The optional port of drivers whose file system can itself send a snapshot, in full or incrementally. That is faster
-//! than reading trees, but only a pool of the same format can receive the stream.
+//! Optional traits for drivers whose file system has its own send streams, such as `zfs send`, in full or
+//! incrementally. These streams are faster than reading the files, but only a pool of the same format can receive them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::{Build, Error, Guid, NewVolume, Progress};
 /// Streams in the format of the pool's file system.
 #[async_trait]
 pub trait Native: Send + Sync + Debug {
-    /// Name of the format: only a pool with an equal one can read it.
+    /// Name of the stream format. Only a pool that reports the same name can receive the streams.
     fn format(&self) -> &'static str;
 
     /// Returns a sender for the same pool with a more compact format, which earlier releases and other servers cannot
-    /// read. Its builds accept both formats.
+    /// read. The builds that the returned value starts accept both formats.
     fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
         None
     }
@@ -46,16 +46,17 @@ pub trait Native: Send + Sync + Debug {
         Err(Error::unsupported(format!("volume {id}"), "its pool cannot resume sending a stream"))
     }
 
-    /// Like [`Streams::build`](crate::Streams::build), for a volume that can also receive such streams. The caller has
-    /// made sure that there is no complete volume, unless this one refreshes or replaces it.
+    /// Like [`Streams::build`](crate::Streams::build), for a volume that can also receive native streams. The caller
+    /// must ensure that no complete volume exists, unless the build updates or replaces that volume.
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error>;
 }
 
-/// A volume under construction that receives states in the format of its pool.
+/// A volume under construction that receives its snapshots as native streams.
 #[async_trait]
 pub trait NativeBuild: Build {
-    /// Reads the next state from a stream, and makes it snapshot `point`. A damaged stream, or an incremental stream
-    /// that is not based on the current state, is [`Error::Invalid`]. `progress` counts the bytes read.
+    /// Reads the next snapshot from a stream, and stores it as snapshot `point`. A damaged stream, or an incremental
+    /// stream that is not based on the build's current content, is [`Error::Invalid`]. `progress` counts the bytes
+    /// read.
     async fn receive(
         &mut self,
         point: SnapshotId,
@@ -64,8 +65,8 @@ pub trait NativeBuild: Build {
         progress: &Progress,
     ) -> Result<(), Error>;
 
-    /// After a stream was cut off, returns the token with which the sender can [resume](Native::resume) it. `receive`
-    /// then reads the rest. `None` if nothing was kept, and the build can only be dropped.
+    /// After a stream was interrupted, returns the token with which the sender can [resume](Native::resume) it.
+    /// `receive` then reads the rest. `None` if no partial data was kept; the build must then be dropped.
     async fn resume_token(&mut self) -> Result<Option<String>, Error> {
         Ok(None)
     }

@@ -23,14 +23,14 @@ impl StorageHost {
     /// Gives a state directory the name of a lost one, so that it can open the lost directory's pools. A directory that
     /// contains pools keeps the name under which they were created. Blocks.
     pub fn restore_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
-        let named = pools_in_state_dir(state_dir).and_then(|pools| {
+        let result = pools_in_state_dir(state_dir).and_then(|pools| {
             if pools.is_empty() {
                 state_id::store_name(state_dir, name)
             } else {
                 state_id::ensure_name(state_dir).map(drop)
             }
         });
-        named.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
+        result.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
     }
 }
 
@@ -67,8 +67,8 @@ pub async fn update_pool(
     }
 }
 
-/// Enlarges the loop file of an open pool to the `size` in `config`, which cannot be less than it has. A repeated call
-/// completes one that was interrupted.
+/// Enlarges the loop file of an open pool to the `size` in `config`, which must not be less than the current size.
+/// Repeating the call completes an interrupted enlargement.
 pub async fn grow_pool(
     host: &StorageHost,
     name: &PoolName,
@@ -119,21 +119,21 @@ fn not_local_error(kind: PoolKind) -> Error {
 
 /// The pools in a state directory, whether the cluster knows them or not. Blocks.
 pub fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
-    let zfs = zpool::pools_in_default_files(state_dir)?;
-    let btrfs = btrfs::pools_in_default_files(state_dir)?;
-    let mut found = Vec::new();
+    let zfs_pools = zpool::pools_in_default_files(state_dir)?;
+    let btrfs_pools = btrfs::pools_in_default_files(state_dir)?;
+    let mut pools = Vec::new();
     for (name, _) in dir::pools_in_state_dir(state_dir)? {
         // A mounted Btrfs pool looks like a `dir` pool.
-        if !btrfs.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
-            found.push((name, PoolKind::Dir));
+        if !btrfs_pools.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
+            pools.push((name, PoolKind::Dir));
         }
     }
-    found.extend(zfs.into_iter().map(|name| (name, PoolKind::Zfs)));
-    found.extend(btrfs.into_iter().map(|name| (name, PoolKind::Btrfs)));
-    Ok(found)
+    pools.extend(zfs_pools.into_iter().map(|name| (name, PoolKind::Zfs)));
+    pools.extend(btrfs_pools.into_iter().map(|name| (name, PoolKind::Btrfs)));
+    Ok(pools)
 }
 
-/// The drivers: their version, or why this host cannot use them.
+/// For each local driver: its version, or the reason why this host cannot use it.
 pub async fn probe(runner: &dyn CommandRunner) -> BTreeMap<PoolKind, Result<String, String>> {
     BTreeMap::from([
         (PoolKind::Dir, Ok(env!("CARGO_PKG_VERSION").to_owned())),

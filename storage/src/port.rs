@@ -1,9 +1,10 @@
-//! The ports: what a pool on this host can do. The conformance suite in `testing.rs` defines their behaviour.
+//! The traits that a storage driver implements for a pool on this host. The conformance suite in `testing.rs` defines
+//! their behaviour.
 //!
-//! **Who may call.** The agent that holds the epoch of the volume's owner. Calls for different volumes may run at the
-//! same time; the caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build) counts as
-//! a running call. Only [`Volumes::open`] and [`Volumes::usage`] may come at any time, and snapshots may be taken and
-//! removed while others of the volume are read or sent.
+//! **Who may call.** The agent of the member that owns the volume in its current epoch. Calls for different volumes may
+//! run concurrently. The caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build)
+//! counts as a running call. There are two exceptions: [`Volumes::open`] and [`Volumes::usage`] may be called at any
+//! time, and snapshots may be taken and removed while other snapshots of the volume are read or sent.
 //!
 //! **Cancellation.** Dropping a future may leave an incomplete object, which the next `ensure` or `destroy` of that
 //! object completes or removes; the same holds after `kill -9`. A missing volume or snapshot is [`Error::NotFound`].
@@ -46,11 +47,12 @@ impl Store {
         Store { volumes, snapshots, images, streams: driver, native: None }
     }
 
-    /// Whether the disk of a volume consists of layers, so that it can be copied and snapshotted while its guest runs.
+    /// Whether the disk of a volume consists of qcow2 layers, so that it can be copied and snapshotted while its guest
+    /// runs.
     pub async fn has_layers(&self, id: VolumeId) -> bool {
         let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
         // Do not follow a link, which may lead to unresponsive shared storage.
-        fs::symlink_metadata(&disk).is_ok_and(|found| found.is_dir())
+        fs::symlink_metadata(&disk).is_ok_and(|metadata| metadata.is_dir())
     }
 
     /// The smallest size that [`Volumes::resize`] accepts for a volume. `None` if it is missing, or cannot be limited.
@@ -78,7 +80,7 @@ impl Store {
                 tracing::warn!(volume = %to.id, size, "the recovered files exceed their size: raising their limit");
                 self.streams.copy(from, selection, &NewVolume { size: Some(size), ..*to }, &Progress::new()).await
             }
-            copied => copied,
+            result => result,
         }
     }
 }
@@ -89,8 +91,8 @@ pub trait Volumes: Send + Sync + Debug {
     /// Every volume in the pool, including incomplete ones.
     async fn list(&self) -> Result<Vec<FoundVolume>, Error>;
 
-    /// One volume, complete or not. The agent calls this before each step: a driver that can answer without listing all
-    /// volumes should.
+    /// Finds one volume, complete or not. The agent calls this before each step, so a driver should override it if it
+    /// can answer without listing all volumes.
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
         Ok(self.list().await?.into_iter().find(|volume| volume.id == id))
     }
@@ -104,8 +106,8 @@ pub trait Volumes: Send + Sync + Debug {
     /// Attaches a complete volume; `None` when there is no complete one.
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error>;
 
-    /// Whether the pool can limit the files of a volume. If not, setting their size is [`Error::Unsupported`]: users
-    /// must be notified.
+    /// Whether the pool can limit the size of a file system volume. If not, setting a size returns
+    /// [`Error::Unsupported`], which must be reported to the user.
     fn can_limit_files(&self) -> bool;
 
     /// Whether each volume of files has its own fixed-size file system, which is expensive to resize.
@@ -113,20 +115,24 @@ pub trait Volumes: Send + Sync + Debug {
         false
     }
 
-    /// Files: sets or removes the limit for the volume's content, including the part from its image;
-    /// [`Error::Unsupported`] if the pool does not [limit files](Self::can_limit_files), [`Error::Invalid`] if the volume
-    /// already holds more. Block: grows the disk, even under a running guest; a smaller size is [`Error::Invalid`], and
-    /// `None` changes nothing. ISO: any other size is [`Error::Invalid`]. Insufficient pool space for the reservation
-    /// is [`Error::NoSpace`]. An instance volume that already has this size is left unchanged if only the accounting is
-    /// impossible.
+    /// Changes the size of a volume.
+    ///
+    /// - File system: sets or removes the limit for the volume's content, including the part from its image. Returns
+    /// [`Error::Unsupported`] if the pool does not [limit files](Self::can_limit_files), and [`Error::Invalid`] if the
+    /// volume already holds more.
+    /// - Disk: grows it, even under a running guest. A smaller size is [`Error::Invalid`], and `None` changes nothing.
+    /// - ISO image: any other size is [`Error::Invalid`].
+    ///
+    /// Insufficient pool space for the reservation is [`Error::NoSpace`]. An instance volume that already has this size
+    /// is left unchanged if only the requested `accounting` cannot be applied.
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error>;
 
-    /// Removes the volume with all its snapshots, complete or not. Copies of it are not affected. A missing volume is a
-    /// success.
+    /// Removes the volume with all its snapshots, complete or not. Copies of the volume are not affected. Succeeds if
+    /// the volume does not exist.
     async fn destroy(&self, id: VolumeId) -> Result<(), Error>;
 
-    /// Bytes that the volume uses, excluding space that is only reserved. Bytes shared with its snapshots count, and,
-    /// except on ZFS, those shared with its image. May walk the tree: seconds, not microseconds.
+    /// Bytes that the volume uses, excluding space that is only reserved. Includes bytes shared with its snapshots and,
+    /// except on ZFS, bytes shared with its image. May walk the directory tree, which can take seconds.
     async fn usage(&self, id: VolumeId) -> Result<u64, Error>;
 
     /// Bytes that count towards the limit of a volume's files, including those that were written just now.
@@ -149,8 +155,8 @@ pub trait Volumes: Send + Sync + Debug {
         None
     }
 
-    /// What is wrong with the underlying disks of a pool that still works, such as a mirror with one disk. `None` if
-    /// nothing is, or if the driver cannot detect it.
+    /// Describes a problem with the disks of a pool that still works, such as a degraded mirror. `None` if there is no
+    /// problem, or if the driver cannot detect it.
     async fn fault(&self) -> Result<Option<String>, Error> {
         Ok(None)
     }
@@ -163,8 +169,8 @@ pub trait Snapshots: Send + Sync + Debug {
     /// taken again.
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
 
-    /// Copies the files of a complete volume while guests write to them. `None` for a disk, and where a snapshot is not
-    /// taken file by file. `progress` counts the bytes of the files.
+    /// Copies the files of a complete volume while guests write to them. Returns `None` for a disk, and in pools that
+    /// do not take snapshots file by file. `progress` counts the bytes of the files.
     async fn begin_draft_copy(
         &self,
         _id: VolumeId,
@@ -174,7 +180,7 @@ pub trait Snapshots: Send + Sync + Debug {
         Ok(None)
     }
 
-    /// Complete snapshots of the volume, oldest first. None for a missing volume.
+    /// Complete snapshots of the volume, oldest first. Empty for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
     /// Like [`list`](Self::list), with the [`Guid`] of each snapshot.
@@ -188,11 +194,11 @@ pub trait Snapshots: Send + Sync + Debug {
     /// crash at any point.
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error>;
 
-    /// Removes a snapshot; a missing one is a success.
+    /// Removes a snapshot. Succeeds if it does not exist.
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
 
-    /// Bytes that removing the snapshot would free; [`Error::Unsupported`] as long as the pool does not count them.
-    /// May walk the tree: seconds, not microseconds.
+    /// Bytes that removing the snapshot would free; [`Error::Unsupported`] as long as the pool does not count them. May
+    /// walk the directory tree, which can take seconds.
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
     /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else
@@ -200,11 +206,12 @@ pub trait Snapshots: Send + Sync + Debug {
     /// long as the pool does not count those bytes.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
-    /// The volume's files as they were at that point.
+    /// Opens the files of the volume, or of one of its snapshots, for reading.
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error>;
 
-    /// Reports how the disk in `view`, a view of this snapshot, differs from the [base](Self::keep_base) of a series of
-    /// backups. `None` without a disk, and in pools that need no base or cannot tell. May read all that has changed.
+    /// Reports how the disk of this snapshot, opened as `view`, differs from the [base](Self::keep_base) of a backup
+    /// series: the snapshot that the previous backup was made from. Returns `None` if there is no disk, and in pools
+    /// that need no base or cannot compare. May read all changed data.
     async fn changed_blocks(
         &self,
         _id: VolumeId,
@@ -231,13 +238,14 @@ pub trait Snapshots: Send + Sync + Debug {
 #[async_trait]
 pub trait Images: Send + Sync + Debug {
     /// Whether the image is unpacked in the pool.
-    async fn has(&self, fp: &Fingerprint) -> Result<bool, Error>;
+    async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error>;
 
-    /// Unpacks the image into the pool, once. All or nothing: an image that is refused leaves no trace.
-    async fn ensure(&self, fp: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error>;
+    /// Unpacks the image into the pool, unless it is already there. The operation is atomic: a refused image leaves no
+    /// files.
+    async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error>;
 
-    /// Removes the image from the pool; volumes made from it are not affected. A missing image is a success.
-    async fn destroy(&self, fp: &Fingerprint) -> Result<(), Error>;
+    /// Removes the image from the pool; volumes made from it are not affected. Succeeds if the image does not exist.
+    async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error>;
 
     /// The images that are unpacked in the pool.
     async fn list(&self) -> Result<Vec<Fingerprint>, Error>;
@@ -260,8 +268,8 @@ pub trait Streams: Send + Sync + Debug {
         progress: &Progress,
     ) -> Result<Attached, Error>;
 
-    /// Like a [copy](Self::copy) of the current content and these snapshots, for a caller that destroys `from` next. No
-    /// files are read, so this works for any content. `from` may no longer exist afterwards.
+    /// Like a [copy](Self::copy) of the current content and of `snapshots` (old and new id of each), for a caller that
+    /// destroys `from` next. No files are read, so this works for any content. `from` may no longer exist afterwards.
     async fn rename(
         &self,
         from: VolumeId,
@@ -271,11 +279,11 @@ pub trait Streams: Send + Sync + Debug {
         self.copy(from, &Selection { point: Point::Now, snapshots }, to, &Progress::new()).await.map(drop)
     }
 
-    /// Begins to build the volume state by state.
+    /// Begins to build the volume one state at a time: first the content of each snapshot, then the current content.
     ///
-    /// With `base`, a snapshot of it, a complete volume with this epoch is refreshed instead: it keeps its snapshots,
-    /// and gets more. If the new content has no state in common with the volume, any snapshot serves, and the first
-    /// state is begun empty.
+    /// If `base` names a snapshot of an existing complete volume with this epoch, that volume is refreshed instead: it
+    /// keeps its snapshots, and receives additional ones. If the new content has no state in common with the volume,
+    /// any snapshot can be the base, and the caller starts the first state empty.
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error>;
 
     /// Begins to refresh a complete volume like [`build`](Self::build), with its current content as the base. Returns

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Progress of a long step, for users. Clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
+    /// Bytes done, and total bytes.
     counters: Arc<(AtomicU64, AtomicU64)>,
     is_move: Arc<AtomicBool>,
+    /// See `flattened_subvolumes`.
     flattened: Arc<AtomicU64>,
 }
 
@@ -27,12 +29,12 @@ impl Progress {
         self.is_move.load(Ordering::Relaxed)
     }
 
-    /// Records how many Btrfs subvolumes of one state have become plain directories.
+    /// Records how many Btrfs subvolumes in one snapshot, or in the current content, were copied as plain directories.
     pub fn record_flattened(&self, subvolumes: u64) {
         self.flattened.fetch_max(subvolumes, Ordering::Relaxed);
     }
 
-    /// Returns the largest number of subvolumes that have become plain directories in any one state.
+    /// Returns the largest count that was passed to `record_flattened`.
     pub fn flattened_subvolumes(&self) -> u64 {
         self.flattened.load(Ordering::Relaxed)
     }
@@ -42,7 +44,7 @@ impl Progress {
         self.counters.1.store(bytes, Ordering::Relaxed);
     }
 
-    /// Adds `bytes` that are done.
+    /// Adds to the number of bytes done.
     pub fn add(&self, bytes: u64) {
         self.counters.0.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -1,7 +1,7 @@
 //! Properties of files and directories that are not extended attributes: `chattr` flags, and being a Btrfs subvolume.
 //!
-//! Streams and archives carry them as extended attributes with reserved names, which earlier releases skip. They are
-//! never stored under these names. Everything here but [`has_protected_files`] blocks.
+//! Streams and archives carry these properties as extended attributes with reserved names, which earlier releases skip.
+//! The attributes are never written to a file system. All functions except [`has_protected_files`] do blocking I/O.
 
 use std::ffi::OsStr;
 use std::io;
@@ -46,14 +46,14 @@ pub(crate) struct Properties {
 impl Properties {
     pub(crate) fn read(node: &Node) -> io::Result<Self> {
         let subvolume = match open_subvolume(node)? {
-            Some(top) if call::subvolume_info(&top)?.read_only => Some(Subvolume::ReadOnly),
+            Some(subvolume_root) if call::subvolume_info(&subvolume_root)?.read_only => Some(Subvolume::ReadOnly),
             Some(_) => Some(Subvolume::Writable),
             None => None,
         };
         Ok(Properties { flags: node.flags()?, subvolume })
     }
 
-    /// Encodes the properties as extended attributes. An ordinary entry has none.
+    /// Encodes the properties as extended attributes (name and value). An ordinary entry has none.
     pub(crate) fn encode(self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut xattrs = Vec::new();
         if !self.flags.is_empty() {
@@ -70,11 +70,11 @@ impl Properties {
 
     /// Decodes the properties from extended attributes. Unknown letters are ignored, as a later release may add some.
     pub(crate) fn decode(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Self {
-        let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_slice());
-        let letters = value(FLAGS_XATTR).unwrap_or_default();
+        let find_value = |key: &[u8]| xattrs.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_slice());
+        let letters = find_value(FLAGS_XATTR).unwrap_or_default();
         let flags = FLAG_LETTERS.iter().filter(|(letter, _)| letters.contains(letter)).map(|(_, flag)| *flag).collect();
-        let subvolume =
-            value(SUBVOLUME_XATTR).map(|mode| if mode == b"ro" { Subvolume::ReadOnly } else { Subvolume::Writable });
+        let subvolume = find_value(SUBVOLUME_XATTR)
+            .map(|mode| if mode == b"ro" { Subvolume::ReadOnly } else { Subvolume::Writable });
         Properties { flags, subvolume }
     }
 
@@ -85,13 +85,13 @@ impl Properties {
     /// Applies the properties to an entry that has none. The entry must be complete, as they may forbid further
     /// changes. Returns `false` if the immutable or append-only flag could not be set.
     pub(crate) fn apply(self, node: &Node) -> io::Result<bool> {
-        let is_protected = self.flags.is_empty() || node.set_flags(self.flags)?;
+        let has_applied_flags = self.flags.is_empty() || node.set_flags(self.flags)?;
         if self.subvolume == Some(Subvolume::ReadOnly)
-            && let Some(top) = open_subvolume(node)?
+            && let Some(subvolume_root) = open_subvolume(node)?
         {
-            call::set_read_only(top, true)?;
+            call::set_read_only(subvolume_root, true)?;
         }
-        Ok(is_protected)
+        Ok(has_applied_flags)
     }
 }
 
@@ -124,7 +124,9 @@ fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
 /// Allows changes in an entry, if it is a read-only subvolume.
 pub(crate) fn make_writable(node: &Node) -> io::Result<()> {
     match open_subvolume(node)? {
-        Some(top) if call::subvolume_info(&top)?.read_only => call::set_read_only(top, false),
+        Some(subvolume_root) if call::subvolume_info(&subvolume_root)?.read_only => {
+            call::set_read_only(subvolume_root, false)
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -140,7 +142,7 @@ pub(crate) fn remove_all(tree: &Tree, path: impl AsRef<Path>) -> io::Result<()> 
     }
 }
 
-/// Creates the subvolumes of a volume that is being unpacked.
+/// Limits the number of subvolumes that are created in a volume that is being unpacked.
 #[derive(Debug)]
 pub(crate) struct SubvolumeBudget {
     /// How many more subvolumes may be created: none, unless the volume is in a Btrfs pool.
@@ -155,7 +157,7 @@ impl SubvolumeBudget {
         SubvolumeBudget { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }
     }
 
-    /// Whether a directory with these properties becomes a subvolume.
+    /// Whether a directory with these properties becomes a subvolume. Counts it against the budget.
     pub(crate) fn admit(&mut self, properties: Properties) -> bool {
         if properties.subvolume.is_none() {
             return false;
@@ -169,7 +171,8 @@ impl SubvolumeBudget {
     }
 }
 
-/// Replaces a directory by a subvolume with the same content, unless it is one. Its own attributes are lost.
+/// Replaces a directory by a subvolume with the same content, unless it already is a subvolume. The directory's own
+/// attributes are lost.
 pub(crate) fn make_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
     if open_subvolume(&tree.node(path)?)?.is_some() {
         return Ok(());
@@ -190,11 +193,11 @@ pub(crate) fn flatten_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
 fn recreate(tree: &Tree, path: &Path, create: impl FnOnce(&Tree, &OsStr) -> io::Result<()>) -> io::Result<()> {
     let parent = tree.subtree(path.parent().unwrap_or(Path::new("")))?;
     let name: &OsStr = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let aside = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
-    parent.rename(name, &aside)?;
+    let temporary_name = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
+    parent.rename(name, &temporary_name)?;
     create(&parent, name)?;
-    copy::tree(&parent.subtree(&aside)?, &parent.subtree(name)?, &[], &mut |_| {})?;
-    remove_all(&parent.clearing_protection(), aside)
+    copy::tree(&parent.subtree(&temporary_name)?, &parent.subtree(name)?, &[], &mut |_| {})?;
+    remove_all(&parent.clearing_protection(), temporary_name)
 }
 
 #[cfg(test)]

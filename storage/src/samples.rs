@@ -33,19 +33,19 @@ pub fn archive() -> Vec<u8> {
 pub(crate) fn archive_with(extra_content: &[u8]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     let metadata = b"architecture: x86_64\ncreation_date: 1700000000\nproperties:\n  os: Test\n  description: Test\n";
-    let mut add = |path: &str, kind: tar::EntryType, mode: u32, content: &[u8]| {
+    let mut append_entry = |path: &str, kind: tar::EntryType, mode: u32, content: &[u8]| {
         let mut header = tar::Header::new_ustar();
         header.set_entry_type(kind);
         header.set_mode(mode);
         header.set_size(content.len() as u64);
         tar.append_data(&mut header, path, content).expect("writing to memory cannot fail");
     };
-    add("metadata.yaml", tar::EntryType::Regular, 0o644, metadata);
-    add("rootfs", tar::EntryType::Directory, 0o755, b"");
-    add("rootfs/etc", tar::EntryType::Directory, 0o755, b"");
-    add(&format!("rootfs/{}", SAMPLE_FILE.0), tar::EntryType::Regular, 0o640, SAMPLE_FILE.1);
+    append_entry("metadata.yaml", tar::EntryType::Regular, 0o644, metadata);
+    append_entry("rootfs", tar::EntryType::Directory, 0o755, b"");
+    append_entry("rootfs/etc", tar::EntryType::Directory, 0o755, b"");
+    append_entry(&format!("rootfs/{}", SAMPLE_FILE.0), tar::EntryType::Regular, 0o640, SAMPLE_FILE.1);
     if !extra_content.is_empty() {
-        add("rootfs/more", tar::EntryType::Regular, 0o640, extra_content);
+        append_entry("rootfs/more", tar::EntryType::Regular, 0o640, extra_content);
     }
     tar.into_inner().expect("writing to memory cannot fail")
 }

@@ -1,19 +1,21 @@
-//! Shifts the owner ids of a whole tree, for file systems that cannot be mounted with an id map (zfs-fuse).
+//! Shifts the user and group ids of a whole tree, for file systems that cannot be mounted with an id map (zfs-fuse).
 //!
 //! ```text
 //!  Done(map) --journal, mark--> Moving(from, to) --walk: owners, ACLs--> re-apply journal --mark--> Done(to)
 //! ```
 //!
-//! The state is in `idmap.json`, next to the root in the volume's own directory; no file means guest ids.
-//! **Invariant.** `from` and `to` never overlap, unless they begin with the same id, so an id alone indicates whether
-//! it was shifted, and the walk can be repeated after a crash. A shift between other overlapping maps goes through
-//! guest ids. Changing an owner clears set-uid bits and file capabilities; they are saved durably in `idmap.journal`
-//! before the first change, and restored at the end.
+//! The state is in `idmap.json`, next to the root in the volume's own directory. Without that file, the tree has the
+//! guest's own ids.
 //!
-//! Guest ids beyond the map are on disk as they are, until a larger map includes them: the guest sees them as the
-//! overflow id, and the kernel ignores their set-uid bits. The guest must not run meanwhile. The state and the journal
-//! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are
-//! only made of a tree without an unfinished move ([`finish_interrupted`]).
+//! **Invariant.** The ranges `from` and `to` never overlap, unless they begin with the same id. So an id alone
+//! indicates whether it was shifted, and the walk can be repeated after a crash. A shift between other overlapping maps
+//! goes through the guest's own ids. Changing a file's owner clears its set-uid bits and capabilities, so these are
+//! saved durably in `idmap.journal` before the first change, and restored at the end.
+//!
+//! Guest ids beyond the map are stored unshifted, until a larger map includes them: the guest sees them as the overflow
+//! id, and the kernel ignores their set-uid bits. The guest must not run during a shift. The state and the journal are
+//! in the volume's directory, so a snapshot or copy of the whole directory includes them. An interrupted shift is
+//! completed before a snapshot or copy is made ([`finish_interrupted`]).
 
 mod capability;
 mod foreign;
@@ -45,6 +47,7 @@ pub struct IdMap {
 }
 
 impl IdMap {
+    /// The identity map, under which ids on disk equal the guest's ids.
     fn guest(size: u32) -> Self {
         IdMap { base: 0, size }
     }
@@ -53,12 +56,12 @@ impl IdMap {
         id >= self.base && id - self.base < self.size
     }
 
-    /// The guest id behind one on disk; `None` for ids that are not the guest's.
+    /// Translates an id on disk to the guest's id. `None` if the id does not belong to the guest.
     fn guest_id(self, id: u32) -> Option<u32> {
         if self.contains(id) { Some(id - self.base) } else { (id >= self.size).then_some(id) }
     }
 
-    /// The id on disk for one of the guest.
+    /// Translates a guest's id to the id on disk.
     fn disk_id(self, id: u32) -> u32 {
         if id < self.size { self.base + id } else { id }
     }
@@ -69,8 +72,8 @@ impl IdMap {
     }
 
     fn overlaps(self, other: IdMap) -> bool {
-        let end = |map: IdMap| u64::from(map.base) + u64::from(map.size);
-        u64::from(self.base) < end(other) && u64::from(other.base) < end(self)
+        let range_end = |map: IdMap| u64::from(map.base) + u64::from(map.size);
+        u64::from(self.base) < range_end(other) && u64::from(other.base) < range_end(self)
     }
 }
 
@@ -78,7 +81,9 @@ impl IdMap {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum State {
+    /// All ids follow this map.
     Done(IdMap),
+    /// A shift has started and is not complete.
     Moving { from: IdMap, to: IdMap },
 }
 
@@ -95,9 +100,10 @@ impl IdShift {
     }
 }
 
-/// Moves the ids of the tree at `root` to the map (`base` 0 for guest ids), from any state, even that after a crash. If
-/// the tree has the map already, this costs one small read. The volume's directory becomes passable for the guest's
-/// root and nobody else: without an idmapped mount, LXC walks to the root with the guest's ids.
+/// Shifts the ids of the tree at `root` to the map `base..base + size` (`base` 0 for the guest's own ids). Works from
+/// any state, including an interrupted shift. If the tree already has the map, this costs one small read. The volume's
+/// directory becomes searchable only for the guest's root user: without an idmapped mount, LXC resolves the path to the
+/// root with the guest's ids.
 pub async fn shift(root: &Path, base: u32, size: u32) -> Result<(), Error> {
     let root = root.to_owned();
     spawn_blocking("shift ids", move || shift_to(&root, IdMap { base, size }, &mut || Ok(()))).await?
@@ -108,25 +114,26 @@ pub async fn unshift(root: &Path) -> Result<(), Error> {
     shift(root, 0, u32::MAX).await
 }
 
-/// The id map of the tree at `root`; `None` while a move is unfinished.
+/// The id map of the tree at `root`; `None` while a shift is incomplete.
 pub async fn current_map(root: &Path) -> Result<Option<IdMap>, Error> {
     let root = root.to_owned();
-    let read = move || match read_state(&open_volume(&root)?) {
+    let read_map = move || match read_state(&open_volume(&root)?) {
         Ok(Some(State::Done(map))) => Ok(Some(map)),
         Ok(Some(State::Moving { .. })) => Ok(None),
         Ok(None) => Ok(Some(IdMap::guest(0))),
         Err(error) => Err(io_error(&root, "read id map", error)),
     };
-    spawn_blocking("read id map", read).await?
+    spawn_blocking("read id map", read_map).await?
 }
 
-/// Finishes a move that a crash has interrupted; returns the id map of the tree, or `None` for guest ids. Blocks.
+/// Completes a shift that a crash has interrupted. Returns the id map of the tree, or `None` for the guest's own ids.
+/// Does blocking I/O.
 pub fn finish_interrupted(root: &Path) -> Result<Option<IdMap>, Error> {
-    let read = || read_state(&open_volume(root)?).map_err(|error| io_error(root, "read id map", error));
-    if let Some(State::Moving { to, .. }) = read()? {
+    let load_state = || read_state(&open_volume(root)?).map_err(|error| io_error(root, "read id map", error));
+    if let Some(State::Moving { to, .. }) = load_state()? {
         shift_to(root, to, &mut || Ok(()))?;
     }
-    match read()? {
+    match load_state()? {
         Some(State::Done(map)) if map.base != 0 => Ok(Some(map)),
         Some(State::Done(_)) | None => Ok(None),
         Some(State::Moving { .. }) => {
@@ -146,17 +153,17 @@ impl Unshift {
     }
 
     pub(crate) fn guest_id(self, id: u32) -> u32 {
-        self.0.map_or(id, |change| change.translate(id))
+        self.0.map_or(id, |id_shift| id_shift.translate(id))
     }
 
     /// Translates the ids in the value of an extended attribute.
     pub(crate) fn translate_xattr(self, name: &[u8], value: Vec<u8>) -> Vec<u8> {
-        let Unshift(Some(change)) = self else { return value };
+        let Unshift(Some(id_shift)) = self else { return value };
         if name == capability::XATTR_NAME.as_bytes() {
-            return capability::remap(&value, |id| change.translate(id));
+            return capability::remap(&value, |id| id_shift.translate(id));
         }
         if acl::XATTR_NAMES.iter().any(|acl| acl.as_bytes() == name) {
-            acl::remap(&value, |id| change.translate(id)).unwrap_or(value)
+            acl::remap(&value, |id| id_shift.translate(id)).unwrap_or(value)
         } else {
             value
         }
@@ -168,8 +175,9 @@ fn open_volume(root: &Path) -> Result<Tree, Error> {
     Tree::open(parent).map_err(|error| io_error(root, "open volume", error))
 }
 
-/// `step` is called before each change, for tests to interrupt the run there.
-fn shift_to(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
+/// Shifts the tree to `target`. `before_change` is called before each change, so that tests can interrupt the shift
+/// there.
+fn shift_to(root: &Path, target: IdMap, before_change: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
     if target.size == 0 || target.base.checked_add(target.size).is_none() {
         return Err(Error::invalid("id map", format!("{}+{} is not an ID range", target.base, target.size)));
     }
@@ -183,12 +191,12 @@ fn shift_to(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>
         match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.size))) {
             State::Done(map) if map.is_same(target) => return Ok(false),
             State::Done(map) => {
-                let change = next_shift(map, target);
+                let id_shift = next_shift(map, target);
                 journal::write(&volume, &tree)?;
-                step()?;
-                write_state(&volume, State::Moving { from: change.from, to: change.to })?;
+                before_change()?;
+                write_state(&volume, State::Moving { from: id_shift.from, to: id_shift.to })?;
             }
-            State::Moving { from, to } => apply_shift(&volume, &tree, IdShift { from, to }, step)?,
+            State::Moving { from, to } => apply_shift(&volume, &tree, IdShift { from, to }, before_change)?,
         }
         Ok(true)
     };
@@ -200,46 +208,46 @@ fn shift_to(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>
 /// of earlier releases, which may receive the tree, accept no other size for guest ids.
 fn next_shift(from: IdMap, target: IdMap) -> IdShift {
     let is_guest = |map: IdMap| map.base == 0;
-    let through_guest = from.base != target.base && !is_guest(from) && from.overlaps(target);
-    IdShift { from, to: if is_guest(target) || through_guest { IdMap::guest(from.size) } else { target } }
+    let needs_intermediate_shift = from.base != target.base && !is_guest(from) && from.overlaps(target);
+    IdShift { from, to: if is_guest(target) || needs_intermediate_shift { IdMap::guest(from.size) } else { target } }
 }
 
 fn apply_shift(
     volume: &Tree,
     tree: &Tree,
-    change: IdShift,
-    step: &mut dyn FnMut() -> io::Result<()>,
+    id_shift: IdShift,
+    before_change: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     tree.walk::<io::Error>(&mut |_, node, visit| {
         if visit == Visit::Leave {
             return Ok(());
         }
-        step()?;
-        shift_entry(node, change)
+        before_change()?;
+        shift_entry(node, id_shift)
     })?;
-    step()?;
-    journal::apply(volume, tree, change)?;
+    before_change()?;
+    journal::apply(volume, tree, id_shift)?;
     let directory = volume.node("")?;
-    directory.chown(change.to.base, 0)?;
-    directory.chmod(if change.to.base == 0 { 0o700 } else { 0o100 })?;
+    directory.chown(id_shift.to.base, 0)?;
+    directory.chmod(if id_shift.to.base == 0 { 0o700 } else { 0o100 })?;
     // Everything must be on disk before the state says so.
     rustix::fs::syncfs(volume.reopen()?)?;
-    step()?;
-    write_state(volume, State::Done(change.to))?;
-    step()?;
+    before_change()?;
+    write_state(volume, State::Done(id_shift.to))?;
+    before_change()?;
     journal::remove(volume)
 }
 
-fn shift_entry(node: &Node, change: IdShift) -> io::Result<()> {
+fn shift_entry(node: &Node, id_shift: IdShift) -> io::Result<()> {
     let attributes = node.attributes();
-    let uid = change.translate(attributes.uid);
-    let gid = change.translate(attributes.gid);
+    let uid = id_shift.translate(attributes.uid);
+    let gid = id_shift.translate(attributes.gid);
     if attributes.kind != NodeKind::Symlink {
         for name in acl::XATTR_NAMES {
             if let Some(value) = node.xattr(name)?
-                && let Some(moved) = acl::remap(&value, |id| change.translate(id))
+                && let Some(shifted_acl) = acl::remap(&value, |id| id_shift.translate(id))
             {
-                node.set_xattr(name, &moved)?;
+                node.set_xattr(name, &shifted_acl)?;
             }
         }
     }

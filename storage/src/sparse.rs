@@ -1,4 +1,4 @@
-//! Writes files so that zeros take no space. Blocks.
+//! Writes sparse files, in which zeros take no space. All functions do blocking I/O.
 
 use std::fs::File;
 use std::io;
@@ -8,16 +8,16 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{self, Advice, FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
-/// The smallest hole in a file.
+/// Size of the smallest possible hole in a file.
 pub(crate) const PAGE_BYTES: usize = 4096;
 /// Writeback of large files is started in ranges of this many bytes.
 const WRITEBACK_RANGE: u64 = 8 << 20;
 static ZEROS: [u8; 16 * PAGE_BYTES] = [0; 16 * PAGE_BYTES];
 
-/// Unlike `Vec::resize`, this is also fast in a debug build.
+/// Appends `count` zeros. Unlike `Vec::resize`, this is also fast in a debug build.
 pub(crate) fn append_zeros(bytes: &mut Vec<u8>, count: usize) {
-    for done in (0..count).step_by(ZEROS.len()) {
-        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(count - done)]);
+    for appended_count in (0..count).step_by(ZEROS.len()) {
+        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(count - appended_count)]);
     }
 }
 
@@ -25,31 +25,32 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
 }
 
-/// Splits data for offset `at` into runs, at multiples of `granularity` in the file. Returns the offset of each, its
-/// bytes, and whether these are zeros.
+/// Splits `data`, which belongs at file offset `offset`, into runs of zeros and runs of other data. Runs are split only
+/// at multiples of `granularity` in the file. Yields the offset of each run, its bytes, and whether they are all zeros.
 pub(crate) fn split_at_zeros(
-    mut at: u64,
+    mut offset: u64,
     mut data: &[u8],
     granularity: usize,
 ) -> impl Iterator<Item = (u64, &[u8], bool)> {
     std::iter::from_fn(move || {
-        let (first, rest) = data.split_at(data.len().min(granularity - (at % granularity as u64) as usize));
-        let zeros = is_zero(first);
-        let more: usize = rest.chunks(granularity).take_while(|part| is_zero(part) == zeros).map(<[u8]>::len).sum();
-        let start = at;
-        let (run, rest) = data.split_at(first.len() + more);
-        at = at.saturating_add(run.len() as u64);
+        let (first_block, rest) = data.split_at(data.len().min(granularity - (offset % granularity as u64) as usize));
+        let is_zero_run = is_zero(first_block);
+        let extra_length: usize =
+            rest.chunks(granularity).take_while(|part| is_zero(part) == is_zero_run).map(<[u8]>::len).sum();
+        let start = offset;
+        let (run, rest) = data.split_at(first_block.len() + extra_length);
+        offset = offset.saturating_add(run.len() as u64);
         data = rest;
-        (!run.is_empty()).then_some((start, run, zeros))
+        (!run.is_empty()).then_some((start, run, is_zero_run))
     })
 }
 
 /// Writes data, and starts the writeback of a range that the write completes. The disk then works while the rest
 /// arrives, and the final sync has little to wait for.
-pub(crate) fn write_data(file: &File, at: u64, data: &[u8]) -> io::Result<()> {
-    file.write_all_at(data, at)?;
-    let range_index = at / WRITEBACK_RANGE;
-    if (at + data.len() as u64) / WRITEBACK_RANGE > range_index {
+pub(crate) fn write_data(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
+    file.write_all_at(data, offset)?;
+    let range_index = offset / WRITEBACK_RANGE;
+    if (offset + data.len() as u64) / WRITEBACK_RANGE > range_index {
         // Errors can be ignored: the final sync reports failed writes.
         let _ = fs::fadvise(file, range_index * WRITEBACK_RANGE, NonZeroU64::new(WRITEBACK_RANGE), Advice::DontNeed);
     }
@@ -57,21 +58,21 @@ pub(crate) fn write_data(file: &File, at: u64, data: &[u8]) -> io::Result<()> {
 }
 
 /// Makes a part of a file or device a hole, or zeros where that is not possible. The size stays the same.
-pub(crate) fn punch_hole(file: &File, mut at: u64, length: u64) -> io::Result<()> {
-    let end = at.saturating_add(length).min(fs::seek(file, SeekFrom::End(0))?);
+pub(crate) fn punch_hole(file: &File, mut offset: u64, length: u64) -> io::Result<()> {
+    let end = offset.saturating_add(length).min(fs::seek(file, SeekFrom::End(0))?);
     // Punching waits for the disk on some file systems, even where there is a hole already.
-    let next = fs::seek(file, SeekFrom::Data(at));
-    if at >= end || next == Err(Errno::NXIO) || next.is_ok_and(|data| data >= end) {
+    let next_data = fs::seek(file, SeekFrom::Data(offset));
+    if offset >= end || next_data == Err(Errno::NXIO) || next_data.is_ok_and(|data_offset| data_offset >= end) {
         return Ok(());
     }
-    match fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, at, end - at) {
+    match fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, end - offset) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {}
-        done => return Ok(done?),
+        result => return Ok(result?),
     }
-    while at < end {
-        let length = ZEROS.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        file.write_all_at(&ZEROS[..length], at)?;
-        at += length as u64;
+    while offset < end {
+        let length = ZEROS.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
+        file.write_all_at(&ZEROS[..length], offset)?;
+        offset += length as u64;
     }
     Ok(())
 }

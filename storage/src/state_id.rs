@@ -20,11 +20,11 @@ use crate::{dir, zpool};
 
 const NAME_FILE: &str = "storage-id";
 
-/// The directory's name; a directory without one gets it now.
+/// Returns the directory's name, after assigning one if it has none.
 pub(crate) fn ensure_name(state_dir: &Path) -> io::Result<MemberName> {
-    if let Some(KnownName { name, is_certain: certain }) = known_name(state_dir)? {
+    if let Some(KnownName { name, is_certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
-        if certain && !fs::try_exists(state_dir.join(NAME_FILE))? {
+        if is_certain && !fs::try_exists(state_dir.join(NAME_FILE))? {
             store_name(state_dir, &name)?;
         }
         return Ok(name);
@@ -34,12 +34,12 @@ pub(crate) fn ensure_name(state_dir: &Path) -> io::Result<MemberName> {
     Ok(name)
 }
 
-/// Whether `other` is a copy of the state directory with this `name`: a different directory with the same name.
-pub(crate) fn is_copy(state_dir: &Path, other: &Path, name: &MemberName) -> io::Result<bool> {
-    if is_same(state_dir, other)? {
+/// Whether `other_dir` is a copy of the state directory with this `name`: a different directory with the same name.
+pub(crate) fn is_copy(state_dir: &Path, other_dir: &Path, name: &MemberName) -> io::Result<bool> {
+    if is_same(state_dir, other_dir)? {
         return Ok(false);
     }
-    Ok(known_name(other)?.is_some_and(|known| known.name == *name))
+    Ok(known_name(other_dir)?.is_some_and(|other_name| other_name.name == *name))
 }
 
 /// Whether a `basaltd` runs with this state directory: it keeps its pid file locked.
@@ -59,16 +59,17 @@ pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
     })
 }
 
-/// Whether `other` is the same directory as `state_dir`, or does not exist.
-fn is_same(state_dir: &Path, other: &Path) -> io::Result<bool> {
-    let Some(other) = inode(other)? else { return Ok(true) };
-    Ok(inode(state_dir)? == Some(other))
+/// Whether `other_dir` is the same directory as `state_dir`, or does not exist.
+fn is_same(state_dir: &Path, other_dir: &Path) -> io::Result<bool> {
+    let Some(other_inode) = inode(other_dir)? else { return Ok(true) };
+    Ok(inode(state_dir)? == Some(other_inode))
 }
 
+/// Device and inode number of a directory; `None` if it does not exist.
 fn inode(directory: &Path) -> io::Result<Option<(u64, u64)>> {
     match fs::metadata(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
-        found => found.map(|found| Some((found.dev(), found.ino()))),
+        result => result.map(|metadata| Some((metadata.dev(), metadata.ino()))),
     }
 }
 
@@ -85,18 +86,20 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let (zpools, certain) = zpool::owners(state_dir)?;
-    let dirs = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, member)| member);
-    let pool_owners: Vec<MemberName> = dirs.chain(zpools).collect();
+    let (zpool_owners, is_certain) = zpool::owners(state_dir)?;
+    let dir_pool_owners = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, member)| member);
+    let pool_owners: Vec<MemberName> = dir_pool_owners.chain(zpool_owners).collect();
     // Pools may have been created under two spellings of the path: prefer the current one. A directory with a Raft log
     // is in use even if all its pools are elsewhere.
     let name_from_path = new_name(state_dir, &path_digest(state_dir))?;
-    let in_use = fs::try_exists(state_dir.join("raft"))?;
+    let has_raft_log = fs::try_exists(state_dir.join("raft"))?;
     let name = match pool_owners.first() {
-        Some(first) => Some(if pool_owners.contains(&name_from_path) { name_from_path } else { first.clone() }),
-        None => in_use.then_some(name_from_path),
+        Some(first_owner) => {
+            Some(if pool_owners.contains(&name_from_path) { name_from_path } else { first_owner.clone() })
+        }
+        None => has_raft_log.then_some(name_from_path),
     };
-    Ok(name.map(|name| KnownName { name, is_certain: certain }))
+    Ok(name.map(|name| KnownName { name, is_certain }))
 }
 
 pub(crate) fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
@@ -113,10 +116,10 @@ fn path_digest(state_dir: &Path) -> String {
 }
 
 /// Builds a unique name that begins with the directory's file name, to be recognisable.
-fn new_name(state_dir: &Path, unique: &str) -> io::Result<MemberName> {
-    let base = state_dir.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    let plain: String = base.chars().filter(char::is_ascii_alphanumeric).take(20).collect();
-    parse_name(&format!("{plain}{}", unique.get(..8).unwrap_or(unique)))
+fn new_name(state_dir: &Path, unique_suffix: &str) -> io::Result<MemberName> {
+    let directory_name = state_dir.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
+    let prefix: String = directory_name.chars().filter(char::is_ascii_alphanumeric).take(20).collect();
+    parse_name(&format!("{prefix}{}", unique_suffix.get(..8).unwrap_or(unique_suffix)))
 }
 
 fn parse_name(text: &str) -> io::Result<MemberName> {

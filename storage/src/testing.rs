@@ -1,5 +1,5 @@
-//! The conformance suite of the ports in a [`Store`]: it defines their behaviour by assertions, and panics on the first
-//! that fails. The fake passes it in every run, the real drivers wherever the host supports them.
+//! The conformance suite for the traits in a [`Store`]. It defines their behaviour by assertions, and panics at the
+//! first failure. Every test run checks the fake pool, and the real drivers wherever the host supports them.
 
 mod build;
 mod custom;
@@ -33,7 +33,7 @@ pub struct Subject {
     pub store: Store,
     /// An image made by [`image`].
     pub image: (Fingerprint, ImageFiles),
-    /// Whether roots have the content of their image (not so in the fake).
+    /// Whether volumes get the content of their image. The fake pool's volumes do not.
     pub contents: bool,
     /// Whether size limits are supported.
     pub quotas: bool,
@@ -41,28 +41,29 @@ pub struct Subject {
 
 /// Runs the whole suite. The store is empty again afterwards.
 pub async fn conformance(subject: &Subject) {
-    part("empty volumes", empty_volumes(subject)).await;
-    part("epochs", epochs(subject)).await;
-    part("images", images(subject)).await;
-    part("sizes", sizes(subject)).await;
-    part("concurrency", concurrency(subject)).await;
-    part("snapshots", snapshots::suite(subject)).await;
-    part("streams", streams::suite(subject)).await;
-    part("replace", replace::suite(subject)).await;
-    part("disks", disks::suite(subject)).await;
-    part("build", build::suite(subject)).await;
-    part("native", native::suite(subject)).await;
-    part("custom", custom::suite(subject)).await;
+    run_timed("empty volumes", empty_volumes(subject)).await;
+    run_timed("epochs", epochs(subject)).await;
+    run_timed("images", images(subject)).await;
+    run_timed("sizes", sizes(subject)).await;
+    run_timed("concurrency", concurrency(subject)).await;
+    run_timed("snapshots", snapshots::suite(subject)).await;
+    run_timed("streams", streams::suite(subject)).await;
+    run_timed("replace", replace::suite(subject)).await;
+    run_timed("disks", disks::suite(subject)).await;
+    run_timed("build", build::suite(subject)).await;
+    run_timed("native", native::suite(subject)).await;
+    run_timed("custom", custom::suite(subject)).await;
     assert!(ok(subject.store.volumes.list().await).is_empty(), "the suite leaves no volume");
 }
 
-/// Reports how long a part takes: in an emulated VM, the suite takes many minutes.
-async fn part(name: &str, checks: impl Future<Output = ()>) {
-    let begun = std::time::Instant::now();
+/// Runs one part of the suite and prints its duration, because the suite takes many minutes in an emulated VM.
+async fn run_timed(name: &str, checks: impl Future<Output = ()>) {
+    let started_at = std::time::Instant::now();
     checks.await;
-    println!("{name}: {:.1} s", begun.elapsed().as_secs_f64());
+    println!("{name}: {:.1} s", started_at.elapsed().as_secs_f64());
 }
 
+/// Unwraps a result, and panics with the error's message and details.
 pub fn ok<T>(result: Result<T, Error>) -> T {
     match result {
         Ok(value) => value,
@@ -70,6 +71,7 @@ pub fn ok<T>(result: Result<T, Error>) -> T {
     }
 }
 
+/// Returns the kind of the error, and panics if the result is a success.
 pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     match result {
         Ok(value) => panic!("{value:?} instead of an error"),
@@ -77,7 +79,7 @@ pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     }
 }
 
-/// Bytes that a volume takes.
+/// Bytes that a volume uses.
 async fn used(store: &Store, id: VolumeId) -> u64 {
     ok(store.volumes.usage(id).await)
 }
@@ -86,6 +88,7 @@ fn root_of(attached: Result<Attached, Error>) -> Root {
     expect_directory(ok(attached))
 }
 
+/// A new random volume id.
 fn id() -> VolumeId {
     VolumeId(Uuid::new_v4())
 }
@@ -109,9 +112,9 @@ async fn empty_volumes(subject: &Subject) {
     );
     assert!(root.path.join("kept").exists(), "and keeps the content");
     assert_eq!(ok(open_root(store, id).await), Some(root.clone()));
-    let found = ok(store.volumes.list().await);
-    assert_eq!(found.len(), 1);
-    assert_eq!((found[0].id, found[0].epoch, found[0].complete), (id, Epoch(1), true));
+    let volumes = ok(store.volumes.list().await);
+    assert_eq!(volumes.len(), 1);
+    assert_eq!((volumes[0].id, volumes[0].epoch, volumes[0].complete), (id, Epoch(1), true));
     used(store, id).await;
     let space = ok(store.volumes.space().await);
     assert!(space.total > 0 && space.used <= space.total, "{space:?}");
@@ -126,10 +129,10 @@ async fn epochs(subject: &Subject) {
     let id = id();
     let root = ok(make_container_volume(store, id, Epoch(5), Origin::Empty, None).await);
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
-    for wrong in [4, 6] {
-        match make_container_volume(store, id, Epoch(wrong), Origin::Empty, None).await {
-            Err(Error::Epoch { found, wanted, .. }) => assert_eq!((found, wanted), (Epoch(5), Epoch(wrong))),
-            other => panic!("epoch {wrong} was not refused: {other:?}"),
+    for wrong_epoch in [4, 6] {
+        match make_container_volume(store, id, Epoch(wrong_epoch), Origin::Empty, None).await {
+            Err(Error::Epoch { found, wanted, .. }) => assert_eq!((found, wanted), (Epoch(5), Epoch(wrong_epoch))),
+            other => panic!("epoch {wrong_epoch} was not refused: {other:?}"),
         }
     }
     assert!(root.path.join("kept").exists(), "a refused epoch changes nothing");
@@ -138,45 +141,48 @@ async fn epochs(subject: &Subject) {
 
 async fn images(subject: &Subject) {
     let store = &subject.store;
-    let (fp, files) = &subject.image;
-    let first = id();
-    let second = id();
-    assert!(!ok(store.images.has(fp).await));
-    assert_eq!(kind(make_container_volume(store, first, Epoch(1), Origin::Image(fp), None).await), ErrorKind::NotFound);
+    let (fingerprint, files) = &subject.image;
+    let first_id = id();
+    let second_id = id();
+    assert!(!ok(store.images.has(fingerprint).await));
+    assert_eq!(
+        kind(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await),
+        ErrorKind::NotFound
+    );
     assert!(
         ok(store.volumes.list().await).iter().all(|volume| !volume.complete),
         "a failed ensure leaves no complete volume"
     );
-    ok(store.volumes.destroy(first).await);
+    ok(store.volumes.destroy(first_id).await);
     for _ in 0..2 {
-        ok(store.images.ensure(fp, files, &Progress::new()).await);
+        ok(store.images.ensure(fingerprint, files, &Progress::new()).await);
     }
-    assert!(ok(store.images.has(fp).await));
-    assert_eq!(ok(store.images.list().await), vec![fp.clone()]);
-    let one = ok(make_container_volume(store, first, Epoch(1), Origin::Image(fp), None).await);
-    let two = ok(make_container_volume(store, second, Epoch(1), Origin::Image(fp), None).await);
+    assert!(ok(store.images.has(fingerprint).await));
+    assert_eq!(ok(store.images.list().await), vec![fingerprint.clone()]);
+    let first_root = ok(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await);
+    let second_root = ok(make_container_volume(store, second_id, Epoch(1), Origin::Image(fingerprint), None).await);
     if subject.contents {
-        let read = |root: &Path| std::fs::read(root.join(SAMPLE_FILE.0)).expect("the image's file exists");
-        assert_eq!(read(&one.path), SAMPLE_FILE.1);
-        std::fs::write(one.path.join(SAMPLE_FILE.0), b"changed").expect("a root can be written");
-        assert_eq!(read(&two.path), SAMPLE_FILE.1, "volumes do not share changes");
+        let read_sample = |root: &Path| std::fs::read(root.join(SAMPLE_FILE.0)).expect("the image's file exists");
+        assert_eq!(read_sample(&first_root.path), SAMPLE_FILE.1);
+        std::fs::write(first_root.path.join(SAMPLE_FILE.0), b"changed").expect("a root can be written");
+        assert_eq!(read_sample(&second_root.path), SAMPLE_FILE.1, "volumes do not share changes");
     }
-    ok(store.volumes.destroy(first).await);
-    // Volumes outlive their image, and the image can come back while they live.
-    ok(store.images.destroy(fp).await);
-    ok(store.images.destroy(fp).await);
-    assert!(!ok(store.images.has(fp).await));
+    ok(store.volumes.destroy(first_id).await);
+    // Volumes outlive their image, and the image can be unpacked again while they exist.
+    ok(store.images.destroy(fingerprint).await);
+    ok(store.images.destroy(fingerprint).await);
+    assert!(!ok(store.images.has(fingerprint).await));
     assert!(ok(store.images.list().await).is_empty());
-    assert_eq!(ok(open_root(store, second).await), Some(two.clone()));
+    assert_eq!(ok(open_root(store, second_id).await), Some(second_root.clone()));
     if subject.contents {
-        assert!(two.path.join(SAMPLE_FILE.0).exists());
+        assert!(second_root.path.join(SAMPLE_FILE.0).exists());
     }
-    ok(store.images.ensure(fp, files, &Progress::new()).await);
-    ok(make_container_volume(store, first, Epoch(2), Origin::Image(fp), None).await);
-    ok(store.images.destroy(fp).await);
-    ok(store.volumes.destroy(first).await);
-    ok(store.volumes.destroy(second).await);
-    assert!(!ok(store.images.has(fp).await));
+    ok(store.images.ensure(fingerprint, files, &Progress::new()).await);
+    ok(make_container_volume(store, first_id, Epoch(2), Origin::Image(fingerprint), None).await);
+    ok(store.images.destroy(fingerprint).await);
+    ok(store.volumes.destroy(first_id).await);
+    ok(store.volumes.destroy(second_id).await);
+    assert!(!ok(store.images.has(fingerprint).await));
 }
 
 async fn sizes(subject: &Subject) {
@@ -199,17 +205,18 @@ async fn sizes(subject: &Subject) {
     ok(store.volumes.resize(id, None, Accounting::default()).await);
     ok(store.volumes.resize(id, Some(8 << 20), Accounting::default()).await);
     if subject.contents {
-        let full = std::fs::write(root.path.join("big"), snapshots::noise(24 << 20))
+        let write_result = std::fs::write(root.path.join("big"), snapshots::noise(24 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
-        assert!(full.is_err(), "the limit holds");
+        assert!(write_result.is_err(), "the limit holds");
         // If the image does not fit, no volume is created, and the error names the size.
-        let (fp, files) = &subject.image;
-        ok(store.images.ensure(fp, files, &Progress::new()).await);
-        let refused = self::id();
-        let small = make_container_volume(store, refused, Epoch(1), Origin::Image(fp), Some(4 << 10)).await;
-        assert!(matches!(&small, Err(Error::Invalid { what, .. }) if what == "size"), "{small:?}");
-        ok(store.volumes.destroy(refused).await);
-        ok(store.images.destroy(fp).await);
+        let (fingerprint, files) = &subject.image;
+        ok(store.images.ensure(fingerprint, files, &Progress::new()).await);
+        let refused_id = self::id();
+        let create_result =
+            make_container_volume(store, refused_id, Epoch(1), Origin::Image(fingerprint), Some(4 << 10)).await;
+        assert!(matches!(&create_result, Err(Error::Invalid { what, .. }) if what == "size"), "{create_result:?}");
+        ok(store.volumes.destroy(refused_id).await);
+        ok(store.images.destroy(fingerprint).await);
     }
     ok(store.volumes.destroy(id).await);
 }
@@ -217,8 +224,8 @@ async fn sizes(subject: &Subject) {
 async fn concurrency(subject: &Subject) {
     for _ in 0..3 {
         // An emulated VM takes minutes.
-        let round = tokio::time::timeout(Duration::from_secs(600), concurrent_volumes(subject));
-        round.await.expect("concurrent calls do not hang");
+        let timed_run = tokio::time::timeout(Duration::from_secs(600), concurrent_volumes(subject));
+        timed_run.await.expect("concurrent calls do not hang");
     }
 }
 
@@ -226,13 +233,13 @@ async fn concurrent_volumes(subject: &Subject) {
     let ids: Vec<_> = (0..16).map(|_| id()).collect();
     // Sixteen file systems of the default size take long to format.
     let size = subject.store.volumes.has_file_system_per_volume().then_some(16 << 20);
-    let made = futures_util::future::join_all(
+    let creations = futures_util::future::join_all(
         ids.iter().map(|id| make_container_volume(&subject.store, *id, Epoch(3), Origin::Empty, size)),
     );
-    let mut paths: Vec<_> = made.await.into_iter().map(|root| ok(root).path).collect();
+    let mut paths: Vec<_> = creations.await.into_iter().map(|root| ok(root).path).collect();
     paths.sort();
     paths.dedup();
     assert_eq!(paths.len(), ids.len(), "each volume has its own root");
-    let gone = futures_util::future::join_all(ids.iter().map(|id| subject.store.volumes.destroy(*id))).await;
-    gone.into_iter().for_each(ok);
+    let destroy_results = futures_util::future::join_all(ids.iter().map(|id| subject.store.volumes.destroy(*id))).await;
+    destroy_results.into_iter().for_each(ok);
 }

@@ -1,5 +1,5 @@
-//! File capabilities (`security.capability`): version 2 applies to the root of the initial user namespace, version 3 to
-//! the root whose host id it names.
+//! Translates the root id in file capabilities (`security.capability`). Version 2 of the attribute applies to the root
+//! user of the initial user namespace. Version 3 contains the host id of the root user that it applies to.
 
 /// The attribute's name.
 pub(super) const XATTR_NAME: &str = "security.capability";
@@ -8,23 +8,24 @@ const VERSION_MASK: u32 = 0xFF00_0000;
 const V2: u32 = 0x0200_0000;
 const V3: u32 = 0x0300_0000;
 
-/// The capability with a translated root. Unknown versions are not changed.
+/// Returns the attribute's value with its root id translated by `map_id`. Unknown versions are not changed.
 pub(super) fn remap(value: &[u8], map_id: impl Fn(u32) -> u32) -> Vec<u8> {
-    let word = |at: usize| value.get(at..at + 4).and_then(|b| <[u8; 4]>::try_from(b).ok()).map(u32::from_le_bytes);
-    let Some(magic) = word(0) else { return value.to_vec() };
-    let root = match (magic & VERSION_MASK, value.len()) {
+    let read_u32 =
+        |offset: usize| value.get(offset..offset + 4).and_then(|b| <[u8; 4]>::try_from(b).ok()).map(u32::from_le_bytes);
+    let Some(magic) = read_u32(0) else { return value.to_vec() };
+    let root_id = match (magic & VERSION_MASK, value.len()) {
         (V2, 20) => 0,
-        (V3, 24) => word(20).unwrap_or(0),
+        (V3, 24) => read_u32(20).unwrap_or(0),
         _ => return value.to_vec(),
     };
-    let root = map_id(root);
+    let root_id = map_id(root_id);
     let flags = magic & !VERSION_MASK;
-    let mut out = (if root == 0 { V2 } else { V3 } | flags).to_le_bytes().to_vec();
-    out.extend_from_slice(&value[4..20]);
-    if root != 0 {
-        out.extend_from_slice(&root.to_le_bytes());
+    let mut new_value = (if root_id == 0 { V2 } else { V3 } | flags).to_le_bytes().to_vec();
+    new_value.extend_from_slice(&value[4..20]);
+    if root_id != 0 {
+        new_value.extend_from_slice(&root_id.to_le_bytes());
     }
-    out
+    new_value
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Translates the owners of trees from other servers, whose files are shifted to that server's id map.
+//! Translates the user and group ids in directory trees from other servers, whose files are shifted to that server's id
+//! map.
 
 use std::io;
 use std::path::Path;
@@ -50,7 +51,7 @@ pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
     }
     let root = root.to_owned();
     let ids = ids.clone();
-    let work = move || {
+    let translate_tree = move || {
         let walk = || {
             Tree::open(&root)?.walk::<io::Error>(&mut |_, node, visit| match visit {
                 Visit::Enter => translate_entry(node, &ids),
@@ -59,10 +60,10 @@ pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
         };
         walk().map_err(|error| io_error(&root, "translate owners", error))
     };
-    spawn_blocking("translate owners", work).await?
+    spawn_blocking("translate owners", translate_tree).await?
 }
 
-/// A change of the owner clears set-uid bits and capabilities, so these are set again.
+/// Translates the owner of one file. That clears set-uid bits and capabilities, so both are restored afterwards.
 fn translate_entry(node: &Node, ids: &ForeignIdMap) -> io::Result<()> {
     let attributes = node.attributes();
     let uid = ids.user(attributes.uid);

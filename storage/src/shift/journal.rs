@@ -1,5 +1,5 @@
-//! Journal of the mode bits and capabilities that a change of owner clears, written before the first change: one JSON
-//! line per file.
+//! Journal of the set-id bits and file capabilities that `chown` clears during an id shift. It is written before the
+//! first change, with one JSON line per file.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -23,7 +23,7 @@ struct ClearedBits {
     capability: Option<Vec<u8>>,
 }
 
-/// Writes the journal of a tree without an unfinished move. It is durable on return.
+/// Writes the journal of a tree that has no incomplete shift. The journal is durable on return.
 pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     remove(volume)?;
     let mut out = BufWriter::new(volume.create(FILE, 0o600)?);
@@ -34,8 +34,8 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
         }
         let capability = node.xattr(capability::XATTR_NAME)?;
         if attributes.mode & SET_ID_BITS != 0 || capability.is_some() {
-            let cleared = ClearedBits { path: path.as_os_str().as_bytes().to_vec(), mode: attributes.mode, capability };
-            serde_json::to_writer(&mut out, &cleared)?;
+            let record = ClearedBits { path: path.as_os_str().as_bytes().to_vec(), mode: attributes.mode, capability };
+            serde_json::to_writer(&mut out, &record)?;
             out.write_all(b"\n")?;
         }
         Ok(())
@@ -44,19 +44,19 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
 }
 
 /// Restores the saved modes and capabilities, with the capabilities translated to the new root id.
-pub(super) fn apply(volume: &Tree, tree: &Tree, change: IdShift) -> io::Result<()> {
+pub(super) fn apply(volume: &Tree, tree: &Tree, id_shift: IdShift) -> io::Result<()> {
     for line in BufReader::new(volume.open_file(FILE)?).lines() {
-        let cleared: ClearedBits = serde_json::from_str(&line?)?;
-        let node = tree.node(Path::new(OsStr::from_bytes(&cleared.path)))?;
-        if let Some(value) = cleared.capability {
-            node.set_xattr(capability::XATTR_NAME, &capability::remap(&value, |id| change.translate(id)))?;
+        let record: ClearedBits = serde_json::from_str(&line?)?;
+        let node = tree.node(Path::new(OsStr::from_bytes(&record.path)))?;
+        if let Some(value) = record.capability {
+            node.set_xattr(capability::XATTR_NAME, &capability::remap(&value, |id| id_shift.translate(id)))?;
         }
-        node.chmod(cleared.mode)?;
+        node.chmod(record.mode)?;
     }
     Ok(())
 }
 
-/// Removes the journal; a missing one is a success.
+/// Removes the journal. Succeeds if it does not exist.
 pub(super) fn remove(volume: &Tree) -> io::Result<()> {
     ignore_missing(volume.remove(FILE))
 }
