@@ -1,5 +1,5 @@
-//! The running consensus engine with its log, connections and status: created when a member starts, dropped when it
-//! stops.
+//! `Core` is the running consensus engine (openraft) with its log, connections and status. It is created when a member
+//! starts, and dropped when the member stops.
 
 mod batch;
 mod campaign;
@@ -49,7 +49,7 @@ pub(crate) use size::Refusal;
 use thread::EngineThread;
 pub(crate) use timeouts::ContactTimeout;
 
-/// The consensus engine with our state machine.
+/// The consensus engine with this crate's state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The current leader, as this member knows it.
@@ -57,16 +57,17 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub struct Leadership {
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// This member leads, a quorum answered it within an election timeout, and it has applied everything that was
-    /// committed before its term.
+    /// Whether this member is the leader, has heard from a quorum within an election timeout, and has applied
+    /// everything that was committed before its term.
     pub is_mine: bool,
 }
 
-/// Values that outlive a core, for the rest of the program to watch.
+/// The channels through which the rest of the program watches the status. They outlive a `Core`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StatusChannels {
     pub(crate) state: Channels,
     pub(crate) leadership: watch::Sender<Leadership>,
+    /// Whether the cluster has removed this member.
     pub(crate) removed: watch::Sender<bool>,
 }
 
@@ -81,22 +82,25 @@ pub(crate) struct Core {
     pub(crate) raft_dir: PathBuf,
     pub(crate) stopping: CancellationToken,
     pub(crate) pending_removals: tokio::sync::Mutex<PendingRemovals>,
+    /// Members that have announced their shutdown.
     pub(crate) shutdown_notices: Notices,
     /// Spare members that have asked for entries which were purged.
     pub(crate) lag_notices: Notices,
     pub(crate) followers: Followers,
-    /// Advances while the other threads of the program work: see `stall`.
+    /// A counter that advances as long as the program's worker threads are not blocked: see the module `stall`.
     worker_ticks: AtomicU64,
-    /// The vote for the leader and the last applied entry, as of one moment. `None` while no leader is known.
+    /// The vote for the leader and the last applied entry, read together. This member uses them when it relays the log
+    /// to spare members. `None` while no leader is known.
     pub(crate) relay_position: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
     limits: Limits,
+    /// The longest election timeout.
     pub(crate) election_max: Duration,
     pub(crate) published: StatusChannels,
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
-    /// Whether the last contact with a leader was through a relay.
+    /// Whether the last contact with a leader was through a relay: a member that passes the log on to spare members.
     is_relayed: AtomicBool,
     /// The read index that this follower must apply to catch up after its start or a loss of leader contact; `None`
     /// until the leader has reported it.
@@ -107,11 +111,11 @@ impl Core {
     pub(crate) async fn start(
         options: &Options,
         identity: NodeIdentity,
-        published: &StatusChannels,
+        status_channels: &StatusChannels,
         metrics: &Metrics,
     ) -> Result<Arc<Self>, Error> {
         let dir = &options.raft_dir;
-        let state_machine = StateMachine::open(dir.clone(), published.state.clone(), metrics.clone())?;
+        let state_machine = StateMachine::open(dir.clone(), status_channels.state.clone(), metrics.clone())?;
         let log = Log::open(dir, options.segment_bytes, metrics.clone());
         let log = log.map_err(|error| recovery::with_recovery_advice(error, dir, identity.node_id))?;
         if log.last_purged().as_ref() > state_machine.applied() {
@@ -119,14 +123,19 @@ impl Core {
         }
         let snapshots = state_machine.snapshots();
         let tls = tls::client_config(&identity)?;
-        let dialer = Dialer::new(identity.node_id, published.state.view.subscribe(), &tls, published.removed.clone());
+        let dialer = Dialer::new(
+            identity.node_id,
+            status_channels.state.view.subscribe(),
+            &tls,
+            status_channels.removed.clone(),
+        );
         let dialer = Arc::new(dialer);
         let config = engine_config(options, &identity)?;
-        let links = NetworkFactory(Arc::clone(&dialer));
+        let network_factory = NetworkFactory(Arc::clone(&dialer));
         let thread = EngineThread::start().await.map_err(Error::io("start the engine of", dir))?;
-        let starting =
-            thread.spawn("raft-start", Raft::new(identity.node_id.0, config, links, log.clone(), state_machine));
-        let raft = starting.join().await.map_err(|e| Error::Engine(e.to_string()))?;
+        let start_task = thread
+            .spawn("raft-start", Raft::new(identity.node_id.0, config, network_factory, log.clone(), state_machine));
+        let raft = start_task.join().await.map_err(|e| Error::Engine(e.to_string()))?;
         let raft = raft.map_err(|e| Error::Engine(e.to_string()))?;
         Ok(Arc::new(Core {
             batcher: Batcher::start(&thread, raft.clone()),
@@ -146,7 +155,7 @@ impl Core {
             snapshots,
             limits: Limits::from_options(options),
             election_max: options.election_max,
-            published: published.clone(),
+            published: status_channels.clone(),
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
             is_relayed: AtomicBool::new(false),
@@ -166,13 +175,13 @@ impl Core {
         }
     }
 
-    /// When a leader was last heard.
+    /// Returns when this member last heard from a leader.
     fn leader_contact(&self) -> Option<Instant> {
         *self.leader_contact.lock()
     }
 
     fn leader_is_silent(&self) -> bool {
-        self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max)
+        self.leader_contact().is_none_or(|contact_at| contact_at.elapsed() > self.election_max)
     }
 
     /// Whether the last message of a leader came through a relay.
@@ -180,7 +189,7 @@ impl Core {
         self.is_relayed.load(Ordering::Relaxed)
     }
 
-    /// Whether this member leads a quorum, or has just heard from a leader.
+    /// Whether this member leads a quorum, or has heard from a leader within an election timeout.
     pub(crate) fn has_working_leader(&self) -> bool {
         self.published.leadership.borrow().is_mine || !self.leader_is_silent()
     }
@@ -224,12 +233,12 @@ impl Core {
     pub(crate) async fn call_while_leader<T>(
         &self,
         leader: u64,
-        limit: Duration,
+        time_limit: Duration,
         call: impl Future<Output = T>,
     ) -> Result<T, String> {
         let mut raft_metrics = self.raft.server_metrics();
-        let replaced = async {
-            while raft_metrics.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
+        let leader_replaced = async {
+            while raft_metrics.borrow_and_update().current_leader.is_none_or(|current| current == leader) {
                 if raft_metrics.changed().await.is_err() {
                     return;
                 }
@@ -237,10 +246,10 @@ impl Core {
         };
         // The call may be dropped: its outcome is then unknown, and reported as such.
         tokio::select! {
-            answered = self.wait_with_leader(limit, call) => {
-                answered.ok_or_else(|| format!("the leader, member {leader}, gave no answer in time"))
+            reply = self.wait_with_leader(time_limit, call) => {
+                reply.ok_or_else(|| format!("the leader, member {leader}, gave no answer in time"))
             }
-            () = replaced => Err(format!("the leader, member {leader}, was replaced before it responded")),
+            () = leader_replaced => Err(format!("the leader, member {leader}, was replaced before it responded")),
         }
     }
 
@@ -261,44 +270,53 @@ impl Core {
         self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).is_some()
     }
 
-    /// Whether `id` answered recently, stores entries, and lags behind this leader by a few of them at most.
+    /// Whether the member `id` has answered recently, is storing entries, and lags behind this leader by at most a few
+    /// entries.
     pub(crate) fn is_caught_up(&self, id: u64) -> bool {
         const MAX_LAG: u64 = 50;
         let raft_metrics = self.engine_metrics();
-        let last = raft_metrics.last_log_index.unwrap_or(0);
-        let matched =
+        let last_index = raft_metrics.last_log_index.unwrap_or(0);
+        let matched_index =
             raft_metrics.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
-        let answered = raft_metrics.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|at| at.as_ref());
-        let alive = answered.is_some_and(|at| at.into_inner().elapsed() <= self.election_max * 2);
+        let last_answer =
+            raft_metrics.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|answered_at| answered_at.as_ref());
+        let is_alive =
+            last_answer.is_some_and(|answered_at| answered_at.into_inner().elapsed() <= self.election_max * 2);
         let is_storing = self.followers.silence(id) <= self.election_max * 4;
-        id == self.identity.node_id.0 || alive && is_storing && matched.is_some_and(|m| m + MAX_LAG >= last)
+        id == self.identity.node_id.0
+            || is_alive && is_storing && matched_index.is_some_and(|m| m + MAX_LAG >= last_index)
     }
 
     /// Whether a majority of `voters` answers a heartbeat after this call begins. Earlier answers do not count: a voter
     /// may have died since.
     pub(crate) async fn is_quorum_responding(&self, voters: &BTreeSet<u64>) -> bool {
         let started_at = Instant::now();
-        let mut changes = self.raft.metrics();
-        let answers = async {
+        let mut metrics_receiver = self.raft.metrics();
+        let wait_for_quorum = async {
             loop {
                 {
-                    let raft_metrics = changes.borrow_and_update();
-                    let answered = |id: &u64| {
-                        raft_metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(|at| at.into_inner().elapsed())
+                    let raft_metrics = metrics_receiver.borrow_and_update();
+                    let answer_age = |id: &u64| {
+                        raft_metrics
+                            .heartbeat
+                            .as_ref()?
+                            .get(id)?
+                            .as_ref()
+                            .map(|answered_at| answered_at.into_inner().elapsed())
                     };
-                    let alive = |id: &&u64| {
-                        **id == raft_metrics.id || answered(id).is_some_and(|age| age < started_at.elapsed())
+                    let is_alive = |id: &&u64| {
+                        **id == raft_metrics.id || answer_age(id).is_some_and(|age| age < started_at.elapsed())
                     };
-                    if voters.iter().filter(alive).count() * 2 > voters.len() {
+                    if voters.iter().filter(is_alive).count() * 2 > voters.len() {
                         return true;
                     }
                 }
-                if changes.changed().await.is_err() {
+                if metrics_receiver.changed().await.is_err() {
                     return false;
                 }
             }
         };
-        tokio::time::timeout(self.election_max, answers).await.unwrap_or(false)
+        tokio::time::timeout(self.election_max, wait_for_quorum).await.unwrap_or(false)
     }
 
     /// The best voter to transfer leadership to, if this member leads.
@@ -307,22 +325,23 @@ impl Core {
         if !raft_metrics.state.is_leader() {
             return None;
         }
-        let me = self.identity.node_id.0;
+        let local_id = self.identity.node_id.0;
         let membership = raft_metrics.membership_config.membership();
-        let is_eligible = |id: &u64| *id != me && view.is_online(NodeId(*id)) && self.is_caught_up(*id);
+        let is_eligible = |id: &u64| *id != local_id && view.is_online(NodeId(*id)) && self.is_caught_up(*id);
         membership.voter_ids().filter(is_eligible).min_by_key(|id| self.followers.silence(*id))
     }
 
-    /// On a follower in the group: connects to the other followers, so that an election need not wait for connections. Without
-    /// contact to a leader it also calls the last known one: this member may have been removed while it was away.
+    /// On a follower in the group: connects to the other followers, so that an election need not wait for connections.
+    /// Without leader contact, it also connects to the last known leader, because this member may have been removed
+    /// while it was unreachable.
     pub(crate) async fn preconnect(&self) {
         let raft_metrics = self.engine_metrics();
         if raft_metrics.state.is_leader() || self.is_relayed() {
             return;
         }
         let membership = raft_metrics.membership_config.membership();
-        let silent = self.leader_is_silent();
-        let voters = membership.voter_ids().filter(|id| silent || Some(*id) != raft_metrics.current_leader);
+        let is_leader_silent = self.leader_is_silent();
+        let voters = membership.voter_ids().filter(|id| is_leader_silent || Some(*id) != raft_metrics.current_leader);
         let with_address = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
         self.dialer.preconnect(voters.map(with_address)).await;
     }
@@ -330,21 +349,21 @@ impl Core {
 
 /// Explains why the presumed leader has refused a request.
 pub(crate) fn not_leader_message(reason: ForwardReason) -> String {
-    let why = match reason {
+    let message = match reason {
         ForwardReason::NotLeader => "the leader has changed",
         ForwardReason::LeadershipTransfer => "the leader is handing over to another member",
         ForwardReason::LeaseExpired => "the leader cannot reach a majority of the voters",
     };
-    why.into()
+    message.into()
 }
 
 fn engine_config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Error> {
-    let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+    let to_millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: identity.cluster_id.to_string(),
-        heartbeat_interval: millis(options.heartbeat_interval),
-        election_timeout_min: millis(options.election_min),
-        election_timeout_max: millis(options.election_max),
+        heartbeat_interval: to_millis(options.heartbeat_interval),
+        election_timeout_min: to_millis(options.election_min),
+        election_timeout_max: to_millis(options.election_max),
         install_snapshot_timeout: 60_000,
         max_payload_entries: transport::MAX_ENTRIES,
         max_append_entries: Some(1024),

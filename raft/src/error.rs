@@ -1,17 +1,17 @@
-//! Errors of the group as a whole. Errors of a single command are in `basalt_model::ProposeError`.
+//! Errors of the Raft group as a whole. Errors of a single command are in `basalt_model::ProposeError`.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the replicated state cannot be opened, bootstrapped or served.
+/// Why the replicated state cannot be opened, bootstrapped or served. `what` describes the damage.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The log or a snapshot on disk is corrupt. It is never served; the text says how to continue.
+    /// The log or a snapshot on disk is corrupt. The damaged state is never served; the message says how to continue.
     #[error("{}: {what}. This member's copy of the replicated state is damaged and is not used. To rejoin: on another \
              member run `basalt cluster remove --force NAME`, here stop basaltd, delete only `raft` and `identity` in \
              the state directory, then join again with a new token", .path.display())]
     Damaged { path: PathBuf, what: String },
-    /// The log of the only member is damaged, but good up to entry `last`.
+    /// The log of the only member is damaged, but intact up to the entry with the index `last`.
     #[error("{}: {what}. The replicated log is damaged and is not used. It is good up to entry {last}, and this is the \
              only member: run `basaltd --recover-log` with the usual options of basaltd to drop everything after that \
              entry, then start basaltd again", .path.display())]
@@ -53,11 +53,11 @@ impl Error {
         move |source| Error::Io { action, path, source }
     }
 
-    pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> Error {
-        Error::Damaged { path: path.to_owned(), what: what.into() }
+    pub(crate) fn damaged(path: &Path, description: impl Into<String>) -> Error {
+        Error::Damaged { path: path.to_owned(), what: description.into() }
     }
 
-    /// Whether waiting for free space may help.
+    /// Whether an error means that the disk is full, so that waiting for free space may help.
     pub(crate) fn is_full(error: &io::Error) -> bool {
         matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }

@@ -6,7 +6,8 @@
 //!                                                  ^             | no space for the log
 //!                                                  '-- space ----'
 //! ```
-//! Without a core (fresh, closed, broken), commands are refused with the reason, and the last state stays readable.
+//! The core is the running consensus engine. Without one (before initialisation, after a shutdown or a failure),
+//! commands are refused with the reason, and the last state stays readable.
 
 mod monitor;
 mod propose;
@@ -37,7 +38,7 @@ use crate::{Error, NodeIdentity, Options, Recovered};
 
 pub(crate) const NOT_INITIALISED: &str = "not initialised: run `basalt init`";
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the lock may outlive a killed program.
+/// How long to wait for the directory's lock, which can briefly outlive a killed process.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This member's copy of the replicated state; the production [`Cluster`].
@@ -56,15 +57,16 @@ pub struct RaftCluster {
     state_change_lock: tokio::sync::Mutex<()>,
     /// The identity, if a rotation of the CA has changed it since the start.
     rotated_identity: arc_swap::ArcSwapOption<NodeIdentity>,
-    /// The certificates that the members had before that rotation.
+    /// The certificates that the members had before the rotation of the CA.
     former_certificates: arc_swap::ArcSwap<BTreeSet<Fingerprint>>,
 }
 
 #[derive(Debug)]
 enum State {
+    /// The host does not belong to a cluster.
     Fresh,
     Running(Arc<Core>),
-    /// Not taking part; commands are refused with this error.
+    /// The member does not take part in the Raft group. Commands are refused with this error.
     Stopped(Arc<NodeIdentity>, ProposeError),
 }
 
@@ -98,16 +100,16 @@ impl RaftCluster {
         if let Some(identity) = identity {
             cluster.start(identity).await?;
         }
-        let this = Arc::clone(&cluster);
-        cluster.supervisor.spawn("raft-watch", OnPanic::Fatal, async move { this.monitor().await });
+        let monitored_cluster = Arc::clone(&cluster);
+        cluster.supervisor.spawn("raft-watch", OnPanic::Fatal, async move { monitored_cluster.monitor().await });
         Ok(cluster)
     }
 
     /// Truncates a damaged log after its last good entry.
     ///
     /// # Errors
-    /// [`Error::NotRecovered`] if that is not the way out: the log is good, other members have a copy, or no entry is
-    /// left.
+    /// [`Error::NotRecovered`] if truncation is not the remedy: the log is intact, other members have a copy, or no
+    /// entry would be left.
     pub fn recover_log(options: &Options) -> Result<Recovered, Error> {
         let Some(identity) = NodeIdentity::load(&options.identity_dir)? else {
             return Err(Error::NotRecovered("this host is not a member of a cluster".into()));
@@ -124,20 +126,20 @@ impl RaftCluster {
         self.reset_storage()?;
         let address = init.member.announced.cluster_address.clone();
         let core = self.start(identity.clone()).await?;
-        let initialised = self.initialise(&core, address, init).await;
-        let stored = initialised.and_then(|()| identity.store(&self.options.identity_dir));
-        if stored.is_err() {
+        let init_result = self.initialise(&core, address, init).await;
+        let result = init_result.and_then(|()| identity.store(&self.options.identity_dir));
+        if result.is_err() {
             self.stop(State::Fresh).await;
             self.published.state.view.send_replace(StateView::default());
             self.published.state.applied.send_replace(Version::default());
             self.published.state.settings.send_replace(Version::default());
         }
-        stored
+        result
     }
 
     async fn initialise(&self, core: &Core, address: String, init: Init) -> Result<(), Error> {
-        let first = BTreeMap::from([(core.identity.node_id.0, BasicNode { addr: address })]);
-        core.raft.initialize(first).await.map_err(|e| Error::Engine(e.to_string()))?;
+        let initial_members = BTreeMap::from([(core.identity.node_id.0, BasicNode { addr: address })]);
+        core.raft.initialize(initial_members).await.map_err(|e| Error::Engine(e.to_string()))?;
         let init = Command::Cluster(ClusterCommand::Init(Box::new(init)));
         self.propose(init).await.map(drop).map_err(Error::Bootstrap)
     }
@@ -154,8 +156,8 @@ impl RaftCluster {
 
     /// This member's identity; `None` on an uninitialised host.
     pub fn identity(&self) -> Option<Arc<NodeIdentity>> {
-        if let Some(rotated) = self.rotated_identity.load_full() {
-            return Some(rotated);
+        if let Some(rotated_identity) = self.rotated_identity.load_full() {
+            return Some(rotated_identity);
         }
         match &*self.state.lock() {
             State::Fresh => None,
@@ -170,8 +172,8 @@ impl RaftCluster {
         let tls = crate::tls::client_config(&identity)?;
         let directory = self.options.identity_dir.clone();
         let store = move || identity.replace(&directory).map(|()| identity);
-        let stored = basalt_runtime::spawn_blocking("store the identity", store).await;
-        let identity = stored.map_err(|panicked| Error::Engine(panicked.to_string()))??;
+        let result = basalt_runtime::spawn_blocking("store the identity", store).await;
+        let identity = result.map_err(|panic| Error::Engine(panic.to_string()))??;
         self.rotated_identity.store(Some(Arc::new(identity)));
         let certificates = self.current_view().members.values().map(|member| member.certificate.clone()).collect();
         self.former_certificates.store(Arc::new(certificates));
@@ -181,8 +183,8 @@ impl RaftCluster {
         Ok(())
     }
 
-    /// Whether a member had this certificate before a rotation of the CA. It is expected on a connection that outlasts
-    /// the rotation, and the member reconnects when it is refused.
+    /// Whether a member had this certificate before a rotation of the CA. Such a certificate is expected on a
+    /// connection that outlasts the rotation. The member reconnects when its request is refused.
     pub fn is_former_certificate(&self, fingerprint: &Fingerprint) -> bool {
         self.former_certificates.load().contains(fingerprint)
     }
@@ -192,12 +194,13 @@ impl RaftCluster {
         self.published.leadership.subscribe()
     }
 
-    /// Becomes true once the cluster has removed this member.
+    /// Returns a receiver whose value becomes true once the cluster has removed this member.
     pub fn removed(&self) -> watch::Receiver<bool> {
         self.published.removed.subscribe()
     }
 
-    /// If this member leads, transfers leadership to another voter and waits for it (2 s at most): for a clean stop.
+    /// Prepares a clean stop: if this member leads, transfers leadership to another voter, and waits at most 2 s for
+    /// the transfer.
     pub async fn transfer_leadership(&self) {
         let Ok(core) = self.core() else { return };
         let Some(to) = core.transfer_target(&self.current_view()) else { return };
@@ -222,8 +225,8 @@ impl RaftCluster {
     pub async fn shutdown(&self) {
         let _lock = self.state_change_lock.lock().await;
         if let Some(identity) = self.identity() {
-            let closed = ProposeError::NoLeader("this member is shutting down".into());
-            self.stop(State::Stopped(identity, closed)).await;
+            let refusal = ProposeError::NoLeader("this member is shutting down".into());
+            self.stop(State::Stopped(identity, refusal)).await;
         }
         self.supervisor.shutdown().cancel();
     }
@@ -258,7 +261,8 @@ impl RaftCluster {
         Log::create(&self.options.raft_dir, self.options.segment_bytes)
     }
 
-    /// Boxed, as an `async fn` is compiled in the crate that awaits it, and this one instantiates the consensus engine.
+    /// Starts the core. The future is boxed, because an `async fn` is compiled in the crate that awaits it, and this
+    /// one instantiates the consensus engine.
     #[inline(never)]
     fn start<'a>(self: &'a Arc<Self>, identity: NodeIdentity) -> BoxFuture<'a, Result<Arc<Core>, Error>> {
         Box::pin(self.start_core(identity))
@@ -268,21 +272,20 @@ impl RaftCluster {
         let identity = self.rotated_identity.load_full().map_or(identity, Arc::unwrap_or_clone);
         let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
         *self.state.lock() = State::Running(Arc::clone(&core));
-        let tasks = &self.supervisor;
-        let this: Arc<dyn Cluster> = Arc::clone(self) as _;
-        let leader_tasks =
-            LeaderTasks { cluster: this, core: Arc::clone(&core), interval: self.options.reconcile_interval };
-        tasks.spawn_restarting("raft-leader", move || leader_tasks.clone().run());
-        let writer = Arc::clone(&core);
-        tasks.spawn_restarting("raft-snapshots", move || Arc::clone(&writer).write_snapshots());
+        let supervisor = &self.supervisor;
+        let cluster: Arc<dyn Cluster> = Arc::clone(self) as _;
+        let leader_tasks = LeaderTasks { cluster, core: Arc::clone(&core), interval: self.options.reconcile_interval };
+        supervisor.spawn_restarting("raft-leader", move || leader_tasks.clone().run());
+        let snapshot_core = Arc::clone(&core);
+        supervisor.spawn_restarting("raft-snapshots", move || Arc::clone(&snapshot_core).write_snapshots());
         self.running_core.send_replace(Some(Arc::clone(&core)));
         Ok(core)
     }
 
-    /// Stops the core, if there is one, and enters the state `next`.
-    async fn stop(&self, next: State) {
-        let previous = std::mem::replace(&mut *self.state.lock(), next);
-        match previous {
+    /// Stops the core, if there is one, and enters `next_state`.
+    async fn stop(&self, next_state: State) {
+        let previous_state = std::mem::replace(&mut *self.state.lock(), next_state);
+        match previous_state {
             State::Running(core) => core.stop().await,
             State::Fresh | State::Stopped(..) => {}
         }
@@ -311,20 +314,20 @@ impl Cluster for RaftCluster {
 
     async fn changed_since(&self, version: Version) -> StateView {
         let mut views = self.subscribe_views();
-        let changed = views.wait_for(|view| view.version > version).await;
-        changed.expect("the sender lives as long as self").clone()
+        let result = views.wait_for(|view| view.version > version).await;
+        result.expect("the sender lives as long as self").clone()
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
         let mut settings = self.published.state.settings.subscribe();
-        let changed = settings.wait_for(|settings| *settings > version).await;
-        changed.expect("the sender lives as long as self");
+        let result = settings.wait_for(|settings| *settings > version).await;
+        result.expect("the sender lives as long as self");
         self.current_view()
     }
 
     fn raft_status(&self) -> RaftStatus {
         match self.core() {
-            Ok(core) => core.standing(&self.options, self.current_view().version),
+            Ok(core) => core.status(&self.options, self.current_view().version),
             Err(_) => RaftStatus {
                 me: self.identity().map_or(NodeId::default(), |identity| identity.node_id),
                 leader: None,
@@ -346,12 +349,12 @@ pub(crate) fn lock_directory(dir: &std::path::Path) -> Result<File, Error> {
         let path = dir.join("lock");
         let file =
             File::options().write(true).create(true).truncate(false).open(&path).map_err(Error::io("open", &path))?;
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         loop {
             match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Ok(file),
-                // A program that is killed while it spawns a child leaves, for a moment, a child that holds its files.
-                Err(rustix::io::Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => {
+                // If a process is killed while it spawns a child, the child briefly keeps the process's files open.
+                Err(rustix::io::Errno::WOULDBLOCK) if started_at.elapsed() < LOCK_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Err(rustix::io::Errno::WOULDBLOCK) => return Err(Error::InUse(dir.to_owned())),

@@ -19,17 +19,19 @@ use super::Raft;
 use super::thread::EngineThread;
 use crate::types::{Fatal, LeaderId, Request, TypeConfig};
 
-/// Longest wait for the commit in progress before the next batch starts. With slow disks or links, commits then
+/// Longest wait for the commit in progress before the next batch starts. With slow disks or links, commits therefore
 /// overlap.
 const COMMIT_WAIT: Duration = Duration::from_millis(3);
 /// Longest wait after a commit for the next commands of its callers. Timers round it up to at most 2 ms.
 const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
-/// Minimum number of concurrent callers for that wait. The sequential steps of one launch or move must not be delayed.
+/// Minimum number of concurrent callers for waiting `GATHER_TIMEOUT`. A single caller's sequential commands, such as
+/// those of one launch or move, must not be delayed.
 const MIN_CONCURRENT_CALLERS: usize = 5;
 /// Commands that may be queued; further callers wait.
 const QUEUE_CAPACITY: usize = 256;
 
 type WriteResult = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+/// A command, the leader that it is meant for, and the channel for its result.
 type QueuedCommand = (Request, LeaderId, oneshot::Sender<WriteResult>);
 
 #[derive(Debug)]
@@ -40,53 +42,60 @@ pub(crate) struct Batcher {
 
 impl Batcher {
     pub(super) fn start(thread: &EngineThread, raft: Raft) -> Self {
-        let (queue, queued) = mpsc::channel(QUEUE_CAPACITY);
+        let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         // Runs on the engine's thread, so that the engine cannot run before the whole batch is submitted.
-        Batcher { queue, _task: thread.spawn("raft-batches", submit_batches(raft, queued)) }
+        Batcher { queue, _task: thread.spawn("raft-batches", submit_batches(raft, receiver)) }
     }
 
-    /// Commits and applies a command, if this member is still that `leader`. If the future is dropped, it is unknown
-    /// whether the command enters the log.
+    /// Commits and applies a command, if this member is still the leader `leader`. If the future is dropped, it is
+    /// unknown whether the command enters the log.
     pub(crate) async fn write(&self, request: Request, leader: LeaderId) -> WriteResult {
-        let (reply, written) = oneshot::channel();
+        let (reply, result_receiver) = oneshot::channel();
         self.queue.send((request, leader, reply)).await.map_err(|_| Fatal::Stopped)?;
-        written.await.map_err(|_| Fatal::Stopped)?
+        result_receiver.await.map_err(|_| Fatal::Stopped)?
     }
 }
 
-async fn submit_batches(raft: Raft, mut queued: mpsc::Receiver<QueuedCommand>) {
+async fn submit_batches(raft: Raft, mut receiver: mpsc::Receiver<QueuedCommand>) {
     let mut batch = Vec::new();
-    let mut running = FuturesUnordered::new();
-    let mut callers = 0;
+    let mut pending_writes = FuturesUnordered::new();
+    let mut caller_count = 0;
     let mut last_commit_at = Instant::now();
     loop {
         // Both arms are cancel-safe.
         tokio::select! {
-            taken = queued.recv_many(&mut batch, QUEUE_CAPACITY) => if taken == 0 {
+            received_count = receiver.recv_many(&mut batch, QUEUE_CAPACITY) => if received_count == 0 {
                 return;
             },
-            Some(()) = running.next() => continue,
+            Some(()) = pending_writes.next() => continue,
         }
-        if running.is_empty() {
-            wait_for_callers(&mut queued, &mut batch, callers, last_commit_at + GATHER_TIMEOUT).await;
+        if pending_writes.is_empty() {
+            wait_for_callers(&mut receiver, &mut batch, caller_count, last_commit_at + GATHER_TIMEOUT).await;
         }
-        let size = batch.len();
-        running.extend(batch.drain(..).map(|(request, leader, reply)| write(&raft, request, leader, reply)));
+        let batch_size = batch.len();
+        pending_writes.extend(batch.drain(..).map(|(request, leader, reply)| write(&raft, request, leader, reply)));
         // Writes that take longer continue concurrently with the next batch.
-        let _ = timeout(COMMIT_WAIT, async { while running.next().await.is_some() {} }).await;
-        callers = size + queued.len();
+        let _ = timeout(COMMIT_WAIT, async { while pending_writes.next().await.is_some() {} }).await;
+        caller_count = batch_size + receiver.len();
         last_commit_at = Instant::now();
     }
 }
 
-/// Adds commands to `batch` until it has one for each of the `callers`. With a fast disk, a commit ends before most of them
-/// have sent their next command, and batches would stay small.
-async fn wait_for_callers<T>(queued: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, callers: usize, deadline: Instant) {
-    if callers >= MIN_CONCURRENT_CALLERS && Instant::now() < deadline {
-        let filled = async {
-            while batch.len() < callers.min(QUEUE_CAPACITY) && queued.recv_many(batch, QUEUE_CAPACITY).await > 0 {}
+/// Adds commands to `batch` until it has one for each caller. With a fast disk, a commit ends before most callers have
+/// sent their next command, and batches would otherwise stay small.
+async fn wait_for_callers<T>(
+    receiver: &mut mpsc::Receiver<T>,
+    batch: &mut Vec<T>,
+    caller_count: usize,
+    deadline: Instant,
+) {
+    if caller_count >= MIN_CONCURRENT_CALLERS && Instant::now() < deadline {
+        let fill_batch = async {
+            while batch.len() < caller_count.min(QUEUE_CAPACITY) && receiver.recv_many(batch, QUEUE_CAPACITY).await > 0
+            {
+            }
         };
-        let _ = timeout_at(deadline, filled).await;
+        let _ = timeout_at(deadline, fill_batch).await;
     }
 }
 
@@ -94,14 +103,14 @@ async fn write(raft: &Raft, request: Request, leader: LeaderId, mut reply: onesh
     tokio::select! {
         biased;
         () = reply.closed() => {}
-        written = commit(raft, request, leader) => drop(reply.send(written)),
+        result = commit(raft, request, leader) => drop(reply.send(result)),
     }
 }
 
 async fn commit(raft: &Raft, request: Request, leader: LeaderId) -> WriteResult {
-    let (responder, completed) = ProgressResponder::complete_only();
+    let (responder, completion) = ProgressResponder::complete_only();
     raft.write(request).with_leader(leader).responder(responder).await?;
-    completed.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)
+    completion.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)
 }
 
 #[cfg(test)]

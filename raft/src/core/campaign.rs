@@ -1,9 +1,9 @@
-//! Starts an election as soon as the lease of a silent leader has ended.
+//! Starts an election as soon as the Raft leader lease of a silent leader has ended.
 //!
-//! The engine waits for the lease and then for a random time of about the same length, so that voters do not campaign
-//! simultaneously. Time slots in id order achieve that in a tenth of the time. Each voter has one slot; if none wins,
-//! the engine's own timer takes over. A slot begins with a pre-vote, which members that are still in contact with the
-//! leader reject.
+//! The consensus engine waits for that lease to end, and then for a random time of about the same length, so that
+//! voters do not campaign simultaneously. Time slots in the order of the voters' ids achieve the same in a tenth of the
+//! time. Each voter has one slot; if none wins, the engine's own timer takes over. A slot begins with a pre-vote, which
+//! members that are still in contact with the leader reject.
 
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Core;
 
-/// The other voters may have heard the leader slightly later, and refuse until their own lease has ended.
+/// Delay before the first slot. The other voters may have heard from the leader slightly later, and refuse to vote
+/// until the leader lease has ended for them, too.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
 /// Length of each voter's time slot: longer than a pre-vote and the following vote request take to arrive.
 const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 
 impl Core {
-    /// Runs until it is dropped.
+    /// Starts an election in this member's slot whenever the leader is silent. Runs until it is dropped.
     pub(super) async fn campaign(&self) {
         let mut handled_contact = None;
         loop {
@@ -28,16 +29,16 @@ impl Core {
                 sleep(self.election_max).await;
                 continue;
             };
-            let due = Instant::from_std(contact_at) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
-            sleep_until(due).await;
-            if due.elapsed() > DELAY_PER_RANK {
+            let slot_start = Instant::from_std(contact_at) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
+            sleep_until(slot_start).await;
+            if slot_start.elapsed() > DELAY_PER_RANK {
                 // The timer fired late, so this member itself was paused. The leader's messages may be waiting to be
                 // read.
                 sleep(self.election_max / 2).await;
             }
             if self.leader_contact() == contact && self.campaign_rank().is_some() {
                 handled_contact = contact;
-                // An engine that has stopped is reported by `watch`.
+                // If the engine has stopped, `Core::watch` reports it.
                 let _ = self.raft.trigger().elect(true).await;
             }
         }

@@ -1,17 +1,18 @@
-//! A spare member follows the log through a relay. [`basalt_model::member::voting`] decides which members are spare.
+//! Lets a spare member follow the log through a relay: a learner or voter that passes on committed entries.
+//! [`basalt_model::member::voting`] decides which members are spare.
 //!
 //! ```text
 //!   leader --> voters
 //!          '-> learners --> spare members     committed entries and heartbeats, under the leader's vote
 //! ```
-//! A relay sends only messages that the leader could have sent itself. So the engine treats them like the leader's, and
-//! they may arrive late, twice, or while the leader sends its own.
+//! A relay sends only messages that the leader could have sent itself. So the consensus engine treats them like the
+//! leader's, and they may arrive late, twice, or while the leader sends its own.
 //!
 //! A member may miss the entry that removes it from the Raft group. So every member without leader contact requests the
 //! log, and the relay decides whether that member is spare.
 //!
 //! **Failure.** If a relay fails, the member asks the other learners, then the voters, and the leader last. The leader
-//! temporarily makes it a learner if it needs a snapshot, or if it goes offline because it reaches no relay.
+//! temporarily makes the member a learner if the member needs a snapshot, or goes offline because it reaches no relay.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
@@ -27,26 +28,28 @@ use crate::transport::Purpose;
 use crate::transport::proto::FollowRequest;
 use crate::types::Metrics;
 
-/// Most entries that a member fetches from the leader. More would cost the leader as much as a learner does.
+/// Maximum number of entries that a spare member fetches directly from the leader. More would cost the leader as much
+/// as a learner does.
 pub(crate) const MAX_FETCHED_ENTRIES: u64 = 32;
 /// Delay between attempts in a cluster that is too small for spare members, as far as this member knows.
 const SMALL_CLUSTER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it could use the relay that it prefers.
 const RELAY_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns the relays that `me` asks for the log, in order of preference. Rendezvous hashing spreads the members evenly
-/// over the relays, and a new learner takes over only its own share of them.
-pub(crate) fn relays(me: u64, raft_metrics: &Metrics, state: &ClusterState) -> Vec<u64> {
-    let group = raft_metrics.membership_config.membership();
+/// Returns the relays that the member `member_id` asks for the log, in order of preference. Rendezvous hashing spreads
+/// the members evenly over the relays, and a new learner takes over only its own share of them.
+pub(crate) fn relays(member_id: u64, raft_metrics: &Metrics, state: &ClusterState) -> Vec<u64> {
+    let membership = raft_metrics.membership_config.membership();
     let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_confirmed_online);
-    let mut relays: Vec<u64> = group.non_write_voter_ids().filter(is_healthy).chain(group.voter_ids()).collect();
+    let mut relays: Vec<u64> =
+        membership.non_write_voter_ids().filter(is_healthy).chain(membership.voter_ids()).collect();
     // A member that is far behind may have heard of a leader that is not in its group.
     relays.extend(raft_metrics.current_leader.filter(|leader| !relays.contains(leader)));
-    relays.retain(|id| *id != me);
+    relays.retain(|id| *id != member_id);
     relays.sort_by_cached_key(|id| {
         let mut hasher = DefaultHasher::new();
-        (me, id).hash(&mut hasher);
-        (raft_metrics.current_leader == Some(*id), group.voter_ids().any(|voter| voter == *id), hasher.finish())
+        (member_id, id).hash(&mut hasher);
+        (raft_metrics.current_leader == Some(*id), membership.voter_ids().any(|voter| voter == *id), hasher.finish())
     });
     relays
 }
@@ -57,13 +60,13 @@ impl Core {
         let mut last_attempt = Instant::now();
         loop {
             sleep(self.election_max / 4).await;
-            let is_small = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
-            if is_small
+            let is_small_cluster = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
+            if is_small_cluster
                 && !self.is_relayed()
                 && self
                     .leader_contact()
                     .max(Some(last_attempt))
-                    .is_some_and(|at| at.elapsed() < SMALL_CLUSTER_RETRY_INTERVAL)
+                    .is_some_and(|time| time.elapsed() < SMALL_CLUSTER_RETRY_INTERVAL)
             {
                 continue;
             }
@@ -75,8 +78,9 @@ impl Core {
     }
 
     fn needs_relay(&self) -> bool {
-        let is_silent = self.leader_contact().is_none_or(|at| at.elapsed() >= self.election_max / 2);
-        (is_silent || self.is_relayed())
+        let is_leader_silent =
+            self.leader_contact().is_none_or(|contact_at| contact_at.elapsed() >= self.election_max / 2);
+        (is_leader_silent || self.is_relayed())
             && self.leader() != Some(self.identity.node_id.0)
             && !*self.published.removed.borrow()
     }
@@ -88,12 +92,12 @@ impl Core {
             && self.needs_relay()
         {
             // Both arms may be dropped: the next stream begins after what was applied.
-            let ended = tokio::select! {
-                ended = self.follow(relay, Purpose::Follow, None) => ended,
+            let result = tokio::select! {
+                result = self.follow(relay, Purpose::Follow, None) => result,
                 () = self.wait_for_better_relay(relay) => Ok(()),
             };
             self.dialer.close(relay, Purpose::Follow);
-            match ended {
+            match result {
                 Ok(()) => return,
                 // The entries were purged. The other relays purge at about the same time, so skip to the last one.
                 Err(status) if status.code() == Code::OutOfRange => {
@@ -113,19 +117,20 @@ impl Core {
     async fn wait_for_better_relay(&self, relay: u64) {
         loop {
             sleep(RELAY_REVIEW_INTERVAL).await;
-            if let Some(first) = self.relays().first().filter(|first| **first != relay)
-                && self.follow(*first, Purpose::Follow, Some(0)).await.is_ok()
+            if let Some(preferred_relay) = self.relays().first().filter(|preferred_relay| **preferred_relay != relay)
+                && self.follow(*preferred_relay, Purpose::Follow, Some(0)).await.is_ok()
             {
                 return;
             }
         }
     }
 
-    /// On a spare member: gets the entries up to `version` from the leader, for a caller who should not wait for the relay.
+    /// On a spare member: fetches the entries up to `version` from the leader, for a caller that should not wait for
+    /// the relay.
     pub(crate) async fn fetch_from_leader(&self, version: Version) {
-        let missing = version.0.saturating_sub(self.applied().0);
+        let missing_count = version.0.saturating_sub(self.applied().0);
         if self.is_relayed()
-            && (1..=MAX_FETCHED_ENTRIES).contains(&missing)
+            && (1..=MAX_FETCHED_ENTRIES).contains(&missing_count)
             && let Some(leader) = self.leader()
             && let Err(status) = self.follow(leader, Purpose::Proposal, Some(version.0)).await
         {
@@ -133,12 +138,12 @@ impl Core {
         }
     }
 
-    /// Appends what `relay` sends, up to the entry `until`.
-    async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
+    /// Appends the entries that `relay` sends, up to `last_index` if one is given.
+    async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
         let follow_request = FollowRequest {
             from: self.identity.node_id.0,
             after: self.applied().0,
-            until,
+            until: last_index,
             sender_level: FEATURE_LEVEL,
         };
         let mut client = self.dialer.client(relay, &self.address(relay), purpose)?;
@@ -146,7 +151,7 @@ impl Core {
         while let Some(reply) = replies.message().await? {
             match self.raft.append_entries(self.decode_append_request(&reply.body)?).await {
                 Ok(Ok(_)) => self.record_contact(true),
-                refused => return Err(Status::aborted(format!("the relayed entries were refused: {refused:?}"))),
+                refusal => return Err(Status::aborted(format!("the relayed entries were refused: {refusal:?}"))),
             }
         }
         Ok(())

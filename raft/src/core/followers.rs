@@ -28,32 +28,34 @@ struct Observation {
 }
 
 impl Observation {
-    /// Returns this observation with its `silence` continued from the `earlier` one, or reset if the follower has
-    /// recovered.
-    fn with_silence_from(self, earlier: Observation) -> Observation {
-        let is_stuck = self.stored_index == earlier.stored_index && self.stored_index < earlier.leader_index;
-        let silence = if is_stuck || !self.is_responding { earlier.silence + TICK } else { Duration::ZERO };
+    /// Returns this observation with its `silence` continued from the previous observation, or reset if the follower
+    /// has recovered.
+    fn with_silence_from(self, previous: Observation) -> Observation {
+        let is_stuck = self.stored_index == previous.stored_index && self.stored_index < previous.leader_index;
+        let silence = if is_stuck || !self.is_responding { previous.silence + TICK } else { Duration::ZERO };
         Observation { silence, ..self }
     }
 }
 
 impl Followers {
-    /// Observes all followers. One that has not answered for `timeout` is silent.
+    /// Records an observation of each follower. A follower that has not answered for `timeout` counts as not
+    /// responding.
     pub(super) fn tick(&self, raft_metrics: &Metrics, timeout: Duration) {
         let mut observations = self.0.lock();
-        let earlier = std::mem::take(&mut *observations);
-        for (id, matched) in raft_metrics.replication.iter().flatten() {
+        let previous_observations = std::mem::take(&mut *observations);
+        for (id, matched_entry) in raft_metrics.replication.iter().flatten() {
             if *id == raft_metrics.id {
                 continue;
             }
-            let answered = raft_metrics.heartbeat.as_ref().and_then(|all| all.get(id)?.as_ref());
+            let last_answer = raft_metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(id)?.as_ref());
             let observation = Observation {
-                stored_index: matched.as_ref().map_or(0, |entry| entry.index()),
+                stored_index: matched_entry.as_ref().map_or(0, |entry| entry.index()),
                 leader_index: raft_metrics.last_log_index.unwrap_or(0),
-                is_responding: answered.is_some_and(|at| at.into_inner().elapsed() <= timeout),
+                is_responding: last_answer.is_some_and(|answered_at| answered_at.into_inner().elapsed() <= timeout),
                 silence: Duration::ZERO,
             };
-            observations.insert(*id, observation.with_silence_from(earlier.get(id).copied().unwrap_or_default()));
+            observations
+                .insert(*id, observation.with_silence_from(previous_observations.get(id).copied().unwrap_or_default()));
         }
     }
 

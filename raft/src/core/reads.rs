@@ -19,15 +19,15 @@ const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
 impl Core {
     /// On the leader: the index that a linearizable read must have applied.
     pub(crate) async fn read_index(&self) -> Result<u64, String> {
-        let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match self.wait_with_leader(READ_TIMEOUT, asked).await {
+        let linearizer_request = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        match self.wait_with_leader(READ_TIMEOUT, linearizer_request).await {
             Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             // The engine's own error messages dump its data structures, so they are replaced.
             Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 Err("the leader cannot reach a majority of the voters".into())
             }
-            Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
-                Err(not_leader_message(to.reason))
+            Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
+                Err(not_leader_message(forward.reason))
             }
             Some(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
             None => Err("no quorum responded in time".into()),
@@ -37,18 +37,18 @@ impl Core {
     pub(crate) async fn read_index_reply(&self) -> ReadIndexReply {
         let outcome = match self.read_index().await {
             Ok(index) => read_index_reply::Outcome::Index(index),
-            Err(why) => read_index_reply::Outcome::Refused(why),
+            Err(reason) => read_index_reply::Outcome::Refused(reason),
         };
         ReadIndexReply { outcome: Some(outcome) }
     }
 
     /// On any member: gets the read index from the leader.
-    pub(crate) async fn request_read_index(&self, limit: Duration) -> Result<u64, String> {
+    pub(crate) async fn request_read_index(&self, time_limit: Duration) -> Result<u64, String> {
         let leader = self.leader().ok_or("no leader is known")?;
         if leader == self.identity.node_id.0 {
             return self.read_index().await;
         }
-        self.call_while_leader(leader, limit, self.request_read_index_from(leader)).await?
+        self.call_while_leader(leader, time_limit, self.request_read_index_from(leader)).await?
     }
 
     /// Waits until another voter leads, and returns it. The voters are asked, because a new leader cannot announce itself to
@@ -61,8 +61,8 @@ impl Core {
             voter
         };
         let membership = self.engine_metrics().membership_config;
-        let others = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
-        let mut polls: FuturesUnordered<_> = others.map(wait_until_leads).collect();
+        let other_voters = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
+        let mut polls: FuturesUnordered<_> = other_voters.map(wait_until_leads).collect();
         match polls.next().await {
             Some(voter) => voter,
             None => std::future::pending().await,
@@ -77,7 +77,7 @@ impl Core {
         };
         match call.await.map_err(|status| status.message().to_owned())?.into_inner().outcome {
             Some(read_index_reply::Outcome::Index(index)) => Ok(index),
-            Some(read_index_reply::Outcome::Refused(why)) => Err(why),
+            Some(read_index_reply::Outcome::Refused(reason)) => Err(reason),
             None => Err("the leader's response is empty".into()),
         }
     }
@@ -91,15 +91,15 @@ impl Core {
     pub(super) fn record_contact(&self, is_relayed: bool) {
         let mut contact = self.leader_contact.lock();
         self.is_relayed.store(is_relayed, Ordering::Relaxed);
-        if contact.is_none_or(|at| at.elapsed() > self.election_max) {
+        if contact.is_none_or(|contact_at| contact_at.elapsed() > self.election_max) {
             self.catch_up_index.send_replace(None);
         }
         *contact = Some(Instant::now());
     }
 
     /// Gets the read index after each period without leader contact. The commit index in the leader's messages cannot
-    /// be used: they may have been delayed by its backoff, or in the buffers of a broken link. Runs until it is
-    /// dropped.
+    /// be used, because the messages may have been delayed by the leader's backoff, or in the buffers of a broken link.
+    /// Runs until it is dropped.
     pub(super) async fn track_catch_up_index(&self) {
         let mut index_changes = self.catch_up_index.subscribe();
         while index_changes.wait_for(Option::is_none).await.is_ok() {
@@ -115,7 +115,7 @@ impl Core {
     }
 
     /// Whether this follower is still missing changes from the period without leader contact. Heartbeats arrive before
-    /// them.
+    /// those changes, so contact alone does not show that it is up to date.
     pub(super) fn is_catching_up(&self) -> bool {
         let catch_up_index = *self.catch_up_index.borrow();
         catch_up_index.is_none_or(|catch_up_index| *self.published.state.applied.borrow() < catch_up_index)

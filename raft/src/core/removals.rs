@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Members whose removal was requested from this leader, and when. The lock around this is held during membership
-/// changes, and from the check that the member has no vote until its removal is in the log, so that it cannot regain
-/// one.
+/// Members whose removal was requested from this leader, with the time of the request. The lock around this value is
+/// held during membership changes. It is also held from the check that a member has no vote until its removal is in the
+/// log, so that the member cannot regain a vote.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRemovals(BTreeMap<u64, Instant>);
 
-/// Validity of a request for removal; each attempt renews it. After this time the requester has given up and the member
-/// may vote again, or the member was removed and knows it.
+/// How long a request for removal is valid; each attempt renews it. After this time, either the requester has given up
+/// and the member may vote again, or the member has been removed and has learned of it.
 const REMOVAL_VALIDITY: Duration = Duration::from_secs(4);
 
 impl PendingRemovals {
@@ -20,6 +20,6 @@ impl PendingRemovals {
 
     /// Returns the members whose removal request is still valid.
     pub(crate) fn current(&self) -> BTreeSet<u64> {
-        self.0.iter().filter(|(_, asked)| asked.elapsed() < REMOVAL_VALIDITY).map(|(id, _)| *id).collect()
+        self.0.iter().filter(|(_, requested_at)| requested_at.elapsed() < REMOVAL_VALIDITY).map(|(id, _)| *id).collect()
     }
 }

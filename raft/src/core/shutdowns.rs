@@ -1,5 +1,5 @@
-//! Shutdown notices. A member that shuts down notifies all voters, as any of them may lead next. The leader then gives
-//! its vote to a learner (see [`crate::membership`]); the member does not wait for that.
+//! Shutdown notices. A member that shuts down notifies all voters, because any of them may lead next. The leader then
+//! gives that member's vote to a learner (see [`crate::membership`]); the member does not wait for the change.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use tracing::debug;
 use super::Core;
 use crate::transport::Purpose;
 
-/// How long a voter that does not answer delays the shutdown.
+/// Longest time for which an unresponsive voter delays the shutdown.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Core {
-    /// Notifies the other voters that this member shuts down, if it is in a group that has a learner.
+    /// Notifies the other voters that this member is shutting down, if it is in a Raft group that has a learner.
     pub(crate) async fn announce_shutdown(&self) {
         let raft_metrics = self.engine_metrics();
         let membership = raft_metrics.membership_config.membership();
         if membership.non_write_voter_ids().next().is_none() || !self.is_in_group(raft_metrics.id) {
             return;
         }
-        let others: Vec<u64> = membership.voter_ids().filter(|id| *id != raft_metrics.id).collect();
-        let calls = others.into_iter().map(|id| async move {
+        let other_voters: Vec<u64> = membership.voter_ids().filter(|id| *id != raft_metrics.id).collect();
+        let calls = other_voters.into_iter().map(|id| async move {
             let mut client = self.dialer.client(id, &self.address(id), Purpose::Heartbeat)?;
             client.depart(self.dialer.message(id, Bytes::new())).await
         });

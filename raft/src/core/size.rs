@@ -1,4 +1,4 @@
-//! The size of the log: snapshots shorten it, and commands are refused when they cannot keep up.
+//! Limits the size of the log: snapshots shorten it, and commands are refused when the snapshots cannot keep up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::types::Request;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Limits of the log in this member's memory; on disk it takes about as much.
+/// Limits of the log in this member's memory. The log takes about the same space on disk.
 #[derive(Debug)]
 pub(super) struct Limits {
     /// A snapshot is due after this number of entries, or when they have this many bytes.
@@ -39,21 +39,21 @@ impl Limits {
 /// Why a command may not enter the log.
 pub(crate) enum Refusal {
     NoSpace(String),
-    /// Too many bytes wait for a snapshot, or for a majority of the members.
+    /// The log has too many bytes that are not in a snapshot yet, or not on a majority of the voters.
     Backlog,
 }
 
 impl Core {
     /// Writes a snapshot whenever one is due, and has the engine purge the entries that it covers.
     pub(crate) async fn write_snapshots(self: Arc<Self>) -> Result<(), BoxError> {
-        let mut wait = CHECK_INTERVAL;
+        let mut delay = CHECK_INTERVAL;
         loop {
             // Both arms are cancel-safe.
             tokio::select! {
                 () = self.stopping.cancelled() => return Ok(()),
-                () = tokio::time::sleep(wait) => {}
+                () = tokio::time::sleep(delay) => {}
             }
-            wait = CHECK_INTERVAL;
+            delay = CHECK_INTERVAL;
             self.purge_to_byte_limit().await?;
             if !self.snapshot_is_due() {
                 continue;
@@ -62,38 +62,39 @@ impl Core {
                 Ok(()) => self.raft.trigger().snapshot().await?,
                 Err(error) => {
                     warn!(%error, "cannot write a snapshot; the log keeps growing");
-                    wait = RETRY_INTERVAL;
+                    delay = RETRY_INTERVAL;
                 }
             }
         }
     }
 
     fn snapshot_is_due(&self) -> bool {
-        let behind = self.snapshots.unsaved_entries();
-        let bytes = || self.log.bytes_after(self.snapshots.saved_index());
-        behind >= self.limits.snapshot_entries
-            || behind > 0 && bytes() >= self.limits.snapshot_bytes
+        let unsaved_entries = self.snapshots.unsaved_entries();
+        let unsaved_bytes = || self.log.bytes_after(self.snapshots.saved_index());
+        unsaved_entries >= self.limits.snapshot_entries
+            || unsaved_entries > 0 && unsaved_bytes() >= self.limits.snapshot_bytes
             || self.snapshots.predates_feature_level()
     }
 
-    /// Purges entries beyond the limit in bytes. The engine itself keeps a fixed number of them, whatever their size.
+    /// Purges entries beyond the limit in bytes. The consensus engine itself keeps a fixed number of entries, whatever
+    /// their size.
     async fn purge_to_byte_limit(&self) -> Result<(), BoxError> {
-        let purged = self.log.last_purged().map_or(0, |id| id.index());
-        let last =
+        let purged_index = self.log.last_purged().map_or(0, |id| id.index());
+        let purge_index =
             self.log.purge_index_for_limit(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved_index());
-        if last > purged {
-            self.raft.trigger().purge_log(last).await?;
+        if purge_index > purged_index {
+            self.raft.trigger().purge_log(purge_index).await?;
         }
         Ok(())
     }
 
-    /// Whether a command may enter the log now. Commands that free space may use part of the log's reserve: they are
-    /// the way out of a full disk.
+    /// Checks whether a command may enter the log. Commands that free space may use part of the log's reserve, because
+    /// they are needed to recover from a full disk.
     pub(crate) fn check_admission(&self, request: &Request) -> Result<(), Refusal> {
         let refusal = match self.log.check_space() {
             Ok(()) if self.log.bytes() <= self.limits.max_bytes => return Ok(()),
             Ok(()) => Refusal::Backlog,
-            Err(why) => Refusal::NoSpace(why),
+            Err(reason) => Refusal::NoSpace(reason),
         };
         if request.decode().is_ok_and(|command| command.frees_space()) {
             self.log.check_reserved_space().map_err(Refusal::NoSpace)

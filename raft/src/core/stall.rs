@@ -1,10 +1,11 @@
 //! Makes a stalled leader resign.
 //!
-//! The engine has a thread of its own, and keeps sending heartbeats while the disk hangs or all other threads of the
-//! program are blocked. Nobody would start an election then, although this leader grants no leases, and all members would
-//! stop their guests. So this watchdog runs on the engine's thread.
+//! The consensus engine has a thread of its own, and keeps sending heartbeats while the disk hangs or all other threads
+//! of the program are blocked. No member would start an election then, although this leader grants no leases, and all
+//! members would stop their guests. So this watchdog runs on the engine's thread.
 //!
-//! It counts its own ticks instead of reading a clock: a pause of the whole program is no stall.
+//! The watchdog counts its own ticks instead of reading a clock, so that a pause of the whole program does not count as
+//! a stall.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl StallTimer {
 }
 
 impl Core {
-    /// Advances `pulses`, which shows that the calling runtime is not blocked. Runs until it is dropped.
+    /// Advances `worker_ticks`, which shows that the calling runtime is not blocked. Runs until it is dropped.
     pub(super) async fn count_worker_ticks(&self) {
         loop {
             sleep(TICK).await;
@@ -59,12 +60,12 @@ impl Core {
         loop {
             sleep(TICK).await;
             self.followers.tick(&self.engine_metrics(), self.election_max);
-            let blocked = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
-            let writes = self.log.write_progress();
-            let hanging = disk_timer.tick(writes.completed, writes.is_writing);
+            let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
+            let write_progress = self.log.write_progress();
+            let disk_hang_time = disk_timer.tick(write_progress.completed, write_progress.is_writing);
             let view = self.published.state.view.borrow().clone();
             let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
-            if blocked.max(hanging) < stall_limit(lease, self.election_max) {
+            if blocked_time.max(disk_hang_time) < stall_limit(lease, self.election_max) {
                 if std::mem::take(&mut has_resigned) {
                     self.raft.runtime_config().heartbeat(true);
                 }
@@ -74,14 +75,14 @@ impl Core {
             {
                 has_resigned = true;
                 warn!(
-                    ?blocked,
-                    ?hanging,
+                    blocked = ?blocked_time,
+                    hanging = ?disk_hang_time,
                     target,
                     "this leader is stalled: transferring leadership; check its state disk"
                 );
                 // The transfer may need a connection of a blocked thread. Without heartbeats, an election follows anyway.
                 self.raft.runtime_config().heartbeat(false);
-                // An engine that has stopped is reported by `watch`.
+                // If the engine has stopped, `Core::watch` reports it.
                 let _ = self.raft.trigger().transfer_leader(target).await;
             }
         }

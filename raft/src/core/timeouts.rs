@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Core;
 
-/// Longest wait, even with leader contact. The API gives up on a proposal a little later.
+/// Longest wait, even with leader contact. The API's own timeout for a proposal is slightly longer.
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -46,8 +46,8 @@ impl Core {
         let mut work = pin!(work);
         let mut time_limit = ContactTimeout::new(limit);
         loop {
-            if let Ok(done) = timeout(POLL_INTERVAL, &mut work).await {
-                return Some(done);
+            if let Ok(output) = timeout(POLL_INTERVAL, &mut work).await {
+                return Some(output);
             }
             if time_limit.has_expired(self.expects_progress()) {
                 return None;

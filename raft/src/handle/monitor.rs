@@ -1,4 +1,4 @@
-//! Watches the running core: publishes its status, and restarts it after a full disk.
+//! Watches the core (the running consensus engine): publishes its status, and restarts it after a full disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::core::Core;
 impl RaftCluster {
     /// Publishes the core's status, and handles its failure.
     pub(super) async fn monitor(self: Arc<Self>) {
-        let stopping = self.supervisor.shutdown().token();
-        let mut running = self.running_core.subscribe();
+        let stop_token = self.supervisor.shutdown().token();
+        let mut core_receiver = self.running_core.subscribe();
         loop {
-            let core = running.borrow_and_update().clone();
+            let core = core_receiver.borrow_and_update().clone();
             if let Some(core) = core
-                && let Some(why) = core.watch().await
+                && let Some(reason) = core.watch().await
             {
-                self.handle_core_failure(&core, why).await;
+                self.handle_core_failure(&core, reason).await;
                 if core.log.is_out_of_space() {
                     self.restart_when_space().await;
                     continue;
@@ -28,21 +28,22 @@ impl RaftCluster {
             }
             // Both arms are cancel-safe; the sender lives in self.
             tokio::select! {
-                () = stopping.cancelled() => return,
-                _ = running.changed() => {}
+                () = stop_token.cancelled() => return,
+                _ = core_receiver.changed() => {}
             }
         }
     }
 
     /// Handles a core whose engine has stopped by itself.
-    async fn handle_core_failure(&self, core: &Arc<Core>, why: String) {
+    async fn handle_core_failure(&self, core: &Arc<Core>, reason: String) {
         let _lock = self.state_change_lock.lock().await;
-        let current = matches!(&*self.state.lock(), State::Running(running) if Arc::ptr_eq(running, core));
-        if current {
-            error!(why, "this member no longer participates in the Raft group");
+        let is_current_core =
+            matches!(&*self.state.lock(), State::Running(running_core) if Arc::ptr_eq(running_core, core));
+        if is_current_core {
+            error!(why = reason, "this member no longer participates in the Raft group");
             let refusal = match core.log.write_failure() {
-                Some(why) => ProposeError::Storage(why),
-                None => ProposeError::NoLeader(why),
+                Some(reason) => ProposeError::Storage(reason),
+                None => ProposeError::NoLeader(reason),
             };
             self.stop(State::Stopped(Arc::clone(&core.identity), refusal)).await;
         }
@@ -50,11 +51,11 @@ impl RaftCluster {
 
     /// Restarts once there is space. Only a full disk is recoverable: after any other error the disk cannot be trusted.
     async fn restart_when_space(self: &Arc<Self>) {
-        let stopping = self.supervisor.shutdown().token();
+        let stop_token = self.supervisor.shutdown().token();
         loop {
             // Both arms are cancel-safe.
             tokio::select! {
-                () = stopping.cancelled() => return,
+                () = stop_token.cancelled() => return,
                 () = tokio::time::sleep(Duration::from_secs(1)) => {}
             }
             let _lock = self.state_change_lock.lock().await;
