@@ -1,7 +1,7 @@
 //! Backups of instances and storage volumes: points in time that can be exported as a file.
 //!
 //! ```text
-//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
+//!  user Create -> Pending -owner-> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
 //!                    +--owner--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
 //! ```
@@ -44,12 +44,12 @@ pub struct Options {
     /// copy, if nothing writes to the volume.
     pub in_place: bool,
     pub compression: Compression,
-    /// Level 10: include a backup of each storage volume of the instance. See [`crate::snapshot_group`].
+    /// Include a backup of each storage volume of the instance (from feature level 10). See [`crate::snapshot_group`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
 }
 
-/// Configuration at the time of the backup.
+/// The instance or volume that was backed up, with its configuration at the time of the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
     Instance(Box<Spec>),
@@ -67,7 +67,7 @@ impl ClusterState {
     /// Returns the backups of a volume in any stage, oldest first. The root volume of an instance has the instance's id.
     pub fn backups_of(&self, volume: impl Into<VolumeId>) -> impl Iterator<Item = &Backup> {
         let volume = volume.into();
-        let bound = |uuid: Uuid| (volume, SnapshotId(uuid));
-        self.backups.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, backup)| backup)
+        let key_for = |uuid: Uuid| (volume, SnapshotId(uuid));
+        self.backups.range(key_for(Uuid::nil())..=key_for(Uuid::max())).map(|(_, backup)| backup)
     }
 }

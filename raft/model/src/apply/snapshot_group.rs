@@ -1,4 +1,5 @@
-//! Snapshots and backups of an instance that include its storage volumes.
+//! Snapshots and backups of an instance that include its storage volumes. A snapshot group links the snapshot of the
+//! root volume with those of the storage volumes.
 
 use super::Outcome;
 use crate::keys::volume::VOLATILE_RESTORES;
@@ -6,24 +7,25 @@ use crate::snapshot::Stage;
 use crate::snapshot_group::GroupVolume;
 use crate::{ClusterState, InstanceId, SnapshotId, VolumeId};
 
-/// Starts a group for the snapshot or backup `id` of an instance. `create` adds the record of one storage volume; if it
-/// refuses any, the state is unchanged.
+/// Starts a group for the snapshot or backup `id` of an instance. `add_record` adds the record of one storage volume;
+/// if it refuses any volume, the state is unchanged.
 pub(super) fn begin(
     state: &mut ClusterState,
     instance: InstanceId,
     id: SnapshotId,
-    create: impl Fn(&mut ClusterState, &GroupVolume) -> Outcome,
+    add_record: impl Fn(&mut ClusterState, &GroupVolume) -> Outcome,
 ) -> Outcome {
-    let Some(found) = state.instances.get(&instance) else { return Ok(()) };
-    let saved = state.volumes_to_back_up(found).into_iter();
-    let volumes: Vec<GroupVolume> = saved.map(|(volume, devices)| GroupVolume::new(id, volume.id, devices)).collect();
+    let Some(instance_record) = state.instances.get(&instance) else { return Ok(()) };
+    let included_volumes = state.volumes_to_back_up(instance_record).into_iter();
+    let volumes: Vec<GroupVolume> =
+        included_volumes.map(|(volume, devices)| GroupVolume::new(id, volume.id, devices)).collect();
     if volumes.is_empty() {
         return Ok(());
     }
-    let mut after = state.clone();
-    volumes.iter().try_for_each(|volume| create(&mut after, volume))?;
-    after.snapshot_groups.insert((instance.into(), id), volumes);
-    *state = after;
+    let mut new_state = state.clone();
+    volumes.iter().try_for_each(|volume| add_record(&mut new_state, volume))?;
+    new_state.snapshot_groups.insert((instance.into(), id), volumes);
+    *state = new_state;
     Ok(())
 }
 
@@ -32,13 +34,16 @@ pub(super) fn begin(
 pub(super) fn propagate_stages(state: &mut ClusterState) {
     let groups = state.snapshot_groups.clone();
     for (key, volumes) in groups.iter() {
-        let snapshot = state.snapshot(*key).map(|snapshot| snapshot.stage.clone());
-        let is_taken = snapshot == Some(Stage::Ready);
-        let root_stage = snapshot.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
+        let snapshot_stage = state.snapshot(*key).map(|snapshot_stage| snapshot_stage.stage.clone());
+        let is_taken = snapshot_stage == Some(Stage::Ready);
+        let root_stage = snapshot_stage.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
         for key in volumes.iter().map(GroupVolume::key) {
             let backup = state.backups.get(&key).map(|backup| &backup.stage);
-            let own = backup.or_else(|| state.volume_snapshots.get(&key).map(|snapshot| &snapshot.stage));
-            let Some(stage) = own.and_then(|own| next_stage(root_stage.as_ref(), own)) else { continue };
+            let volume_stage = backup.or_else(|| state.volume_snapshots.get(&key).map(|snapshot| &snapshot.stage));
+            let Some(stage) = volume_stage.and_then(|volume_stage| next_stage(root_stage.as_ref(), volume_stage))
+            else {
+                continue;
+            };
             if let Some(backup) = state.backups.get_mut(&key) {
                 backup.stage = stage;
             } else if let Some(snapshot) = state.volume_snapshots.get_mut(&key) {
@@ -51,6 +56,7 @@ pub(super) fn propagate_stages(state: &mut ClusterState) {
     }
 }
 
+/// Returns the stage that the snapshot of a storage volume must change to, or `None` if it stays unchanged.
 fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage> {
     match root_stage {
         Some(Stage::Pending | Stage::Receiving | Stage::Former) => None,
@@ -66,8 +72,9 @@ fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage>
 /// Makes the volumes that were restored for an instance permanent. Called when the instance is first reported as
 /// created.
 pub(super) fn keep_restored_volumes(state: &mut ClusterState, instance: InstanceId) {
-    let marked = state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));
-    for id in marked.map(|volume| volume.id).collect::<Vec<VolumeId>>() {
+    let restored_volumes =
+        state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));
+    for id in restored_volumes.map(|volume| volume.id).collect::<Vec<VolumeId>>() {
         if let Some(volume) = state.volumes.get_mut(&id) {
             volume.config.remove(VOLATILE_RESTORES.name());
         }

@@ -30,12 +30,15 @@ pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: Stage, si
 pub(super) fn request_deletion(state: &mut ClusterState, key: Key) -> Outcome {
     let (volume, id) = key;
     super::copy_source::check_not_being_copied(state, volume, Some(id))?;
-    if let Some(mover) = state.instance_moving_volume(volume) {
-        return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", mover.name)));
+    if let Some(moving_instance) = state.instance_moving_volume(volume) {
+        return Err(Rejected::Busy(format!(
+            "its storage volume is being moved with instance {}",
+            moving_instance.name
+        )));
     }
-    let restored = state.volume(volume).and_then(|volume| volume.job()?.restored_snapshot());
+    let restored_snapshot = state.volume(volume).and_then(|volume| volume.job()?.restored_snapshot());
     let snapshot = state.snapshot_mut(key).ok_or_else(|| not_found("snapshot", id))?;
-    if restored == Some(id) {
+    if restored_snapshot == Some(id) {
         return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
     }
     if snapshot.stage == Stage::Receiving {
@@ -62,28 +65,29 @@ fn remove(state: &mut ClusterState, key: Key) {
     add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, id);
 }
 
-/// Gives each snapshot of a volume the stage that `next` returns, oldest first. `None` drops its record.
+/// Sets each snapshot of a volume to the stage that `stage_for` returns, oldest first. `None` drops the snapshot's
+/// record.
 pub(super) fn update_stages(
     state: &mut ClusterState,
     volume: VolumeId,
-    next: impl Fn(SnapshotId, Stage) -> Option<Stage>,
+    stage_for: impl Fn(SnapshotId, Stage) -> Option<Stage>,
 ) {
-    let changed = state.snapshots_of_any(volume).filter_map(|snapshot| {
-        let next = next(snapshot.id, snapshot.stage.clone());
-        (next.as_ref() != Some(&snapshot.stage)).then_some(((volume, snapshot.id), next))
+    let changes = state.snapshots_of_any(volume).filter_map(|snapshot| {
+        let new_stage = stage_for(snapshot.id, snapshot.stage.clone());
+        (new_stage.as_ref() != Some(&snapshot.stage)).then_some(((volume, snapshot.id), new_stage))
     });
-    for (key, next) in changed.collect::<Vec<_>>() {
-        match state.snapshot_mut(key).zip(next) {
-            Some((snapshot, next)) => snapshot.stage = next,
+    for (key, new_stage) in changes.collect::<Vec<_>>() {
+        match state.snapshot_mut(key).zip(new_stage) {
+            Some((snapshot, new_stage)) => snapshot.stage = new_stage,
             None => remove(state, key),
         }
     }
 }
 
 /// Marks the snapshots that a refresh removes if it succeeds, which frees their names.
-pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete: &[SnapshotId]) {
+pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete_snapshots: &[SnapshotId]) {
     update_stages(state, volume, |id, stage| {
-        Some(if stage == Stage::Ready && obsolete.contains(&id) { Stage::Former } else { stage })
+        Some(if stage == Stage::Ready && obsolete_snapshots.contains(&id) { Stage::Former } else { stage })
     });
 }
 
@@ -96,9 +100,9 @@ pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded:
     });
 }
 
-/// Drops the snapshots that a failover has lost: the standby copy has only those that are `kept`.
-pub(super) fn remove_lost(state: &mut ClusterState, volume: VolumeId, kept: &BTreeSet<SnapshotId>) {
-    update_stages(state, volume, |id, stage| (stage != Stage::Ready || kept.contains(&id)).then_some(stage));
+/// Drops the snapshots that a failover has lost: the standby copy has only `kept_snapshots`.
+pub(super) fn remove_lost(state: &mut ClusterState, volume: VolumeId, kept_snapshots: &BTreeSet<SnapshotId>) {
+    update_stages(state, volume, |id, stage| (stage != Stage::Ready || kept_snapshots.contains(&id)).then_some(stage));
 }
 
 /// Describes the invariants of snapshots that the state violates.
@@ -106,7 +110,9 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
     let mut names = BTreeSet::new();
     for snapshot in state.all_snapshots() {
         let name = &snapshot.name;
-        let is_found = state.snapshot((snapshot.volume, snapshot.id)).is_some_and(|at| std::ptr::addr_eq(at, snapshot));
+        let is_found = state
+            .snapshot((snapshot.volume, snapshot.id))
+            .is_some_and(|indexed_snapshot| std::ptr::addr_eq(indexed_snapshot, snapshot));
         if !is_found || state.snapshot_tombstones.contains_key(&snapshot.id) {
             violations.push(format!("snapshot {name} is stored under another id, or has a tombstone"));
         }
@@ -124,8 +130,8 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
         }
     }
     for volume in state.ready_volumes() {
-        let restored = volume.job().and_then(|job| job.restored_snapshot());
-        if restored.is_some_and(|id| !state.snapshot((volume.id, id)).is_some_and(AnySnapshot::is_ready)) {
+        let restored_snapshot = volume.job().and_then(|job| job.restored_snapshot());
+        if restored_snapshot.is_some_and(|id| !state.snapshot((volume.id, id)).is_some_and(AnySnapshot::is_ready)) {
             violations.push(format!("{volume} is being restored from a snapshot that is not ready"));
         }
     }

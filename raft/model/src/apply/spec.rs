@@ -1,4 +1,4 @@
-//! Specs of instances, and the devices in them and in profiles.
+//! Validation and replacement of instance specs, and validation of the devices of instances and profiles.
 
 use super::address::update_for_instance;
 use super::lookup::find_instance_mut;
@@ -19,7 +19,7 @@ pub(super) fn check_spec(state: &ClusterState, project: &ProjectName, spec: &Spe
     }
     let devices = state.configured_devices(project, spec);
     check_devices(state, project, &devices)?;
-    match devices.values().filter(|properties| device::is_root(properties)).count() {
+    match devices.values().filter(|device_config| device::is_root(device_config)).count() {
         1 => Ok(()),
         0 => Err(invalid(
             "devices",
@@ -32,9 +32,9 @@ pub(super) fn check_spec(state: &ClusterState, project: &ProjectName, spec: &Spe
 /// Checks that devices can be parsed, and that the networks and pools that they name exist. The feature level of the
 /// command already guarantees that all members know the devices.
 pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices: &Devices) -> Outcome {
-    for (name, properties) in devices {
-        let refused = |e: InvalidKey| invalid(&format!("devices.{name}.{}", e.key), e.why);
-        let device = device::parse(properties).map_err(refused)?;
+    for (name, device_config) in devices {
+        let key_error = |e: InvalidKey| invalid(&format!("devices.{name}.{}", e.key), e.why);
+        let device = device::parse(device_config).map_err(key_error)?;
         for reference in device.references() {
             match reference {
                 Reference::Pool(pool) if !state.has_referenced_object(project, reference) => {
@@ -59,14 +59,14 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
             }
         }
         if let Some(disk) = device.volume() {
-            super::volume::check_disk(state, project, disk).map_err(refused)?;
+            super::volume::check_disk(state, project, disk).map_err(key_error)?;
         }
         if let Some(nic) = device.nic() {
             match nic.network().and_then(|network| state.find_network(project, network)) {
-                Some(network) => nic::check_on_network(state, network, properties, nic),
-                None => nic::check_unmanaged(state, project, properties, nic),
+                Some(network) => nic::check_on_network(state, network, device_config, nic),
+                None => nic::check_unmanaged(state, project, device_config, nic),
             }
-            .map_err(refused)?;
+            .map_err(key_error)?;
         }
     }
     Ok(())
@@ -104,9 +104,11 @@ pub(super) fn remove_stale_interface_keys(
     if state.feature_level < LEVEL_9 {
         return;
     }
-    let kept = state.interfaces(&new_instance.project, &new_instance.spec);
-    for lost in old_state.interfaces(&old_instance.project, &old_instance.spec).difference(&kept) {
-        for key in keys::instance::interface_keys(lost) {
+    let current_interfaces = state.interfaces(&new_instance.project, &new_instance.spec);
+    for removed_interface in
+        old_state.interfaces(&old_instance.project, &old_instance.spec).difference(&current_interfaces)
+    {
+        for key in keys::instance::interface_keys(removed_interface) {
             new_instance.spec.config.remove(&key);
         }
     }
@@ -114,12 +116,12 @@ pub(super) fn remove_stale_interface_keys(
 
 /// Whether an update leaves the devices and their addresses unchanged, so that their checks can be skipped. That is
 /// true of most updates, and saves time on every member.
-fn has_same_devices(state: &ClusterState, old: &Spec, new: &Spec) -> bool {
+fn has_same_devices(state: &ClusterState, old_spec: &Spec, new_spec: &Spec) -> bool {
     // Members of earlier releases check every update, and all members must reach the same result.
     state.feature_level >= LEVEL_9
-        && old.devices == new.devices
-        && old.profiles == new.profiles
-        && volatile_entries(old).eq(volatile_entries(new))
+        && old_spec.devices == new_spec.devices
+        && old_spec.profiles == new_spec.profiles
+        && volatile_entries(old_spec).eq(volatile_entries(new_spec))
 }
 
 fn volatile_entries(spec: &Spec) -> impl Iterator<Item = (&String, &String)> {
@@ -131,17 +133,17 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
     check_same_kind_and_origin(old_instance, spec)?;
     let mut new_spec = with_volatile_keys(&old_instance.spec, spec);
     if !has_same_devices(state, &old_instance.spec, &new_spec) {
-        let mut changed = Instance { spec: new_spec, ..old_instance.clone() };
+        let mut new_instance = Instance { spec: new_spec, ..old_instance.clone() };
         check_spec(state, &old_instance.project, spec)?;
-        let old = state.root_pool(&old_instance.project, &old_instance.spec);
-        let new = state.root_pool(&old_instance.project, spec);
-        if old != new {
+        let old_pool = state.root_pool(&old_instance.project, &old_instance.spec);
+        let new_pool = state.root_pool(&old_instance.project, spec);
+        if old_pool != new_pool {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
-        super::volume::check_usable(state, &changed, old_instance.may_run())?;
-        remove_stale_interface_keys(state, old_instance, state, &mut changed);
-        update_for_instance(state, &changed)?;
-        new_spec = changed.spec;
+        super::volume::check_usable(state, &new_instance, old_instance.may_run())?;
+        remove_stale_interface_keys(state, old_instance, state, &mut new_instance);
+        update_for_instance(state, &new_instance)?;
+        new_spec = new_instance.spec;
     }
     let mut instance = find_instance_mut(state, old_instance.id)?;
     instance.spec = new_spec;
@@ -150,28 +152,33 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
     evacuation_mark::update_evacuation_mark(state, old_instance.id)
 }
 
-/// Checks the objects that `devices` refer to, and returns the number of root disks.
+/// Checks the objects that `devices` refer to, and returns the number of root disks. `subject` names the instance or
+/// profile in messages.
 pub(super) fn check_device_invariants(
     state: &ClusterState,
-    owner: &str,
+    subject: &str,
     project: &ProjectName,
     devices: &Devices,
     violations: &mut Vec<String>,
 ) -> usize {
-    let mut roots = 0;
-    for (name, properties) in devices {
-        match device::parse(properties) {
+    let mut root_disk_count = 0;
+    for (name, device_config) in devices {
+        match device::parse(device_config) {
             Ok(device) => {
-                roots += usize::from(device.root().is_some());
+                root_disk_count += usize::from(device.root().is_some());
                 // Volumes are lost with a member that is removed by force, and recovered with its pools.
                 let references = device.references().into_iter().filter(|r| !matches!(r, Reference::Volume(..)));
-                let missing = references.filter(|reference| !state.has_referenced_object(project, *reference));
-                violations.extend(missing.map(|missing| format!("{owner} refers to {missing}, which does not exist")));
+                let missing_references =
+                    references.filter(|reference| !state.has_referenced_object(project, *reference));
+                violations.extend(
+                    missing_references
+                        .map(|reference| format!("{subject} refers to {reference}, which does not exist")),
+                );
             }
-            Err(error) => violations.push(format!("{owner} has device {name}, which cannot be read: {error}")),
+            Err(error) => violations.push(format!("{subject} has device {name}, which cannot be read: {error}")),
         }
     }
-    roots
+    root_disk_count
 }
 
 /// Updates interfaces after a change to their logical network. Addresses that still fit are kept.
@@ -181,10 +188,10 @@ pub(super) fn check_device_invariants(
 pub(super) fn update_addresses_on_network(state: &mut ClusterState, network: &Network) -> Outcome {
     let is_on_network =
         |i: &&Instance| port::logical_ports_of(state, i).iter().any(|p| p.network.is_same_network(network));
-    let users: Vec<Instance> = state.instances.values().filter(is_on_network).cloned().collect();
-    for user in users {
-        check_spec(state, &user.project, &user.spec)?;
-        update_for_instance(state, &user)?;
+    let instances: Vec<Instance> = state.instances.values().filter(is_on_network).cloned().collect();
+    for instance in instances {
+        check_spec(state, &instance.project, &instance.spec)?;
+        update_for_instance(state, &instance)?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Members that keep standby copies.
+//! Records which members keep standby copies of each instance.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,13 @@ use crate::{ClusterState, InstanceId, NodeId, Rejected};
 
 /// Sets the members that keep a copy of an instance, as the leader has chosen them.
 pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<NodeId>) -> Outcome {
-    let found = find_active_instance(state, id)?;
+    let instance = find_active_instance(state, id)?;
     if let Some(unknown_member) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
         return Err(not_found("member", unknown_member));
     }
-    match found.placement.owner() {
+    match instance.placement.owner() {
         Some((owner, _)) if !nodes.contains(&owner) => {}
-        Some(_) | None => return Err(Rejected::Stale(format!("instance {} has another home", found.name))),
+        Some(_) | None => return Err(Rejected::Stale(format!("instance {} has another home", instance.name))),
     }
     if nodes.is_empty() {
         state.standbys.remove(&id);
@@ -43,8 +43,8 @@ pub(super) fn remove_copies_on(state: &mut ClusterState, node: NodeId) {
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for (id, nodes) in state.standbys.iter() {
         let owner = state.instances.get(id).and_then(|instance| instance.placement.owner());
-        let is_apart = owner.is_some_and(|(owner, _)| !nodes.contains(&owner));
-        if !is_apart || nodes.is_empty() || !nodes.iter().all(|node| state.members.contains_key(node)) {
+        let excludes_owner = owner.is_some_and(|(owner, _)| !nodes.contains(&owner));
+        if !excludes_owner || nodes.is_empty() || !nodes.iter().all(|node| state.members.contains_key(node)) {
             violations.push(format!("members {nodes:?} keep copies of instance {id}, and cannot"));
         }
     }

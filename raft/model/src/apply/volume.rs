@@ -1,4 +1,4 @@
-//! Storage volumes.
+//! Applies the commands for custom storage volumes and their snapshots.
 
 pub(super) mod attached_move;
 mod copy;
@@ -30,7 +30,9 @@ impl Change for VolumeCommand {
                 update(state, *id, *expect, description, config)
             }
             VolumeCommand::Rename { id, name } => rename(state, *id, name),
-            VolumeCommand::Begin { id, work, snapshots, obsolete } => job::begin(state, *id, work, snapshots, obsolete),
+            VolumeCommand::Begin { id, work, snapshots, obsolete: obsolete_snapshots } => {
+                job::begin(state, *id, work, snapshots, obsolete_snapshots)
+            }
             VolumeCommand::Delete { id } => delete(state, *id),
             VolumeCommand::AddSnapshot(snapshot) => snapshot::add(state, snapshot),
             VolumeCommand::UpdateSnapshot { volume, id, name, description, expires_at } => {
@@ -95,8 +97,8 @@ impl Change for VolumeCommand {
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let named = state.volumes.values().filter(|volume| volume.holds_name()).count();
-        if named != state.volume_names.len() {
+        let named_volume_count = state.volumes.values().filter(|volume| volume.holds_name()).count();
+        if named_volume_count != state.volume_names.len() {
             violations.push("the index of names does not match the storage volumes".into());
         }
         for (id, volume) in state.volumes.iter() {
@@ -132,9 +134,9 @@ fn find_volume_mut(state: &mut ClusterState, id: VolumeId) -> Result<&mut Custom
 }
 
 fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -> Outcome {
-    if let Some(same) = state.volumes.get(&volume.id) {
+    if let Some(existing_volume) = state.volumes.get(&volume.id) {
         // The proposer retries because the first reply was lost. Only immutable fields identify the same volume.
-        return if (same.owner, same.created_at) == (volume.owner, volume.created_at) {
+        return if (existing_volume.owner, existing_volume.created_at) == (volume.owner, volume.created_at) {
             Ok(())
         } else {
             Err(already_exists("storage volume id", volume.id))
@@ -164,21 +166,23 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
         Origin::Empty if !snapshots.is_empty() => return Err(invalid("snapshots", "an empty volume has none")),
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
-    let incoming = snapshot::incoming_snapshots(state, volume.id, snapshots)?;
+    let incoming_snapshots = snapshot::incoming_snapshots(state, volume.id, snapshots)?;
     let new_volume =
         CustomVolume { generation: Generation(1), stage: Stage::Pending, job: JobRecord::default(), ..volume.clone() };
-    let mut after = state.clone();
-    if after.lost_volumes.remove(&new_volume.id) {
-        after.volume_tombstones.remove(&new_volume.id);
+    let mut pending_state = state.clone();
+    if pending_state.lost_volumes.remove(&new_volume.id) {
+        pending_state.volume_tombstones.remove(&new_volume.id);
     }
-    after.volume_names.insert(name_key(&new_volume), new_volume.id);
-    after.volumes.insert(new_volume.id, new_volume);
-    snapshot::insert(&mut after, incoming);
-    // If it will replace another volume, the users of that volume must be able to use it.
-    let mut complete = after.clone();
-    copy::complete(&mut complete, volume.id)?;
-    // A discovered volume is ready at once, so that an owner that cannot reach it now does not mark it as failed.
-    *state = if volume.origin.is_already_on_disk() { complete } else { after };
+    pending_state.volume_names.insert(name_key(&new_volume), new_volume.id);
+    pending_state.volumes.insert(new_volume.id, new_volume);
+    snapshot::insert(&mut pending_state, incoming_snapshots);
+    // Complete the volume on a copy of the state: if it will replace another volume, the instances and profiles that
+    // use that volume must be able to use the new one.
+    let mut completed_state = pending_state.clone();
+    copy::complete(&mut completed_state, volume.id)?;
+    // A volume whose data is already on disk is ready immediately, so that an owner that cannot reach it at present
+    // does not mark it as failed.
+    *state = if volume.origin.is_already_on_disk() { completed_state } else { pending_state };
     Ok(())
 }
 
@@ -197,8 +201,8 @@ fn check_name_free(state: &ClusterState, volume: &CustomVolume) -> Outcome {
 
 fn check_config(state: &ClusterState, config: &Config) -> Outcome {
     let schedule = SNAPSHOTS_SCHEDULE.text(config).unwrap_or_default();
-    let accepted = SNAPSHOTS_SCHEDULE.entry.accepts(schedule, state.feature_level);
-    accepted.map_err(|why| invalid(&format!("config.{SNAPSHOTS_SCHEDULE}"), why))
+    let result = SNAPSHOTS_SCHEDULE.entry.accepts(schedule, state.feature_level);
+    result.map_err(|why| invalid(&format!("config.{SNAPSHOTS_SCHEDULE}"), why))
 }
 
 fn update(
@@ -211,37 +215,39 @@ fn update(
     let old_volume = find_available_volume(state, id)?;
     check_generation("storage volume", expect, old_volume.generation)?;
     check_config(state, config)?;
-    let refused = |why: &str| Err(invalid("config.size", why));
-    let old = old_volume.size();
-    let new = size(old_volume.content, config);
+    let size_error = |why: &str| Err(invalid("config.size", why));
+    let old_size = old_volume.size();
+    let new_size = size(old_volume.content, config);
     match old_volume.content {
-        Content::Files if new != old && state.is_shared_pool(&old_volume.pool) => {
-            if shared::would_shrink(old, new) {
-                return refused("a file system on shared storage cannot shrink: copy its files to a smaller volume");
+        Content::Files if new_size != old_size && state.is_shared_pool(&old_volume.pool) => {
+            if shared::would_shrink(old_size, new_size) {
+                return size_error("a file system on shared storage cannot shrink: copy its files to a smaller volume");
             }
-            if let Some(user) = state.instances_using(&old_volume).find(|user| user.may_run()) {
-                let name = &user.name;
-                return refused(&format!(
+            if let Some(instance) = state.instances_using(&old_volume).find(|instance| instance.may_run()) {
+                let name = &instance.name;
+                return size_error(&format!(
                     "a file system on shared storage cannot grow while it is in use: stop {name}"
                 ));
             }
         }
         Content::Files => {}
-        Content::Block if new < old => return refused("a disk cannot shrink: copy what is on it to a smaller volume"),
-        Content::Iso if new != old => return refused("an ISO image keeps its size"),
+        Content::Block if new_size < old_size => {
+            return size_error("a disk cannot shrink: copy what is on it to a smaller volume");
+        }
+        Content::Iso if new_size != old_size => return size_error("an ISO image keeps its size"),
         Content::Block | Content::Iso => {}
     }
-    let changed = CustomVolume {
+    let new_volume = CustomVolume {
         description: description.to_owned(),
         config: config.clone(),
         generation: old_volume.generation.next(),
         ..old_volume
     };
-    user::check_sharing(state, &changed, None)?;
+    user::check_sharing(state, &new_volume, None)?;
     // Wake the agents of the instances, so that running guests get the larger disk at once.
-    let users: Vec<_> = state.instances_using(&changed).map(|user| user.id).collect();
-    users.into_iter().for_each(|user| state.instances.mark_changed(user));
-    *find_volume_mut(state, id)? = changed;
+    let instance_ids: Vec<_> = state.instances_using(&new_volume).map(|instance| instance.id).collect();
+    instance_ids.into_iter().for_each(|instance| state.instances.mark_changed(instance));
+    *find_volume_mut(state, id)? = new_volume;
     Ok(())
 }
 
@@ -251,14 +257,15 @@ fn rename(state: &mut ClusterState, id: VolumeId, name: &VolumeName) -> Outcome 
     if old_volume.name == *name {
         return Ok(());
     }
-    let renamed = CustomVolume { name: name.clone(), generation: old_volume.generation.next(), ..old_volume.clone() };
-    check_name_free(state, &renamed)?;
-    let mut after = state.clone();
-    after.volume_names.remove(&name_key(&old_volume));
-    after.volume_names.insert(name_key(&renamed), id);
-    after.volumes.insert(id, renamed.clone());
-    user::redirect_users(&mut after, &old_volume, &renamed)?;
-    *state = after;
+    let renamed_volume =
+        CustomVolume { name: name.clone(), generation: old_volume.generation.next(), ..old_volume.clone() };
+    check_name_free(state, &renamed_volume)?;
+    let mut new_state = state.clone();
+    new_state.volume_names.remove(&name_key(&old_volume));
+    new_state.volume_names.insert(name_key(&renamed_volume), id);
+    new_state.volumes.insert(id, renamed_volume.clone());
+    user::redirect_users(&mut new_state, &old_volume, &renamed_volume)?;
+    *state = new_state;
     Ok(())
 }
 
@@ -310,8 +317,10 @@ pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, 
         return Ok(());
     }
     let volume = state.volumes.values().find(|v| v.project == *project && v.holds_name());
-    let holder = volume.map(|volume| format!("has storage volume {}", volume.name));
-    match holder.or_else(|| user::describe_user_in_project(state, project).map(|user| format!("uses one in {user}"))) {
+    let volume_reason = volume.map(|volume| format!("has storage volume {}", volume.name));
+    match volume_reason
+        .or_else(|| user::describe_user_in_project(state, project).map(|user| format!("uses one in {user}")))
+    {
         Some(why) => Err(Rejected::Busy(format!("{FEATURE} cannot be changed: the project {why}"))),
         None => Ok(()),
     }

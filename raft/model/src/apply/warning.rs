@@ -1,4 +1,4 @@
-//! Warnings.
+//! Applies the commands that raise, resolve, acknowledge and remove warnings.
 
 use std::collections::BTreeSet;
 
@@ -60,12 +60,12 @@ fn find_warning_mut(state: &mut ClusterState, id: WarningId) -> Result<&mut Warn
     state.warnings.get_mut(&id).ok_or_else(|| not_found("warning", id))
 }
 
-fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, at: Timestamp) -> Outcome {
-    let existing = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
-    match existing {
+fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, seen_at: Timestamp) -> Outcome {
+    let existing_id = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
+    match existing_id {
         // Two producers reported the same problem around a change of leader: the second report adds nothing.
-        Some(existing) => {
-            let warning = find_warning_mut(state, existing)?;
+        Some(existing_id) => {
+            let warning = find_warning_mut(state, existing_id)?;
             if warning.status != Status::Resolved && warning.message == message {
                 return Ok(());
             }
@@ -74,7 +74,7 @@ fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, 
             }
             warning.message = message.to_owned();
             warning.count += 1;
-            warning.last_seen = warning.last_seen.max(at);
+            warning.last_seen = warning.last_seen.max(seen_at);
         }
         None if state.warnings.contains_key(&id) => return Err(already_exists("warning", id)),
         None => {
@@ -84,8 +84,8 @@ fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, 
                 message: message.to_owned(),
                 status: Status::New,
                 count: 1,
-                first_seen: at,
-                last_seen: at,
+                first_seen: seen_at,
+                last_seen: seen_at,
             };
             state.warnings.insert(id, warning);
         }

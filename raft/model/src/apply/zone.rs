@@ -1,4 +1,4 @@
-//! Network zones and their records.
+//! Applies the commands for network (DNS) zones and their records.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ impl Change for ZoneCommand {
             }
             ZoneCommand::PutRecord { zone, record, expect } => {
                 let mut zone = find(state, zone)?;
-                let found = zone.records.get(&record.name).map(|r| r.generation);
-                let generation = next_generation(RECORD_TYPE, &record.name, found, *expect)?;
+                let old_generation = zone.records.get(&record.name).map(|r| r.generation);
+                let generation = next_generation(RECORD_TYPE, &record.name, old_generation, *expect)?;
                 zone.records.insert(record.name.clone(), Record { generation, ..record.as_ref().clone() });
                 check(state, &zone)?;
                 state.zones.insert(zone.name.clone(), zone);
@@ -82,10 +82,10 @@ fn find(state: &ClusterState, name: &ZoneName) -> Result<Zone, Rejected> {
 }
 
 fn put(state: &mut ClusterState, zone: &Zone, expect: Expect) -> Outcome {
-    let found = state.zones.get(&zone.name);
-    let generation = next_generation(ZONE_TYPE, &zone.name, found.map(|z| z.generation), expect)?;
-    let (project, records) = match found {
-        Some(found) => (found.project.clone(), found.records.clone()),
+    let old_zone = state.zones.get(&zone.name);
+    let generation = next_generation(ZONE_TYPE, &zone.name, old_zone.map(|z| z.generation), expect)?;
+    let (project, records) = match old_zone {
+        Some(old_zone) => (old_zone.project.clone(), old_zone.records.clone()),
         None => (zone.project.clone(), BTreeMap::new()),
     };
     let zone = Zone { project, records, generation, ..zone.clone() };

@@ -10,7 +10,7 @@ use crate::snapshot::Stage;
 use crate::volume::CustomVolume;
 use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 
-/// Checks that no other work is in progress on the volumes: the target would not know of it.
+/// Checks that no other work is in progress on the volumes, because the target of the move would not know of that work.
 pub(in crate::apply) fn check_idle(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
     for CustomVolume { id, name, .. } in volumes {
         find_available_volume(state, *id)?;
@@ -35,20 +35,20 @@ pub(in crate::apply) fn check(
     state: &ClusterState,
     instance: &Instance,
     volumes: &[&CustomVolume],
-    to: Option<NodeId>,
+    target: Option<NodeId>,
 ) -> Outcome {
-    state.volume_move_blocker(instance, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
+    state.volume_move_blocker(instance, volumes, target).map_or(Ok(()), |why| Err(invalid("devices", why)))
 }
 
 /// Assigns the volumes to their new owner.
 pub(in crate::apply) fn change_owner(state: &mut ClusterState, volumes: &[&CustomVolume], owner: NodeId, epoch: Epoch) {
-    for old in volumes {
-        let new = CustomVolume { owner, epoch, ..(*old).clone() };
-        state.volume_moves.remove(&new.id);
-        state.volume_names.remove(&name_key(old));
-        state.volume_names.insert(name_key(&new), new.id);
-        backup::delete_all(state, new.id);
-        state.volumes.insert(new.id, new);
+    for old_volume in volumes {
+        let new_volume = CustomVolume { owner, epoch, ..(*old_volume).clone() };
+        state.volume_moves.remove(&new_volume.id);
+        state.volume_names.remove(&name_key(old_volume));
+        state.volume_names.insert(name_key(&new_volume), new_volume.id);
+        backup::delete_all(state, new_volume.id);
+        state.volumes.insert(new_volume.id, new_volume);
     }
 }
 
@@ -57,20 +57,24 @@ pub(in crate::apply) fn continue_from_copy(
     state: &mut ClusterState,
     volume: &CustomVolume,
     snapshots: &BTreeSet<SnapshotId>,
-    why: &str,
+    failure: &str,
 ) {
-    job::end(state, volume.id, volume.job.number, Some(&why.to_owned()));
+    job::end(state, volume.id, volume.job.number, Some(&failure.to_owned()));
     snapshot_stage::remove_lost(state, volume.id, snapshots);
 }
 
-/// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both
-/// rely on the devices that it had when the move began.
-pub(in crate::apply) fn check_disks_unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
-    let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
-    if before.moving_group(user).volumes.is_empty() || disks(before) == disks(after) {
+/// Refuses a profile change that would change an instance's volumes while they move with the instance. Source and
+/// target both rely on the devices that the instance had when the move began.
+pub(in crate::apply) fn check_disks_unchanged(
+    old_state: &ClusterState,
+    new_state: &ClusterState,
+    instance: &Instance,
+) -> Outcome {
+    let disks_in = |state: &ClusterState| state.volume_disks(&instance.project, &instance.spec);
+    if old_state.moving_group(instance).volumes.is_empty() || disks_in(old_state) == disks_in(new_state) {
         Ok(())
     } else {
-        Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name)))
+        Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", instance.name)))
     }
 }
 
@@ -80,10 +84,12 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
             violations.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
             continue;
         };
-        let Some(mover) = state.instance_moving_volume(*id) else { continue };
-        if !volume.is_ready() || !state.instances_using(volume).any(|user| user.id == mover.id) {
-            violations
-                .push(format!("instance {} carries storage volume {}, and cannot use it", mover.name, volume.name));
+        let Some(moving_instance) = state.instance_moving_volume(*id) else { continue };
+        if !volume.is_ready() || !state.instances_using(volume).any(|user| user.id == moving_instance.id) {
+            violations.push(format!(
+                "instance {} carries storage volume {}, and cannot use it",
+                moving_instance.name, volume.name
+            ));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Copies of storage volumes, which may take the place of their source. The source must not lose anything before the
-//! copy is complete or has failed.
+//! Copies of storage volumes. A copy that is part of a move replaces its source. No data may be removed from the source
+//! until the copy is complete or has failed.
 
 use std::collections::BTreeSet;
 
@@ -25,19 +25,20 @@ pub(super) fn check(
     if source.content != volume.content {
         return Err(invalid("content_type", format!("the source is of type {}", source.content.as_str())));
     }
-    for old in copy.snapshots.iter().map(|(old, _)| old).chain(&copy.point) {
-        if !state.volume_snapshots.get(&(source.id, *old)).is_some_and(Snapshot::is_ready) {
-            return Err(not_found("snapshot", old));
+    for source_snapshot_id in copy.snapshots.iter().map(|(source_snapshot_id, _)| source_snapshot_id).chain(&copy.point)
+    {
+        if !state.volume_snapshots.get(&(source.id, *source_snapshot_id)).is_some_and(Snapshot::is_ready) {
+            return Err(not_found("snapshot", source_snapshot_id));
         }
     }
-    let point = copy.point.and_then(|point| state.volume_snapshots.get(&(source.id, point)));
-    let copied = size(source.content, point.map_or(&source.config, |snapshot| &snapshot.spec.config));
-    if volume.content == Content::Block && volume.size() < copied {
+    let source_snapshot = copy.point.and_then(|id| state.volume_snapshots.get(&(source.id, id)));
+    let source_size = size(source.content, source_snapshot.map_or(&source.config, |snapshot| &snapshot.spec.config));
+    if volume.content == Content::Block && volume.size() < source_size {
         return Err(invalid("config.size", format!("is smaller than the disk {} that is copied", source.name)));
     }
-    let planned: BTreeSet<_> = copy.snapshots.iter().map(|(_, new)| new).collect();
-    let incoming: BTreeSet<_> = snapshots.iter().map(|snapshot| &snapshot.id).collect();
-    if planned != incoming || planned.len() != copy.snapshots.len() {
+    let planned_ids: BTreeSet<_> = copy.snapshots.iter().map(|(_, target_id)| target_id).collect();
+    let incoming_ids: BTreeSet<_> = snapshots.iter().map(|snapshot| &snapshot.id).collect();
+    if planned_ids != incoming_ids || planned_ids.len() != copy.snapshots.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
     if copy.moves {
@@ -53,9 +54,11 @@ fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
     if copy.point.is_some() {
         return Err(invalid("source", "a snapshot can be copied, but not moved"));
     }
-    let taken: BTreeSet<_> = copy.snapshots.iter().map(|(old, _)| *old).collect();
-    match state.snapshots_of_volume(copy.source).find(|s| s.holds_name() && !taken.contains(&s.id)) {
-        Some(left) => Err(Rejected::Busy(format!("snapshot {} would be lost: try again once it is taken", left.name))),
+    let moved_snapshots: BTreeSet<_> = copy.snapshots.iter().map(|(source_id, _)| *source_id).collect();
+    match state.snapshots_of_volume(copy.source).find(|s| s.holds_name() && !moved_snapshots.contains(&s.id)) {
+        Some(omitted_snapshot) => {
+            Err(Rejected::Busy(format!("snapshot {} would be lost: try again once it is taken", omitted_snapshot.name)))
+        }
         None => Ok(()),
     }
 }

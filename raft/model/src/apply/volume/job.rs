@@ -1,4 +1,4 @@
-//! Work that replaces the content of a storage volume.
+//! Jobs that replace the content of a storage volume: restores and refreshes.
 
 use super::{copy, find_volume_mut, snapshot, user};
 use crate::apply::lookup::find_available_volume;
@@ -12,43 +12,45 @@ pub(super) fn begin(
     id: VolumeId,
     work: &Work,
     snapshots: &[Snapshot<VolumeSpec>],
-    obsolete: &[SnapshotId],
+    obsolete_snapshots: &[SnapshotId],
 ) -> Outcome {
-    let found = find_available_volume(state, id)?;
-    let name = &found.name;
-    user::check_not_in_use(state, &found)?;
+    let volume = find_available_volume(state, id)?;
+    let name = &volume.name;
+    user::check_not_in_use(state, &volume)?;
     copy_source::check_not_being_copied(state, id, None)?;
     if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
     }
     match work {
         Work::Restore(_) if !snapshots.is_empty() => return Err(invalid("snapshots", "none comes with a restore")),
-        Work::Restore(_) if !obsolete.is_empty() => return Err(invalid("obsolete", "a restore keeps all snapshots")),
-        Work::Restore(wanted) => {
-            if !state.volume_snapshots.get(&(id, *wanted)).is_some_and(Snapshot::is_ready) {
-                return Err(not_found("snapshot", wanted));
+        Work::Restore(_) if !obsolete_snapshots.is_empty() => {
+            return Err(invalid("obsolete", "a restore keeps all snapshots"));
+        }
+        Work::Restore(snapshot_id) => {
+            if !state.volume_snapshots.get(&(id, *snapshot_id)).is_some_and(Snapshot::is_ready) {
+                return Err(not_found("snapshot", snapshot_id));
             }
         }
         Work::Refresh(source) if source.moves => return Err(invalid("source", "a refresh leaves its source as it is")),
-        Work::Refresh(source) => copy::check(state, &found, source, snapshots)?,
+        Work::Refresh(source) => copy::check(state, &volume, source, snapshots)?,
         Work::Receive => {}
     }
-    let mut after = state.clone();
-    snapshot_stage::mark_obsolete(&mut after, id, obsolete);
-    let incoming = snapshot::incoming_snapshots(&after, id, snapshots)?;
-    find_volume_mut(&mut after, id)?.job =
-        JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
-    snapshot::insert(&mut after, incoming);
-    *state = after;
+    let mut new_state = state.clone();
+    snapshot_stage::mark_obsolete(&mut new_state, id, obsolete_snapshots);
+    let incoming_snapshots = snapshot::incoming_snapshots(&new_state, id, snapshots)?;
+    find_volume_mut(&mut new_state, id)?.job =
+        JobRecord { number: volume.job.number + 1, work: Some(work.clone()), failed: None };
+    snapshot::insert(&mut new_state, incoming_snapshots);
+    *state = new_state;
     Ok(())
 }
 
 /// Ends the job with this number, unless it has already ended.
-pub(super) fn end(state: &mut ClusterState, id: VolumeId, number: u64, failed: Option<&String>) {
+pub(super) fn end(state: &mut ClusterState, id: VolumeId, number: u64, failure: Option<&String>) {
     let Some(volume) = state.volumes.get_mut(&id).filter(|v| v.job.number == number && v.job.work.is_some()) else {
         return;
     };
     volume.job.work = None;
-    volume.job.failed = failed.cloned();
-    snapshot_stage::end_job(state, id, failed.is_none());
+    volume.job.failed = failure.cloned();
+    snapshot_stage::end_job(state, id, failure.is_none());
 }

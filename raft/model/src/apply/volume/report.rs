@@ -16,9 +16,9 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
     }
     match report {
         Report::Ready if volume.stage == Stage::Pending => {
-            let mut after = state.clone();
-            match copy::complete(&mut after, id) {
-                Ok(()) => *state = after,
+            let mut new_state = state.clone();
+            match copy::complete(&mut new_state, id) {
+                Ok(()) => *state = new_state,
                 Err(why) => find_volume_mut(state, id)?.stage = Stage::Failed { reason: why.to_string() },
             }
         }
@@ -26,7 +26,7 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
             volume.stage = Stage::Failed { reason: reason.clone() };
         }
         Report::Ready | Report::Failed { .. } => {}
-        Report::Ended { job, failed } => job::end(state, id, *job, failed.as_ref()),
+        Report::Ended { job, failed: failure } => job::end(state, id, *job, failure.as_ref()),
         Report::Gone if volume.stage == Stage::Deleting => remove(state, id),
         Report::Gone => return Err(Rejected::Busy(format!("storage volume {} is not being deleted", volume.name))),
         Report::Taken { snapshot, size } => {

@@ -1,4 +1,5 @@
-//! Rules for shared volumes: their holders and sizes. The volumes of an instance are always held by its member.
+//! Rules for volumes in shared pools: which member owns them, and how their size may change. The owner is also called
+//! the holder. The volumes of an instance are always held by the instance's member.
 
 use super::{attached_move, name_key};
 use crate::apply::lookup::check_member_active;
@@ -9,16 +10,16 @@ use crate::volume::{CustomVolume, DEFAULT_DISK_SIZE};
 use crate::{ClusterState, Epoch, NodeId, Rejected, VolumeId};
 
 /// Assigns a shared volume that no instance uses to another member.
-pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, to: NodeId) -> Outcome {
+pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, new_holder: NodeId) -> Outcome {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?.clone();
     if volume.epoch != epoch || !state.is_shared_pool(&volume.pool) {
         return Err(Rejected::Stale(format!("storage volume {} is not shared under epoch {epoch}", volume.name)));
     }
-    if let Some(user) = state.user_on_holder(&volume) {
-        return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, user.name)));
+    if let Some(instance) = state.user_on_holder(&volume) {
+        return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, instance.name)));
     }
-    check_member_active(state, to)?;
-    change_holder(state, &volume, to);
+    check_member_active(state, new_holder)?;
+    change_holder(state, &volume, new_holder);
     Ok(())
 }
 
@@ -32,13 +33,13 @@ pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomV
     }
 }
 
-/// Assigns shared volumes to the members of their instances, for the instances that have changed since `before`. After
+/// Assigns shared volumes to the members of their instances, for the instances that have changed since `old_state`. After
 /// an error, the caller must discard the state.
-pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, before: &ClusterState) -> Outcome {
-    let changed = state.instances.changed_since(&before.instances);
-    for id in changed.unwrap_or_else(|| state.instances.keys().copied().collect()) {
+pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old_state: &ClusterState) -> Outcome {
+    let changed_ids = state.instances.changed_since(&old_state.instances);
+    for id in changed_ids.unwrap_or_else(|| state.instances.keys().copied().collect()) {
         while let Some((device, volume, node)) =
-            state.instances.get(&id).and_then(|found| find_volume_held_elsewhere(state, found))
+            state.instances.get(&id).and_then(|instance| find_volume_held_elsewhere(state, instance))
         {
             if state.user_on_holder(&volume).is_some() {
                 let holder = state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
@@ -68,8 +69,10 @@ fn find_volume_held_elsewhere(state: &ClusterState, instance: &Instance) -> Opti
 
 /// Whether a file system would shrink. Shrinking could fail on the holder, and the project's quota would then count
 /// less than the volume can store.
-pub(super) fn would_shrink(old: Option<u64>, new: Option<u64>) -> bool {
-    new.is_some_and(|new| new > 0 && new < old.filter(|old| *old > 0).unwrap_or(DEFAULT_DISK_SIZE))
+pub(super) fn would_shrink(old_size: Option<u64>, new_size: Option<u64>) -> bool {
+    new_size.is_some_and(|new_size| {
+        new_size > 0 && new_size < old_size.filter(|old_size| *old_size > 0).unwrap_or(DEFAULT_DISK_SIZE)
+    })
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {

@@ -11,21 +11,21 @@ use crate::{ClusterState, Rejected, SnapshotId, SnapshotName, Timestamp, VolumeI
 type Key = (VolumeId, SnapshotId);
 
 /// Requests a snapshot. It gets the configuration that the volume has now.
-pub(super) fn add(state: &mut ClusterState, requested: &Snapshot<VolumeSpec>) -> Outcome {
-    let key = (requested.volume, requested.id);
-    if let Some(same) = state.volume_snapshots.get(&key) {
+pub(super) fn add(state: &mut ClusterState, snapshot_request: &Snapshot<VolumeSpec>) -> Outcome {
+    let key = (snapshot_request.volume, snapshot_request.id);
+    if let Some(existing_snapshot) = state.volume_snapshots.get(&key) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == requested.created_at {
+        return if existing_snapshot.created_at == snapshot_request.created_at {
             Ok(())
         } else {
-            Err(already_exists("snapshot id", requested.id))
+            Err(already_exists("snapshot id", snapshot_request.id))
         };
     }
-    let volume = find_available_volume(state, requested.volume)?;
-    check_new(state, requested)?;
-    let spec = VolumeSpec { config: volume.config, ..requested.spec.clone() };
-    let fresh = Snapshot { spec, stage: Stage::Pending, size: 0, ..requested.clone() };
-    state.volume_snapshots.insert(key, fresh);
+    let volume = find_available_volume(state, snapshot_request.volume)?;
+    check_new(state, snapshot_request)?;
+    let spec = VolumeSpec { config: volume.config, ..snapshot_request.spec.clone() };
+    let new_snapshot = Snapshot { spec, stage: Stage::Pending, size: 0, ..snapshot_request.clone() };
+    state.volume_snapshots.insert(key, new_snapshot);
     Ok(())
 }
 
@@ -52,11 +52,11 @@ pub(super) fn update(
     description: &str,
     expires_at: Timestamp,
 ) -> Outcome {
-    let found = find_snapshot_mut(state, key)?;
-    if !found.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
+    let old_snapshot = find_snapshot_mut(state, key)?;
+    if !old_snapshot.is_ready() {
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", old_snapshot.name)));
     }
-    if found.name != *name {
+    if old_snapshot.name != *name {
         // If a refresh fails, the snapshots that it was going to remove need their names back. Custom volumes have such
         // snapshots only from level 11.
         if state.snapshots_of_volume(key.0).any(|snapshot| snapshot.stage == Stage::Former) {
@@ -64,10 +64,10 @@ pub(super) fn update(
         }
         check_name_free(state, key.0, name)?;
     }
-    let found = find_snapshot_mut(state, key)?;
-    found.name = name.clone();
-    found.spec.description = description.to_owned();
-    found.expires_at = expires_at;
+    let snapshot = find_snapshot_mut(state, key)?;
+    snapshot.name = name.clone();
+    snapshot.spec.description = description.to_owned();
+    snapshot.expires_at = expires_at;
     Ok(())
 }
 
@@ -79,19 +79,19 @@ pub(super) fn incoming_snapshots(
 ) -> Result<Vec<Snapshot<VolumeSpec>>, Rejected> {
     let mut ids = BTreeSet::new();
     let mut names = BTreeSet::new();
-    let mut incoming = Vec::new();
+    let mut records = Vec::new();
     for snapshot in snapshots {
         if snapshot.volume != volume || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another volume", snapshot.name)));
         }
         check_new(state, snapshot)?;
-        incoming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
+        records.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
-    Ok(incoming)
+    Ok(records)
 }
 
-pub(super) fn insert(state: &mut ClusterState, incoming: Vec<Snapshot<VolumeSpec>>) {
-    for snapshot in incoming {
+pub(super) fn insert(state: &mut ClusterState, snapshots: Vec<Snapshot<VolumeSpec>>) {
+    for snapshot in snapshots {
         state.volume_snapshots.insert((snapshot.volume, snapshot.id), snapshot);
     }
 }

@@ -1,4 +1,4 @@
-//! Instances and profiles that use storage volumes.
+//! Checks and updates for the users of storage volumes, which here means the instances and profiles that refer to them.
 //!
 //! An instance finds each of its volumes on its own member. While its guest runs, the volumes cannot be overwritten or
 //! moved. When a volume is renamed or moved, the devices that refer to it are updated.
@@ -42,52 +42,55 @@ pub(in crate::apply) fn check_disk(
     project: &ProjectName,
     disk: &VolumeDisk,
 ) -> Result<(), InvalidKey> {
-    let mut verdict = Ok(());
+    let mut result = Ok(());
     for volume in state.volumes_named(&disk.pool, project, &disk.volume).filter(|volume| volume.is_ready()) {
-        verdict = check_content_type(volume, disk);
-        if verdict.is_ok() {
+        result = check_content_type(volume, disk);
+        if result.is_ok() {
             break;
         }
     }
-    verdict
+    result
 }
 
-/// Checks that an instance can use its volumes where it is, or wherever it may be placed. `runs` means that its guest
-/// is running or about to start.
-pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, runs: bool) -> Outcome {
+/// Checks that an instance can use its volumes on its member, or on any member if it is not placed yet. `is_running`
+/// means that its guest is running or about to start.
+pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, is_running: bool) -> Outcome {
     let owner = instance.placement.owner().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
-        let refused = |wrong: InvalidKey| invalid(&format!("devices.{device}.{}", wrong.key), wrong.why);
+        let device_error = |error: InvalidKey| invalid(&format!("devices.{device}.{}", error.key), error.why);
         let candidates = state.volumes_named(&disk.pool, &instance.project, &disk.volume);
         let candidates: Vec<&CustomVolume> = candidates.filter(|volume| volume.is_ready()).collect();
-        let Some(first) = candidates.first() else { return Err(not_found("storage volume", &disk.volume)) };
-        let mut here = candidates
+        let Some(first_candidate) = candidates.first() else { return Err(not_found("storage volume", &disk.volume)) };
+        let mut reachable_volumes = candidates
             .iter()
             .filter(|volume| owner.is_none_or(|node| Volume::custom(state, volume).is_reachable_from(node)))
             .peekable();
-        if here.peek().is_none() {
-            let volume = &first.name;
-            let pool = &first.pool;
-            let there = member_name(state, first.owner);
-            let here = owner.map_or("MEMBER", |owner| member_name(state, owner));
+        if reachable_volumes.peek().is_none() {
+            let volume = &first_candidate.name;
+            let pool = &first_candidate.pool;
+            let volume_member = member_name(state, first_candidate.owner);
+            let instance_member = owner.map_or("MEMBER", |owner| member_name(state, owner));
             let why = format!(
-                "storage volume {volume} is on {there}, and instance {} is not. If nobody uses the volume, `basalt storage \
-                 volume move {pool}/{volume} {pool}/{volume} --destination-target {here}` brings it there",
+                "storage volume {volume} is on {volume_member}, and instance {} is not. If nobody uses the volume, `basalt storage \
+                 volume move {pool}/{volume} {pool}/{volume} --destination-target {instance_member}` brings it there",
                 instance.name
             );
-            return Err(refused(key_error(SOURCE.name(), why)));
+            return Err(device_error(key_error(SOURCE.name(), why)));
         }
-        for volume in here {
-            check_content_type(volume, &disk).map_err(refused)?;
-            if runs && let Some(why) = state.volume_busy_reason(volume) {
+        for volume in reachable_volumes {
+            check_content_type(volume, &disk).map_err(device_error)?;
+            if is_running && let Some(why) = state.volume_busy_reason(volume) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
-            let is_apart =
-                |mover: &&Instance| mover.id != instance.id && !mover.pending.moves_with.contains(&instance.id);
-            if let Some(mover) = state.instance_moving_volume(volume.id).filter(is_apart) {
+            let is_other_group = |moving_instance: &&Instance| {
+                moving_instance.id != instance.id && !moving_instance.pending.moves_with.contains(&instance.id)
+            };
+            if let Some(moving_instance) = state.instance_moving_volume(volume.id).filter(is_other_group) {
                 let volume = &volume.name;
-                let mover = &mover.name;
-                return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
+                let moving_instance = &moving_instance.name;
+                return Err(Rejected::Busy(format!(
+                    "storage volume {volume} is being moved with instance {moving_instance}"
+                )));
             }
             check_sharing(state, volume, Some(instance))?;
         }
@@ -101,17 +104,24 @@ fn member_name(state: &ClusterState, node: NodeId) -> &str {
 
 /// Refuses a move that would leave a volume of the instance behind. A volume of the same name on the target is no
 /// substitute.
-pub(in crate::apply) fn check_none_left_behind(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
-    let Some(((from, _), (to, _))) = old.placement.owner().zip(new.placement.owner()) else { return Ok(()) };
-    let old_disks = state.volume_disks(&old.project, &old.spec);
-    for (device, disk) in state.volume_disks(&new.project, &new.spec) {
-        let is_kept = old_disks.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
+pub(in crate::apply) fn check_none_left_behind(
+    state: &ClusterState,
+    old_instance: &Instance,
+    new_instance: &Instance,
+) -> Outcome {
+    let Some(((from, _), (to, _))) = old_instance.placement.owner().zip(new_instance.placement.owner()) else {
+        return Ok(());
+    };
+    let old_disks = state.volume_disks(&old_instance.project, &old_instance.spec);
+    for (device, disk) in state.volume_disks(&new_instance.project, &new_instance.spec) {
+        let is_kept =
+            old_disks.iter().any(|(_, old_disk)| (&old_disk.pool, &old_disk.volume) == (&disk.pool, &disk.volume));
         if !is_kept {
             continue;
         }
-        let Some(volume) = state.volume_on(from, &old.project, &disk) else { continue };
+        let Some(volume) = state.volume_on(from, &old_instance.project, &disk) else { continue };
         let name = &volume.name;
-        let project = &new.project;
+        let project = &new_instance.project;
         let why = match state.volume_project(project) == volume.project {
             true if from != to => {
                 let member = member_name(state, from);
@@ -128,17 +138,17 @@ pub(in crate::apply) fn check_none_left_behind(state: &ClusterState, old: &Insta
 }
 
 /// Refuses a block volume that several instances would write to, unless `security.shared` declares that its file system
-/// supports that. `new` is an instance that may be about to get the volume.
-pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new: Option<&Instance>) -> Outcome {
+/// supports that. `new_user` is an instance that may be about to get the volume.
+pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new_user: Option<&Instance>) -> Outcome {
     if volume.content != Content::Block || SECURITY_SHARED.of(&volume.config) {
         return Ok(());
     }
-    let mut users = state.instances_using(volume).filter(|user| new.is_none_or(|new| new.id != user.id));
-    let first = new.or_else(|| users.next());
-    match first.zip(users.next()) {
-        Some((one, other)) => Err(Rejected::Busy(format!(
+    let mut users = state.instances_using(volume).filter(|user| new_user.is_none_or(|new_user| new_user.id != user.id));
+    let first_user = new_user.or_else(|| users.next());
+    match first_user.zip(users.next()) {
+        Some((requester, other_user)) => Err(Rejected::Busy(format!(
             "storage volume {} is a disk of instance {}: instance {} can only have it too with {SECURITY_SHARED}=true",
-            volume.name, other.name, one.name
+            volume.name, other_user.name, requester.name
         ))),
         None => Ok(()),
     }
@@ -147,8 +157,8 @@ pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new: Op
 /// Refuses to overwrite or move a volume while a guest uses it.
 pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     for user in state.instances_using(volume) {
-        if let Placement::Moving(to) = &user.placement {
-            return Err(to.busy_error(&user.name));
+        if let Placement::Moving(current_move) = &user.placement {
+            return Err(current_move.busy_error(&user.name));
         }
         if user.may_run() {
             let volume = &volume.name;
@@ -159,58 +169,65 @@ pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> O
     Ok(())
 }
 
-/// Points all instances and profiles that use `old` to `new`, which must already be in `state`. After an error, the
+/// Points all instances and profiles that use `old_volume` to `new_volume`, which must already be in `state`. After an error, the
 /// caller must discard the state.
-pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) -> Outcome {
-    check_not_in_use(state, old)?;
-    let users: Vec<Instance> = state.instances_using(old).cloned().collect();
-    let mut profiles: Vec<_> = state.profiles_using(old).cloned().collect();
-    if old.project != new.project {
+pub(super) fn redirect_users(
+    state: &mut ClusterState,
+    old_volume: &CustomVolume,
+    new_volume: &CustomVolume,
+) -> Outcome {
+    check_not_in_use(state, old_volume)?;
+    let users: Vec<Instance> = state.instances_using(old_volume).cloned().collect();
+    let mut profiles: Vec<_> = state.profiles_using(old_volume).cloned().collect();
+    if old_volume.project != new_volume.project {
         let user = users.first().map(|user| format!("instance {}", user.name));
         let user = user.or_else(|| profiles.first().map(|profile| format!("profile {}", profile.name)));
         return user.map_or(Ok(()), |user| {
-            let why = format!("storage volume {} is used by {user} of project {}", old.name, old.project);
+            let why = format!("storage volume {} is used by {user} of project {}", old_volume.name, old_volume.project);
             Err(Rejected::Busy(why))
         });
     }
-    if let Some(user) = users.iter().find(|user| old.owner != new.owner && user.placement.owner().is_some()) {
-        let volume = &old.name;
+    if let Some(user) =
+        users.iter().find(|user| old_volume.owner != new_volume.owner && user.placement.owner().is_some())
+    {
+        let volume = &old_volume.name;
         let user = &user.name;
         let why =
             format!("storage volume {volume} is used by instance {user}, which stays on its member: detach it first");
         return Err(Rejected::Busy(why));
     }
-    // If other members have a volume of this name, only the instances on the member of `old` refer to it.
-    let mut namesakes = state.volumes_named(&old.pool, &old.project, &old.name).filter(|volume| volume.is_ready());
-    let has_namesakes = namesakes.any(|volume| ![old.id, new.id].contains(&volume.id));
+    // If other members have a volume of this name, only the instances on the member of `old_volume` refer to it.
+    let mut namesakes =
+        state.volumes_named(&old_volume.pool, &old_volume.project, &old_volume.name).filter(|volume| volume.is_ready());
+    let has_namesakes = namesakes.any(|volume| ![old_volume.id, new_volume.id].contains(&volume.id));
     drop(namesakes);
     if has_namesakes {
         profiles.clear();
     }
-    let mut affected: BTreeSet<InstanceId> = users.iter().map(|user| user.id).collect();
+    let mut affected_instances: BTreeSet<InstanceId> = users.iter().map(|user| user.id).collect();
     for mut profile in profiles {
-        replace_volume_references(&mut profile.devices, old, new);
+        replace_volume_references(&mut profile.devices, old_volume, new_volume);
         profile.generation = profile.generation.next();
-        affected.extend(state.profile_users(&profile.project, &profile.name).map(|user| user.id));
+        affected_instances.extend(state.profile_users(&profile.project, &profile.name).map(|user| user.id));
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
     }
     for user in users.iter().filter(|user| !has_namesakes || user.placement.owner().is_some()) {
         let Some(mut instance) = state.instances.get_mut(&user.id) else { continue };
-        if replace_volume_references(&mut instance.spec.devices, old, new) {
+        if replace_volume_references(&mut instance.spec.devices, old_volume, new_volume) {
             instance.generation = instance.generation.next();
         }
         drop(instance);
         let snapshots: Vec<_> = state.snapshots_of(user.id).cloned().collect();
         for mut snapshot in snapshots {
-            if replace_volume_references(&mut snapshot.spec.devices, old, new) {
+            if replace_volume_references(&mut snapshot.spec.devices, old_volume, new_volume) {
                 state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
             }
         }
     }
     if !has_namesakes {
-        crate::apply::renamed::volume(state, old, new);
+        crate::apply::renamed::volume(state, old_volume, new_volume);
     }
-    for id in affected {
+    for id in affected_instances {
         state.instances.mark_changed(id);
         if let Some(instance) = state.instances.get(&id) {
             check_usable(state, instance, false)?;
@@ -220,29 +237,29 @@ pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: 
 }
 
 /// Replaces references to a volume in `devices`. Returns whether there were any.
-fn replace_volume_references(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> bool {
-    let mut found = false;
-    for properties in devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
-        set_volume(properties, &new.pool, &new.name);
-        found = true;
+fn replace_volume_references(devices: &mut Devices, old_volume: &CustomVolume, new_volume: &CustomVolume) -> bool {
+    let mut has_replaced = false;
+    for device_config in devices.values_mut().filter(|device| is_volume(device, &old_volume.pool, &old_volume.name)) {
+        set_volume(device_config, &new_volume.pool, &new_volume.name);
+        has_replaced = true;
     }
-    found
+    has_replaced
 }
 
 /// Names an instance or a profile in a project that uses a storage volume.
 pub(super) fn describe_user_in_project(state: &ClusterState, project: &ProjectName) -> Option<String> {
     let has_volume = |devices: &Devices| {
-        let mut parsed = devices.values().filter_map(|properties| device::parse(properties).ok());
-        parsed.any(|device| device.volume().is_some())
+        let mut parsed_devices = devices.values().filter_map(|device_config| device::parse(device_config).ok());
+        parsed_devices.any(|device| device.volume().is_some())
     };
     let mut profiles = state.profiles.values().filter(|profile| profile.project == *project);
     let profile = profiles.find(|profile| has_volume(&profile.devices)).map(|p| format!("profile {}", p.name));
-    let instance = || {
+    let describe_instance = || {
         let mut instances = state.instances.values().filter(|instance| instance.project == *project);
         let user = instances.find(|i| has_volume(&state.expanded_devices(&i.project, &i.spec)));
         user.map(|instance| format!("instance {}", instance.name))
     };
-    profile.or_else(instance)
+    profile.or_else(describe_instance)
 }
 
 /// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
