@@ -36,7 +36,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
-        // `made` means that the instance was created successfully, so only a later request has failed.
+        // `made` means that the root file system exists, so only a request after the creation has failed.
         Phase::Failed if report.made => Status::Stopped,
         Phase::Failed => Status::Error,
     }
