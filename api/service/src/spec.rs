@@ -43,8 +43,9 @@ pub fn parse_architecture(text: &str) -> Result<String, Error> {
     kernel_name(text).map(str::to_owned).map_err(|why| Error::invalid("architecture", why))
 }
 
-/// Configuration that a user has written, and the one that it replaces. Values that stay the same are not checked: an
-/// earlier release may have accepted more, and the user may not have set them in this request.
+/// A configuration that a user has written, and the current one that it replaces. Values that stay the same are not
+/// checked: an earlier release may have accepted values that are invalid in this one, and the user may not have set
+/// them in this request.
 #[derive(Debug)]
 pub struct ConfigInput<'a> {
     config: Map,
@@ -52,8 +53,8 @@ pub struct ConfigInput<'a> {
 }
 
 impl<'a> ConfigInput<'a> {
-    pub fn replacing(current: &'a Map, config: Map) -> Self {
-        ConfigInput { config, current: Some(current) }
+    pub fn replacing(current_config: &'a Map, config: Map) -> Self {
+        ConfigInput { config, current: Some(current_config) }
     }
 }
 
@@ -64,28 +65,36 @@ impl From<Map> for ConfigInput<'_> {
 }
 
 /// Checks the keys of an instance or a profile, and removes unset ones.
-pub fn validate_config<'a>(state: &ClusterState, given: impl Into<ConfigInput<'a>>) -> Result<Map, Error> {
-    let ConfigInput { mut config, current } = given.into();
+pub fn validate_config<'a>(state: &ClusterState, input: impl Into<ConfigInput<'a>>) -> Result<Map, Error> {
+    let ConfigInput { mut config, current: current_config } = input.into();
     unsupported::check_instance_keys(&config)?;
-    match current {
-        Some(current) => check_changed_config(state, instance::TABLE, &config, current)?,
+    match current_config {
+        Some(current_config) => check_changed_config(state, instance::TABLE, &config, current_config)?,
         None => check_config(state, instance::TABLE, &config)?,
     }
     config.retain(|_, value| !value.is_empty());
     Ok(config)
 }
 
-/// Returns the volatile keys that `given` would change, except for those that users `may_set`.
-pub fn changed_volatile_keys(current: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Vec<String> {
-    let is_changed = |key: &str, value: &str| current.get(key).map_or("", String::as_str) != value;
+/// Returns the volatile keys that `requested_config` would change, except for those for which `may_set` is true.
+pub fn changed_volatile_keys(
+    current_config: &Map,
+    requested_config: &Map,
+    may_set: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let is_changed = |key: &str, value: &str| current_config.get(key).map_or("", String::as_str) != value;
     let is_managed = |key: &str| instance::VOLATILE.wildcard_part(key).is_some() && !may_set(key);
-    let changed = given.iter().filter(|(key, value)| is_managed(key) && is_changed(key, value));
-    changed.map(|(key, _)| key.clone()).collect()
+    let changed_entries = requested_config.iter().filter(|(key, value)| is_managed(key) && is_changed(key, value));
+    changed_entries.map(|(key, _)| key.clone()).collect()
 }
 
-/// Refuses to change volatile keys, which belong to Basalt, except for those that users `may_set`.
-pub fn check_volatile_unchanged(current: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
-    match changed_volatile_keys(current, given, may_set).first() {
+/// Refuses changes to volatile keys, which Basalt manages, except to those for which `may_set` is true.
+pub fn check_volatile_unchanged(
+    current_config: &Map,
+    requested_config: &Map,
+    may_set: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
+    match changed_volatile_keys(current_config, requested_config, may_set).first() {
         Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: it is managed by Basalt")),
         None => Ok(()),
     }
@@ -94,8 +103,9 @@ pub fn check_volatile_unchanged(current: &Map, given: &Map, may_set: impl Fn(&st
 /// Checks that all members accept the keys of `table` in `config`.
 pub fn check_config(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
     check_plain_text("config", config)?;
-    keys::check_units(table, config).map_err(|wrong| Error::invalid_keys("config", &wrong))?;
-    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::invalid_keys("config", &wrong))?;
+    keys::check_units(table, config).map_err(|invalid_keys| Error::invalid_keys("config", &invalid_keys))?;
+    keys::validate(table, config, state.feature_level)
+        .map_err(|invalid_keys| Error::invalid_keys("config", &invalid_keys))?;
     // Storage volumes have the same key.
     let key = &instance::BACKUPS_TARGET;
     match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
@@ -107,20 +117,20 @@ pub fn check_config(state: &ClusterState, table: &'static [Entry], config: &Map)
     }
 }
 
-/// Like [`check_config`], for a configuration that replaces the `current` one. Values that stay the same are not
+/// Like [`check_config`], for a configuration that replaces `current_config`. Values that stay the same are not
 /// checked, as in [`ConfigInput`].
 pub fn check_changed_config(
     state: &ClusterState,
     table: &'static [Entry],
     config: &Map,
-    current: &Map,
+    current_config: &Map,
 ) -> Result<(), Error> {
-    check_config(state, table, &changed_values(config, current))
+    check_config(state, table, &changed_values(config, current_config))
 }
 
-/// Returns the part of a configuration that differs from the `current` one.
-pub fn changed_values(config: &Map, current: &Map) -> Map {
-    let is_new = |(key, value): &(&String, &String)| current.get(*key) != Some(*value);
+/// Returns the entries of `config` that differ from those of `current_config`.
+pub fn changed_values(config: &Map, current_config: &Map) -> Map {
+    let is_new = |(key, value): &(&String, &String)| current_config.get(*key) != Some(*value);
     config.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -137,10 +147,14 @@ pub fn check_plain_text(field: &str, map: &Map) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks the devices of an instance or a profile, and removes unset keys. Values that are already `current` are not
-/// checked: an earlier release may have accepted more, and the user may not have set them in this request.
-pub fn validate_devices(state: &ClusterState, mut given: Devices, current: &Devices) -> Result<Devices, Error> {
-    for properties in given.values_mut() {
+/// Checks the devices of an instance or a profile, and removes unset keys. Values unchanged from `current_devices` are
+/// not checked, for the reasons given at `ConfigInput`.
+pub fn validate_devices(
+    state: &ClusterState,
+    mut devices: Devices,
+    current_devices: &Devices,
+) -> Result<Devices, Error> {
+    for properties in devices.values_mut() {
         properties.retain(|_, value| !value.is_empty());
         // `incus storage volume attach` passes on a relative path, which Incus takes from the root.
         let is_volume = keys::disk::POOL.text(properties).is_some() && keys::disk::SOURCE.text(properties).is_some();
@@ -150,22 +164,24 @@ pub fn validate_devices(state: &ClusterState, mut given: Devices, current: &Devi
             path.insert(0, '/');
         }
     }
-    for (name, properties) in changed_devices(&given, current) {
+    for (name, properties) in changed_devices(&devices, current_devices) {
         check_device_name(state, name)?;
         check_plain_text(&format!("devices.{name}"), properties)?;
-        unsupported::check_device(properties).map_err(|invalid| invalid_device_error(name, invalid))?;
-        let checked = device::validate(properties, current.get(name), state.feature_level);
-        checked.map_err(|invalid| invalid_device_error(name, invalid))?;
+        unsupported::check_device(properties).map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
+        let result = device::validate(properties, current_devices.get(name), state.feature_level);
+        result.map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         if keys::disk::TYPE.text(properties) == Some("disk") {
-            let new =
-                current.get(name).map_or_else(|| properties.clone(), |current| changed_values(properties, current));
-            keys::check_units(keys::disk::TABLE, &new)
-                .map_err(|invalid| Error::invalid_keys(&format!("devices.{name}"), &invalid))?;
+            let changed_properties = current_devices
+                .get(name)
+                .map_or_else(|| properties.clone(), |old_properties| changed_values(properties, old_properties));
+            keys::check_units(keys::disk::TABLE, &changed_properties)
+                .map_err(|invalid_keys| Error::invalid_keys(&format!("devices.{name}"), &invalid_keys))?;
         }
     }
-    let all = given.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
-    check_unique_claims(all, &given, current)?;
-    Ok(given)
+    let parsed_devices =
+        devices.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
+    check_exclusive_settings(parsed_devices, &devices, current_devices)?;
+    Ok(devices)
 }
 
 fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
@@ -182,37 +198,47 @@ fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
 }
 
 /// Like [`validate_devices`], for devices that a user has just written, and can therefore correct.
-pub fn validate_edited_devices(state: &ClusterState, given: Devices, current: &Devices) -> Result<Devices, Error> {
-    let given = validate_devices(state, given, current)?;
-    network_devices::check(state, &given, current)?;
-    Ok(given)
+pub fn validate_edited_devices(
+    state: &ClusterState,
+    devices: Devices,
+    current_devices: &Devices,
+) -> Result<Devices, Error> {
+    let devices = validate_devices(state, devices, current_devices)?;
+    network_devices::check(state, &devices, current_devices)?;
+    Ok(devices)
 }
 
-/// Checks that no device in `given` uses the interface name or the path of another device, because such a guest does
-/// not start. Conflicts that already exist in `current` are ignored.
-fn check_unique_claims(
-    all: impl IntoIterator<Item = (String, Device)>,
-    given: &Devices,
-    current: &Devices,
+/// Checks that no device in `requested_devices` uses the interface name or the path of another device, because such a guest does
+/// not start. Conflicts that already exist in `current_devices` are ignored.
+fn check_exclusive_settings(
+    parsed_devices: impl IntoIterator<Item = (String, Device)>,
+    requested_devices: &Devices,
+    current_devices: &Devices,
 ) -> Result<(), Error> {
-    let mut taken = BTreeMap::new();
-    for (name, device) in all {
-        let Some(place) = exclusive_claim(device) else { continue };
-        let Some(other) = taken.insert(place.clone(), name.clone()) else { continue };
-        let had_claim = |old: &Map| device::parse(old).ok().and_then(exclusive_claim).as_ref() == Some(&place);
-        let is_new = |name: &String| given.get(name) != current.get(name) && !current.get(name).is_some_and(had_claim);
-        let (wrong, holder) = if is_new(&name) { (name, other) } else { (other, name) };
-        if is_new(&wrong) {
-            let (key, value) = place;
-            let why = format!("{value:?} is taken by device {holder}");
-            return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
+    let mut device_by_setting = BTreeMap::new();
+    for (name, device) in parsed_devices {
+        let Some(setting) = exclusive_setting(device) else { continue };
+        let Some(other_device) = device_by_setting.insert(setting.clone(), name.clone()) else { continue };
+        let had_setting = |old_properties: &Map| {
+            device::parse(old_properties).ok().and_then(exclusive_setting).as_ref() == Some(&setting)
+        };
+        let is_new = |name: &String| {
+            requested_devices.get(name) != current_devices.get(name)
+                && !current_devices.get(name).is_some_and(had_setting)
+        };
+        let (offending_device, holding_device) =
+            if is_new(&name) { (name, other_device) } else { (other_device, name) };
+        if is_new(&offending_device) {
+            let (key, value) = setting;
+            let why = format!("{value:?} is taken by device {holding_device}");
+            return Err(Error::invalid(format!("devices.{offending_device}.{key}"), why));
         }
     }
     Ok(())
 }
 
 /// Returns the key and value that must be unique among the devices of an instance, such as a mount path.
-fn exclusive_claim(device: Device) -> Option<(&'static str, String)> {
+fn exclusive_setting(device: Device) -> Option<(&'static str, String)> {
     match device {
         Device::Nic(nic) => nic.name.map(|name| (keys::nic::NAME.name(), name)),
         Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
@@ -230,18 +256,25 @@ fn exclusive_claim(device: Device) -> Option<(&'static str, String)> {
     }
 }
 
-fn changed_devices<'a>(given: &'a Devices, current: &'a Devices) -> impl Iterator<Item = (&'a String, &'a Map)> {
-    given.iter().filter(|(name, properties)| current.get(*name) != Some(*properties))
+fn changed_devices<'a>(
+    requested_devices: &'a Devices,
+    current_devices: &'a Devices,
+) -> impl Iterator<Item = (&'a String, &'a Map)> {
+    requested_devices.iter().filter(|(name, properties)| current_devices.get(*name) != Some(*properties))
 }
 
-fn invalid_device_error(name: &str, wrong: InvalidKey) -> Error {
-    Error::invalid(format!("devices.{name}.{}", wrong.key), wrong.why)
+fn invalid_device_error(name: &str, invalid_key: InvalidKey) -> Error {
+    Error::invalid(format!("devices.{name}.{}", invalid_key.key), invalid_key.why)
 }
 
 /// Checks that profiles exist, and that none is listed twice.
-pub fn resolve_profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Result<Vec<ProfileName>, Error> {
+pub fn resolve_profiles(
+    view: &StateView,
+    project: &ProjectName,
+    requested_names: &[String],
+) -> Result<Vec<ProfileName>, Error> {
     let mut names: Vec<ProfileName> = Vec::new();
-    for text in given {
+    for text in requested_names {
         let name = ProfileName::new(text.as_str()).map_err(|e| Error::invalid("profiles", e))?;
         if view.profile_of(project, &name).is_none() {
             return Err(Error::invalid("profiles", format!("Profile {text:?} doesn't exist")));
@@ -255,18 +288,18 @@ pub fn resolve_profiles(view: &StateView, project: &ProjectName, given: &[String
 }
 
 /// Returns the configuration after a `PUT`. Volatile keys belong to Basalt and stay, except interface addresses.
-pub fn config_after_put(current: &Map, given: Map) -> ConfigInput<'_> {
-    let mut config: Map = given.into_iter().filter(|(key, _)| instance::is_editable(key)).collect();
-    for (key, value) in current.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {
+pub fn config_after_put(current_config: &Map, requested_config: Map) -> ConfigInput<'_> {
+    let mut config: Map = requested_config.into_iter().filter(|(key, _)| instance::is_editable(key)).collect();
+    for (key, value) in current_config.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {
         config.entry(key.clone()).or_insert_with(|| value.clone());
     }
-    ConfigInput::replacing(current, config)
+    ConfigInput::replacing(current_config, config)
 }
 
 /// Returns the configuration after a `PATCH`: merged; an empty value unsets a key.
-pub fn config_after_patch(current: &Map, given: Map) -> Map {
-    let mut config = current.clone();
-    for (key, value) in given {
+pub fn config_after_patch(current_config: &Map, changes: Map) -> Map {
+    let mut config = current_config.clone();
+    for (key, value) in changes {
         if value.is_empty() {
             config.remove(&key)
         } else {

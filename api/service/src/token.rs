@@ -39,8 +39,8 @@ pub fn decode<T: DeserializeOwned>(text: &str) -> Option<T> {
 
 /// Decodes base64. Tolerates blanks and missing padding.
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let plain: String = text.chars().filter(|c| !c.is_ascii_whitespace()).collect();
-    STANDARD_NO_PAD.decode(plain.trim_end_matches('=')).ok()
+    let compact_text: String = text.chars().filter(|c| !c.is_ascii_whitespace()).collect();
+    STANDARD_NO_PAD.decode(compact_text.trim_end_matches('=')).ok()
 }
 
 /// Returns API addresses of members for a token, online members first.

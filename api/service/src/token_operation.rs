@@ -1,4 +1,4 @@
-//! Tokens, which clients see as operations.
+//! Shows join and trust tokens as operations, as the LXD API does, and revokes them.
 
 use basalt_model::Command;
 use basalt_model::command::IdentityCommand;

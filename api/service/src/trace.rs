@@ -32,7 +32,8 @@ impl Call {
         self.trace(action, volume_resource::url(volume), &volume.project);
     }
 
-    /// Records an action on a backup under the instance or the volume that was saved, which may be gone.
+    /// Records an action on a backup. The record is listed under the instance or volume that was backed up, which may
+    /// have been deleted.
     pub fn trace_backup(&self, action: &'static str, index: &Index) {
         let object = match index.config.container {
             Some(_) => format!("/1.0/instances/{}", index.name),

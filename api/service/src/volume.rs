@@ -32,9 +32,11 @@ use crate::etag;
 /// Names in the path of a request; those that the path does not have are empty.
 #[derive(Debug)]
 pub struct VolumeParams {
-    /// The pool.
+    /// The name of the pool.
     pub pool_name: String,
+    /// The volume type, such as `custom` or `container`.
     pub kind: String,
+    /// The name of the volume.
     pub volume: String,
 }
 

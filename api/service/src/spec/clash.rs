@@ -11,7 +11,7 @@ use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Devices;
 
-use super::exclusive_claim;
+use super::exclusive_setting;
 use crate::error::Error;
 
 /// Two devices with the same path or interface name.
@@ -22,7 +22,7 @@ struct Clash {
 }
 
 impl Clash {
-    /// Whether a container with both does not start.
+    /// Whether the clash prevents the container from starting.
     fn is_fatal(&self) -> bool {
         self.key == nic::NAME.name()
     }
@@ -30,53 +30,60 @@ impl Clash {
 
 impl fmt::Display for Clash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Clash { key, value, devices: [one, other] } = self;
-        write!(f, "the devices {one} and {other} would both have {key}={value}")
+        let Clash { key, value, devices: [first_device, second_device] } = self;
+        write!(f, "the devices {first_device} and {second_device} would both have {key}={value}")
     }
 }
 
-/// Returns the devices of an instance without the disks of its profiles whose path one of its `own` disks has.
-pub(super) fn without_hidden_disks(devices: Vec<(String, Device)>, own: &Devices) -> Vec<(String, Device)> {
-    let path = |device: &Device| {
-        matches!(device, Device::Mount(_) | Device::Volume(_)).then(|| exclusive_claim(device.clone())).flatten()
+/// Removes from `devices` each disk inherited from a profile whose path is also used by a disk in `local_devices`, the
+/// devices that the instance defines itself.
+pub(super) fn without_hidden_disks(devices: Vec<(String, Device)>, local_devices: &Devices) -> Vec<(String, Device)> {
+    let mount_path_of = |device: &Device| {
+        matches!(device, Device::Mount(_) | Device::Volume(_)).then(|| exclusive_setting(device.clone())).flatten()
     };
-    let is_own = |name: &String| own.contains_key(name);
-    let taken: Vec<_> = devices.iter().filter(|(name, _)| is_own(name)).filter_map(|(_, disk)| path(disk)).collect();
-    let stays = |(name, device): &(String, Device)| is_own(name) || path(device).is_none_or(|at| !taken.contains(&at));
-    devices.into_iter().filter(stays).collect()
+    let is_local = |name: &String| local_devices.contains_key(name);
+    let local_paths: Vec<_> =
+        devices.iter().filter(|(name, _)| is_local(name)).filter_map(|(_, disk)| mount_path_of(disk)).collect();
+    let is_visible = |(name, device): &(String, Device)| {
+        is_local(name) || mount_path_of(device).is_none_or(|mount_path| !local_paths.contains(&mount_path))
+    };
+    devices.into_iter().filter(is_visible).collect()
 }
 
-/// Checks a container that gets other profiles or devices than the `current` ones.
+/// Checks a container whose profiles or devices differ from those in `current_spec`.
 ///
 /// # Errors
-/// Names two interfaces that clash, unless two had that name before.
+/// Two interfaces have the same name, and did not before. The error names both.
 pub(super) fn check_interface_names(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    current: Option<&Spec>,
+    current_spec: Option<&Spec>,
 ) -> Result<(), Error> {
-    match new_clashes_of_spec(state, project, spec, current).into_iter().find(Clash::is_fatal) {
+    match new_clashes_of_spec(state, project, spec, current_spec).into_iter().find(Clash::is_fatal) {
         Some(clash) => Err(Error::invalid("profiles", clash)),
         None => Ok(()),
     }
 }
 
-/// Checks a container that is new, or that is a change or a copy of `previous`.
+/// Checks a container that is new, or that is a change or a copy of `previous_instance`.
 ///
 /// # Errors
-/// Names two disks at one path, unless `previous` has two there.
+/// Two disks have the same path, and do not in `previous_instance`. The error names both.
 pub(super) fn check_paths(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    previous: Option<&Instance>,
+    previous_instance: Option<&Instance>,
 ) -> Result<(), Error> {
     if spec.kind != Kind::Container {
         return Ok(());
     }
-    let before = previous.map(|previous| state.parsed_devices(&previous.project, &previous.spec)).unwrap_or_default();
-    match find_new_clashes(before, state.parsed_devices(project, spec)).into_iter().find(|clash| !clash.is_fatal()) {
+    let old_devices = previous_instance
+        .map(|previous_instance| state.parsed_devices(&previous_instance.project, &previous_instance.spec))
+        .unwrap_or_default();
+    match find_new_clashes(old_devices, state.parsed_devices(project, spec)).into_iter().find(|clash| !clash.is_fatal())
+    {
         Some(clash) => {
             let why = format!("{clash}: change one, or give both the same name, so that one replaces the other");
             Err(Error::invalid("devices", why))
@@ -91,13 +98,19 @@ pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) 
     Some(format!("{clash}: one hides the other"))
 }
 
-fn new_clashes_of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, current: Option<&Spec>) -> Vec<Clash> {
-    let is_same = |current: &Spec| (&current.profiles, &current.devices) == (&spec.profiles, &spec.devices);
-    if spec.kind != Kind::Container || current.is_some_and(is_same) {
+fn new_clashes_of_spec(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    current_spec: Option<&Spec>,
+) -> Vec<Clash> {
+    let has_same_devices =
+        |current_spec: &Spec| (&current_spec.profiles, &current_spec.devices) == (&spec.profiles, &spec.devices);
+    if spec.kind != Kind::Container || current_spec.is_some_and(has_same_devices) {
         return Vec::new();
     }
-    let before = current.map(|current| state.parsed_devices(project, current)).unwrap_or_default();
-    find_new_clashes(before, state.parsed_devices(project, spec))
+    let old_devices = current_spec.map(|current_spec| state.parsed_devices(project, current_spec)).unwrap_or_default();
+    find_new_clashes(old_devices, state.parsed_devices(project, spec))
 }
 
 /// Checks the containers that use `profile`, which gets new `devices`. `can_see_project` indicates whether the caller
@@ -114,43 +127,44 @@ pub fn check_profile_users(
     if *devices == profile.devices {
         return Ok(());
     }
-    let mut after = state.clone();
-    let changed = Profile { devices: devices.clone(), ..profile.clone() };
-    after.profiles.insert((profile.project.clone(), profile.name.clone()), changed);
+    let mut new_state = state.clone();
+    let new_profile = Profile { devices: devices.clone(), ..profile.clone() };
+    new_state.profiles.insert((profile.project.clone(), profile.name.clone()), new_profile);
     let users = state.profile_users(&profile.project, &profile.name);
     for user in users.filter(|user| user.spec.kind == Kind::Container) {
-        let parsed = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
-        if let Some(clash) = find_new_clashes(parsed(state), parsed(&after)).into_iter().next() {
-            let Clash { key, value, devices: [one, other] } = clash;
+        let devices_in = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
+        if let Some(clash) = find_new_clashes(devices_in(state), devices_in(&new_state)).into_iter().next() {
+            let Clash { key, value, devices: [first_device, second_device] } = clash;
             let is_new = |name: &String| devices.get(name) != profile.devices.get(name);
-            let (new_device, holder) = if is_new(&one) { (one, other) } else { (other, one) };
+            let (new_device, holding_device) =
+                if is_new(&first_device) { (first_device, second_device) } else { (second_device, first_device) };
             let instance_label = if can_see_project(&user.project) {
                 format!("instance {}", user.name)
             } else {
                 "an instance".to_owned()
             };
-            let why = format!("{value:?} is taken by device {holder} of {instance_label}");
+            let why = format!("{value:?} is taken by device {holding_device} of {instance_label}");
             return Err(Error::invalid(format!("devices.{new_device}.{key}"), why));
         }
     }
     Ok(())
 }
 
-/// Returns the clashes that exist `after` a change and did not exist `before`.
-fn find_new_clashes(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clash> {
-    let mut claim_counts: BTreeMap<(&str, String), usize> = BTreeMap::new();
-    for claim in before.into_iter().filter_map(|(_, device)| exclusive_claim(device)) {
-        *claim_counts.entry(claim).or_default() += 1;
+/// Returns the clashes among `new_devices` that do not exist among `old_devices`.
+fn find_new_clashes(old_devices: Vec<(String, Device)>, new_devices: Vec<(String, Device)>) -> Vec<Clash> {
+    let mut old_setting_counts: BTreeMap<(&str, String), usize> = BTreeMap::new();
+    for setting in old_devices.into_iter().filter_map(|(_, device)| exclusive_setting(device)) {
+        *old_setting_counts.entry(setting).or_default() += 1;
     }
-    let mut taken = BTreeMap::new();
-    let clash = |(name, device): (String, Device)| {
+    let mut device_by_setting = BTreeMap::new();
+    let find_clash = |(name, device): (String, Device)| {
         // The state machine ensures that there is only one root disk.
-        let new_claim = exclusive_claim(device).filter(|(_, value)| value != "/")?;
-        let other = taken.insert(new_claim.clone(), name.clone())?;
-        let is_new = claim_counts.get(&new_claim).is_none_or(|devices| *devices < 2);
-        is_new.then_some(Clash { key: new_claim.0, value: new_claim.1, devices: [other, name] })
+        let new_setting = exclusive_setting(device).filter(|(_, value)| value != "/")?;
+        let other_device = device_by_setting.insert(new_setting.clone(), name.clone())?;
+        let is_new = old_setting_counts.get(&new_setting).is_none_or(|device_count| *device_count < 2);
+        is_new.then_some(Clash { key: new_setting.0, value: new_setting.1, devices: [other_device, name] })
     };
-    after.into_iter().filter_map(clash).collect()
+    new_devices.into_iter().filter_map(find_clash).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Final validation of a whole spec, whose type, keys, devices and profiles must be consistent.
 //!
-//! A spec often replaces the `present` one. What stays the same is not checked, as in [`ConfigInput`](super::ConfigInput).
+//! A spec often replaces a current one. Values that stay the same are not checked, as in
+//! [`ConfigInput`](super::ConfigInput).
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -12,8 +13,8 @@ use basalt_types::{Devices, Map};
 use rand::RngExt;
 
 use super::{
-    changed_devices, changed_values, check_unique_claims, clash, fixed_address, invalid_device_error, nat, root_disk,
-    standby_gaps, taken_port, unenforced, vm,
+    changed_devices, changed_values, check_exclusive_settings, clash, fixed_address, invalid_device_error, nat,
+    root_disk, standby_gaps, taken_port, unenforced, vm,
 };
 use crate::error::Error;
 
@@ -21,29 +22,36 @@ use crate::error::Error;
 /// its profiles, and gives every interface without an address an unused one (`volatile.<device>.hwaddr`).
 ///
 /// # Errors
-/// Names the keys that are for the other type, or the device that cannot be used and the key at fault.
+/// A key is only valid for the other instance type, or a device cannot be used. The error names the key.
 pub fn complete(
     view: &StateView,
     project: &ProjectName,
     mut spec: Spec,
-    current: Option<&Spec>,
+    current_spec: Option<&Spec>,
 ) -> Result<Spec, Error> {
-    let (config, devices) = replaced_config_and_devices(current);
-    let new = changed_values(&spec.config, config);
-    keys::check_kind(&new, spec.kind).map_err(|invalid| Error::invalid_keys("config", &invalid))?;
+    let (old_config, old_devices) = replaced_config_and_devices(current_spec);
+    let changed_config = changed_values(&spec.config, old_config);
+    keys::check_kind(&changed_config, spec.kind)
+        .map_err(|invalid_keys| Error::invalid_keys("config", &invalid_keys))?;
     // New instances need no check, because they are placed only on members with enough CPUs.
-    if current.is_some() && spec.kind == Kind::VirtualMachine {
-        check_processors(view, &new)?;
+    if current_spec.is_some() && spec.kind == Kind::VirtualMachine {
+        check_processors(view, &changed_config)?;
     }
-    let parsed = view.parsed_devices(project, &spec);
-    if current.is_none_or(|current| (&current.devices, &current.profiles) != (&spec.devices, &spec.profiles)) {
-        check_engine(view, project, &spec, devices)?;
-        check_unique_claims(clash::without_hidden_disks(parsed.clone(), &spec.devices), &spec.devices, devices)?;
-        clash::check_interface_names(view, project, &spec, current)?;
-        nat::check(view, project, &spec, devices)?;
+    let parsed_devices = view.parsed_devices(project, &spec);
+    if current_spec
+        .is_none_or(|current_spec| (&current_spec.devices, &current_spec.profiles) != (&spec.devices, &spec.profiles))
+    {
+        check_engine(view, project, &spec, old_devices)?;
+        check_exclusive_settings(
+            clash::without_hidden_disks(parsed_devices.clone(), &spec.devices),
+            &spec.devices,
+            old_devices,
+        )?;
+        clash::check_interface_names(view, project, &spec, current_spec)?;
+        nat::check(view, project, &spec, old_devices)?;
     }
-    vm::check(view, project, &spec, current)?;
-    for (name, device) in parsed {
+    vm::check(view, project, &spec, current_spec)?;
+    for (name, device) in parsed_devices {
         if device.nic().is_some_and(|nic| nic.mac.is_none()) {
             spec.config.entry(instance::hwaddr_key(&name)).or_insert_with(|| generate_unused_mac(view).to_string());
         }
@@ -51,54 +59,71 @@ pub fn complete(
     Ok(spec)
 }
 
-/// Refuses disks and limits that would have no effect, unless `previous` has them too: the instance that is changed or
-/// copied. Saved data is exempt, so this is no part of [`complete`].
+/// Refuses disks and limits that would have no effect, unless `previous_instance`, the instance that is changed or
+/// copied, has them too. This check is separate from [`complete`] because restored backups and snapshots are exempt
+/// from it.
 pub fn check_ineffective_settings(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    previous: Option<&Instance>,
+    previous_instance: Option<&Instance>,
 ) -> Result<(), Error> {
-    clash::check_paths(state, project, spec, previous)?;
-    unenforced::check(state, project, spec, previous)
+    clash::check_paths(state, project, spec, previous_instance)?;
+    unenforced::check(state, project, spec, previous_instance)
 }
 
-/// Returns warnings for an accepted spec that replaces that of `current`: values that have no effect, or no immediate
+/// Returns warnings for an accepted spec that replaces that of `current_instance`: values that have no effect, or no immediate
 /// effect.
-pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, current: Option<&Instance>) -> Vec<String> {
-    if current.is_some_and(|current| current.spec.is_same_except_user_metadata(spec)) {
+pub fn warnings(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    current_instance: Option<&Instance>,
+) -> Vec<String> {
+    if current_instance.is_some_and(|current_instance| current_instance.spec.is_same_except_user_metadata(spec)) {
         return Vec::new();
     }
-    let (_, devices) = replaced_config_and_devices(current.map(|current| &current.spec));
-    let mut all = Vec::new();
-    if current.is_none() {
-        all.extend(unenforced::warning(state, project, spec));
-        all.extend(clash::warning(state, project, spec));
+    let (_, old_devices) = replaced_config_and_devices(current_instance.map(|current_instance| &current_instance.spec));
+    let mut messages = Vec::new();
+    if current_instance.is_none() {
+        messages.extend(unenforced::warning(state, project, spec));
+        messages.extend(clash::warning(state, project, spec));
     }
-    if current.is_none() && spec.kind == Kind::VirtualMachine {
+    if current_instance.is_none() && spec.kind == Kind::VirtualMachine {
         let pool = state.root_pool(project, spec).and_then(|name| state.pools.get(&name));
-        all.extend(pool.and_then(|pool| root_disk::zfs_fuse_warning(state, &pool.name, pool.kind)));
+        messages.extend(pool.and_then(|pool| root_disk::zfs_fuse_warning(state, &pool.name, pool.kind)));
     }
-    all.extend(current.and_then(|current| vm::shrinking_root_warning(state, spec, current)));
-    all.extend(taken_port::warnings(state, &spec.devices, devices));
-    all.extend(fixed_address::warnings(state, project, spec, current));
-    all.extend(current.map(|current| standby_gaps::new_warnings(state, spec, current)).unwrap_or_default());
-    all
+    messages.extend(
+        current_instance.and_then(|current_instance| vm::shrinking_root_warning(state, spec, current_instance)),
+    );
+    messages.extend(taken_port::warnings(state, &spec.devices, old_devices));
+    messages.extend(fixed_address::warnings(state, project, spec, current_instance));
+    messages.extend(
+        current_instance
+            .map(|current_instance| standby_gaps::new_warnings(state, spec, current_instance))
+            .unwrap_or_default(),
+    );
+    messages
 }
 
 /// Returns the configuration and the devices that a spec replaces.
-fn replaced_config_and_devices(current: Option<&Spec>) -> (&Map, &Devices) {
+fn replaced_config_and_devices(current_spec: Option<&Spec>) -> (&Map, &Devices) {
     static NO_CONFIG: Map = Map::new();
     static NO_DEVICES: Devices = Devices::new();
-    current.map_or((&NO_CONFIG, &NO_DEVICES), |current| (&current.config, &current.devices))
+    current_spec.map_or((&NO_CONFIG, &NO_DEVICES), |current_spec| (&current_spec.config, &current_spec.devices))
 }
 
 /// Checks that the instance's engine supports its own devices. Devices of its profiles, which containers and virtual
 /// machines share, are not checked: an engine leaves out those that it does not support.
-fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, current: &Devices) -> Result<(), Error> {
-    for (name, properties) in changed_devices(&spec.devices, current) {
-        let device = device::parse(properties).map_err(|wrong| invalid_device_error(name, wrong))?;
-        device.check_engine(spec.default_engine()).map_err(|wrong| invalid_device_error(name, wrong))?;
+fn check_engine(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    current_devices: &Devices,
+) -> Result<(), Error> {
+    for (name, properties) in changed_devices(&spec.devices, current_devices) {
+        let device = device::parse(properties).map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
+        device.check_engine(spec.default_engine()).map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
             check_vm_directories(state, project)
                 .map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
@@ -111,14 +136,16 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, curren
 ///
 /// # Errors
 /// All members are too small.
-fn check_processors(state: &ClusterState, new: &Map) -> Result<(), Error> {
-    let Some(Cpu::Count(requested)) = instance::LIMITS_CPU.of(new) else { return Ok(()) };
-    let Some(cpus) = state.members.values().map(|member| member.announced.cpus).max() else { return Ok(()) };
-    let max_cpus = max_processors(cpus);
-    if requested <= max_cpus {
+fn check_processors(state: &ClusterState, changed_config: &Map) -> Result<(), Error> {
+    let Some(Cpu::Count(requested_cpus)) = instance::LIMITS_CPU.of(changed_config) else { return Ok(()) };
+    let Some(largest_host_cpus) = state.members.values().map(|member| member.announced.cpus).max() else {
+        return Ok(());
+    };
+    let max_cpus = max_processors(largest_host_cpus);
+    if requested_cpus <= max_cpus {
         return Ok(());
     }
-    let why = format!("{requested} is too many: the largest member can start VMs with at most {max_cpus} CPUs");
+    let why = format!("{requested_cpus} is too many: the largest member can start VMs with at most {max_cpus} CPUs");
     Err(Error::invalid(format!("config.{}", instance::LIMITS_CPU), why))
 }
 

@@ -9,25 +9,27 @@ use basalt_model::keys::bridge;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{ClusterState, ProjectName};
 
-/// Returns a warning for each fixed address that is new in `spec`, which replaces that of `current`, if the guest has to
-/// set it or to ask for it.
+/// Returns a warning for each fixed address that `spec` adds to `current_instance`, if the guest has to configure the
+/// address itself or gets it only with its next DHCP request.
 pub(super) fn warnings(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    current: Option<&Instance>,
+    current_instance: Option<&Instance>,
 ) -> Vec<String> {
-    let before = current.map(|current| state.parsed_devices(project, &current.spec)).unwrap_or_default();
-    let before: BTreeMap<String, Device> = before.into_iter().collect();
-    let is_running = current.is_some_and(Instance::runs);
+    let old_devices = current_instance
+        .map(|current_instance| state.parsed_devices(project, &current_instance.spec))
+        .unwrap_or_default();
+    let old_devices: BTreeMap<String, Device> = old_devices.into_iter().collect();
+    let is_running = current_instance.is_some_and(Instance::runs);
     let mut warnings = Vec::new();
     for (name, device) in state.parsed_devices(project, spec) {
         let Some(nic) = device.nic() else { continue };
         let Some(network) = nic.network().and_then(|network| state.find_network(project, network)) else { continue };
-        let old = before.get(&name).and_then(Device::nic);
-        let had_address = |ip: &IpAddr| old.is_some_and(|old| old.addresses().any(|old_ip| old_ip == *ip));
+        let old_nic = old_devices.get(&name).and_then(Device::nic);
+        let had_address = |ip: &IpAddr| old_nic.is_some_and(|old_nic| old_nic.addresses().any(|old_ip| old_ip == *ip));
         // A new interface has no address that it could keep.
-        let keeps_old_lease = is_running && old.is_some_and(|old| old.parent == nic.parent);
+        let keeps_old_lease = is_running && old_nic.is_some_and(|old_nic| old_nic.parent == nic.parent);
         for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had_address(ip)) {
             let advice = match can_assign(network, ip) {
                 false => format!("network {} does not assign {ip}: set it in the instance", network.name),

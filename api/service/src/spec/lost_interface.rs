@@ -1,4 +1,4 @@
-//! Interfaces that an instance had from a profile, and that the profiles of another project do not have.
+//! Warns about interfaces that an instance loses when it is moved or copied to a project whose profiles lack them.
 
 use basalt_model::instance::Spec;
 use basalt_model::{ClusterState, ProjectName};
@@ -12,17 +12,18 @@ pub fn warning(
     project: &ProjectName,
     spec: &Spec,
 ) -> Option<String> {
-    let kept = state.interfaces(project, spec);
-    let mut lost: Vec<String> = state.interfaces(old_project, old_spec).difference(&kept).cloned().collect();
-    lost.retain(|name| !spec.devices.contains_key(name));
-    let why = || {
+    let new_interfaces = state.interfaces(project, spec);
+    let mut lost_interfaces: Vec<String> =
+        state.interfaces(old_project, old_spec).difference(&new_interfaces).cloned().collect();
+    lost_interfaces.retain(|name| !spec.devices.contains_key(name));
+    let format_warning = || {
         format!(
             "the instance is missing interface {}, which its profiles in project {project} do not have: add it \
              with `config device add`",
-            lost.join(", ")
+            lost_interfaces.join(", ")
         )
     };
-    (old_project != project && !lost.is_empty()).then(why)
+    (old_project != project && !lost_interfaces.is_empty()).then(format_warning)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Proxies with `nat=true`.
+//! Validates proxy devices with `nat=true`.
 
 use basalt_model::device::Device;
 use basalt_model::instance::Spec;
@@ -9,14 +9,22 @@ use basalt_types::Devices;
 use super::invalid_device_error;
 use crate::error::Error;
 
-/// Checks that NAT proxies lead to interfaces of the instance. Proxies that are already `current` are skipped, because
+/// Checks that NAT proxies lead to interfaces of the instance. Proxies unchanged from `current_devices` are skipped,
+/// because
 /// the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
 /// [`super::complete`]; the member checks them when it starts the instance.
-pub(super) fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, current: &Devices) -> Result<(), Error> {
-    let all = state.parsed_devices(project, spec);
-    for (name, device) in all.iter().filter(|(name, _)| spec.devices.get(name) != current.get(name)) {
+pub(super) fn check(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    current_devices: &Devices,
+) -> Result<(), Error> {
+    let parsed_devices = state.parsed_devices(project, spec);
+    for (name, device) in parsed_devices.iter().filter(|(name, _)| spec.devices.get(name) != current_devices.get(name))
+    {
         if let Device::Proxy(proxy) = device {
-            nat::target(state, project, &all, proxy).map_err(|invalid| invalid_device_error(name, invalid))?;
+            nat::target(state, project, &parsed_devices, proxy)
+                .map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         }
     }
     Ok(())

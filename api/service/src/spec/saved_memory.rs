@@ -11,26 +11,30 @@ use basalt_types::Map;
 
 use crate::error::Error;
 
-/// The name of a device, and what to do about it.
+/// A device that prevents saving the memory: its name, and the remedy to suggest.
 type Obstacle = (String, &'static str);
 
-/// Checks a VM, ignoring devices that already prevented saving the memory of the `current` one.
+/// Checks a VM, ignoring devices that already prevent saving the memory in `current_spec`.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    current: Option<&Spec>,
+    current_spec: Option<&Spec>,
 ) -> Result<(), Error> {
-    let before = current.map(|current| obstacles(state, project, current)).unwrap_or_default();
-    refuse_new_obstacle(&before, obstacles(state, project, spec))
+    let old_obstacles = current_spec.map(|current_spec| obstacles(state, project, current_spec)).unwrap_or_default();
+    refuse_new_obstacle(&old_obstacles, obstacles(state, project, spec))
 }
 
-/// Checks a VM whose profiles differ `after` a change.
-pub(super) fn check_profile_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
-    refuse_new_obstacle(&obstacles(before, &user.project, &user.spec), obstacles(after, &user.project, &user.spec))
+/// Checks a VM whose profiles differ between `old_state` and `new_state`.
+pub(super) fn check_profile_user(
+    old_state: &ClusterState,
+    new_state: &ClusterState,
+    vm: &Instance,
+) -> Result<(), Error> {
+    refuse_new_obstacle(&obstacles(old_state, &vm.project, &vm.spec), obstacles(new_state, &vm.project, &vm.spec))
 }
 
-/// Returns the names of the devices, each with what to do about it.
+/// Returns the devices that prevent saving the memory of a VM with `migration.stateful`.
 fn obstacles(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Obstacle> {
     if spec.kind != Kind::VirtualMachine || !MIGRATION_STATEFUL.of(&state.expanded_config(project, spec)) {
         return Vec::new();
@@ -38,28 +42,31 @@ fn obstacles(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Ob
     let devices = state.expanded_devices(project, spec).into_iter();
     devices
         .filter_map(|(name, properties)| {
-            let is_own = spec.devices.contains_key(&name);
-            Some((name, remedy(state, project, &properties, is_own)?))
+            let is_local = spec.devices.contains_key(&name);
+            Some((name, remedy(state, project, &properties, is_local)?))
         })
         .collect()
 }
 
-fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own: bool) -> Option<&'static str> {
+/// Returns the remedy if the device prevents saving the memory. `is_local` is false for a device from a profile.
+fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_local: bool) -> Option<&'static str> {
     if let Some(device) = UnsavableDevice::of(properties) {
         return Some(device.remedy);
     }
-    let directory = "remove the directory";
-    let disk = "set readonly=true";
+    let directory_remedy = "remove the directory";
+    let disk_remedy = "set readonly=true";
     match device::parse(properties).ok()? {
         Device::Passthrough(_) => Some("attach no hardware of the member"),
         // Directory mounts from profiles apply only to containers.
-        Device::Mount(_) => is_own.then_some(directory),
-        Device::Drive(drive) => (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk),
+        Device::Mount(_) => is_local.then_some(directory_remedy),
+        Device::Drive(drive) => {
+            (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk_remedy)
+        }
         Device::Volume(volume) => {
-            let found = state.volumes_named(&volume.pool, project, &volume.volume).next();
-            match found.map(|volume| volume.content) {
-                Some(Content::Files) if volume.path.is_some() => Some(directory),
-                Some(Content::Files | Content::Block) => (!volume.readonly).then_some(disk),
+            let stored_volume = state.volumes_named(&volume.pool, project, &volume.volume).next();
+            match stored_volume.map(|volume| volume.content) {
+                Some(Content::Files) if volume.path.is_some() => Some(directory_remedy),
+                Some(Content::Files | Content::Block) => (!volume.readonly).then_some(disk_remedy),
                 Some(Content::Iso) | None => None,
             }
         }
@@ -67,8 +74,8 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     }
 }
 
-fn refuse_new_obstacle(before: &[Obstacle], after: Vec<Obstacle>) -> Result<(), Error> {
-    match after.into_iter().find(|obstacle| !before.contains(obstacle)) {
+fn refuse_new_obstacle(old_obstacles: &[Obstacle], new_obstacles: Vec<Obstacle>) -> Result<(), Error> {
+    match new_obstacles.into_iter().find(|obstacle| !old_obstacles.contains(obstacle)) {
         None => Ok(()),
         Some((name, remedy)) => {
             let why = "prevents saving the VM's memory, which migration.stateful=true requires";

@@ -1,19 +1,26 @@
-//! What standby copies leave out.
+//! Warns when a change to an instance adds data that its standby copies do not include.
 
 use basalt_model::ClusterState;
 use basalt_model::instance::{Instance, Spec};
 
 /// Returns the new standby copy warnings that a spec causes for an instance, or for the instances that share its
 /// storage volumes.
-pub(super) fn new_warnings(state: &ClusterState, spec: &Spec, current: &Instance) -> Vec<String> {
-    let mut after = state.clone();
-    let changed = Instance { spec: spec.clone(), ..current.clone() };
-    after.instances.insert(changed.id, changed.clone());
-    let mut gaps = Vec::new();
-    for instance in after.group_of(&changed).instances.into_iter().filter(|i| i.project == current.project) {
-        let old_warnings = state.instances.get(&instance.id).map(|old| state.standby_warnings(old)).unwrap_or_default();
-        let new = after.standby_warnings(instance).into_iter().filter(|warning| !old_warnings.contains(warning));
-        gaps.extend(new.map(|warning| format!("{}: {warning}", instance.name)));
+pub(super) fn new_warnings(state: &ClusterState, spec: &Spec, current_instance: &Instance) -> Vec<String> {
+    let mut new_state = state.clone();
+    let new_instance = Instance { spec: spec.clone(), ..current_instance.clone() };
+    new_state.instances.insert(new_instance.id, new_instance.clone());
+    let mut messages = Vec::new();
+    for instance in
+        new_state.group_of(&new_instance).instances.into_iter().filter(|i| i.project == current_instance.project)
+    {
+        let old_warnings = state
+            .instances
+            .get(&instance.id)
+            .map(|old_instance| state.standby_warnings(old_instance))
+            .unwrap_or_default();
+        let added_warnings =
+            new_state.standby_warnings(instance).into_iter().filter(|warning| !old_warnings.contains(warning));
+        messages.extend(added_warnings.map(|warning| format!("{}: {warning}", instance.name)));
     }
-    gaps
+    messages
 }

@@ -14,45 +14,52 @@ use basalt_types::{Devices, Map};
 /// A transport protocol, an address, and the first and last port of a range.
 pub type ListenRange = (Transport, IpAddr, u16, u16);
 
-/// Says which port of a proxy is taken, if any is. The proxy is one of the devices `given` in place of those `current`.
+/// Describes the first port of `proxy` that is already taken, if any. The proxy is one of `devices`, which replace
+/// `current_devices`.
 pub(super) fn describe_conflict(
     state: &ClusterState,
     proxy: &Proxy,
-    given: &Devices,
-    current: &Devices,
+    devices: &Devices,
+    current_devices: &Devices,
 ) -> Option<String> {
     if proxy.bind != Side::Member {
         return None;
     }
-    let listen = listen_ranges(&proxy.listen);
+    let proxy_ranges = listen_ranges(&proxy.listen);
     for network in state.networks.values() {
-        let forwarded = network.forwards.values().flat_map(forward_ranges);
-        for taken in forwarded.chain(network.balancers.values().flat_map(balancer_ranges)) {
-            if let Some(own) = listen.iter().find(|own| displaces(network, &taken, own)) {
-                return Some(format!("{} is taken by a network forward or load balancer", format_range(*own)));
+        let forwarded_ranges = network.forwards.values().flat_map(forward_ranges);
+        for network_range in forwarded_ranges.chain(network.balancers.values().flat_map(balancer_ranges)) {
+            if let Some(range) = proxy_ranges.iter().find(|range| displaces(network, &network_range, range)) {
+                return Some(format!("{} is taken by a network forward or load balancer", format_range(*range)));
             }
         }
     }
-    let replaced: Vec<Proxy> =
-        super::changed_devices(current, given).filter_map(|(_, device)| parse_member_proxy(device)).collect();
-    // A member refuses the second of two proxies of the same mode when it starts, so instances can take turns on a port.
-    let others = all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced.contains(&other.proxy));
-    for taken in others.flat_map(|other| listen_ranges(&other.proxy.listen)) {
-        if let Some(own) = listen.iter().find(|own| own.1 == taken.1 && ports_overlap(own, &taken)) {
-            return Some(format!("{} is taken by another proxy", format_range(*own)));
+    let replaced_proxies: Vec<Proxy> =
+        super::changed_devices(current_devices, devices).filter_map(|(_, device)| parse_member_proxy(device)).collect();
+    // Proxies with the same `nat` setting may share a port: a member refuses to start the second one, so their instances
+    // can take turns.
+    let other_proxies =
+        all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced_proxies.contains(&other.proxy));
+    for other_range in other_proxies.flat_map(|other| listen_ranges(&other.proxy.listen)) {
+        let (_, other_ip, ..) = other_range;
+        if let Some(range) =
+            proxy_ranges.iter().find(|range @ (_, ip, ..)| *ip == other_ip && ports_overlap(range, &other_range))
+        {
+            return Some(format!("{} is taken by another proxy", format_range(*range)));
         }
     }
     None
 }
 
-/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `current`. Only
+/// Returns a warning for each proxy in `devices` whose port is taken, unless it is unchanged from `current_devices`.
+/// Only
 /// restored configurations have such proxies, because new ones are refused.
-pub fn warnings(state: &ClusterState, given: &Devices, current: &Devices) -> Vec<String> {
-    let warning = |(name, properties): (&String, &Map)| {
-        let why = describe_conflict(state, &parse_member_proxy(properties)?, given, current)?;
+pub fn warnings(state: &ClusterState, devices: &Devices, current_devices: &Devices) -> Vec<String> {
+    let warning_for = |(name, properties): (&String, &Map)| {
+        let why = describe_conflict(state, &parse_member_proxy(properties)?, devices, current_devices)?;
         Some(format!("device {name}: {why}"))
     };
-    super::changed_devices(given, current).filter_map(warning).collect()
+    super::changed_devices(devices, current_devices).filter_map(warning_for).collect()
 }
 
 /// Names the first proxy that listens on a port that `network` is about to take. `can_see_project` indicates whether
@@ -60,29 +67,32 @@ pub fn warnings(state: &ClusterState, given: &Devices, current: &Devices) -> Vec
 pub fn describe_displaced_proxy(
     state: &ClusterState,
     network: &NetworkKey,
-    taken: &BTreeSet<ListenRange>,
+    network_ranges: &BTreeSet<ListenRange>,
     can_see_project: impl Fn(&ProjectName) -> bool,
 ) -> Option<String> {
     let network = state.networks.get(network)?;
-    all_proxies(state).find_map(|configured| {
-        let is_displaced = |own: &ListenRange| taken.iter().any(|range| displaces(network, range, own));
-        let own = listen_ranges(&configured.proxy.listen).into_iter().find(is_displaced)?;
-        let description = if can_see_project(configured.project) {
-            configured.description
+    all_proxies(state).find_map(|configured_proxy| {
+        let is_displaced =
+            |proxy_range: &ListenRange| network_ranges.iter().any(|range| displaces(network, range, proxy_range));
+        let proxy_range = listen_ranges(&configured_proxy.proxy.listen).into_iter().find(is_displaced)?;
+        let description = if can_see_project(configured_proxy.project) {
+            configured_proxy.description
         } else {
             "a proxy of another project".to_owned()
         };
-        Some(format!("{description} listens at {}", format_range(own)))
+        Some(format!("{description} listens at {}", format_range(proxy_range)))
     })
 }
 
-/// Whether a network that listens at `taken` gets packets that are meant for a proxy at `proxy_range`.
-fn displaces(network: &Network, taken: &ListenRange, proxy_range: &ListenRange) -> bool {
+/// Whether a network that listens at `network_range` gets packets that are meant for a proxy at `proxy_range`.
+fn displaces(network: &Network, network_range: &ListenRange, proxy_range: &ListenRange) -> bool {
+    let (_, network_ip, first_port, last_port) = *network_range;
+    let (_, proxy_ip, ..) = *proxy_range;
     // A wildcard proxy is not affected by the addresses of a logical network, which no member has, nor by an address
     // that is forwarded as a whole, which belongs to its target.
-    let may_be_shared = network.kind == NetworkKind::Bridge && (taken.2, taken.3) != (0, u16::MAX);
-    ports_overlap(proxy_range, taken)
-        && (proxy_range.1 == taken.1 || may_be_shared && is_wildcard_for(proxy_range.1, taken.1))
+    let may_be_shared = network.kind == NetworkKind::Bridge && (first_port, last_port) != (0, u16::MAX);
+    ports_overlap(proxy_range, network_range)
+        && (proxy_ip == network_ip || may_be_shared && is_wildcard_for(proxy_ip, network_ip))
 }
 
 /// A proxy of an instance or a profile that listens on a member.
@@ -96,13 +106,16 @@ struct ConfiguredProxy<'a> {
 /// Returns all proxies that listen on a member. Includes those of unused profiles, as adding a profile to an instance
 /// is not checked.
 fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>> {
-    let instances =
-        state.instances.values().map(|one| ("instance", one.name.as_str(), &one.project, &one.spec.devices));
-    let profiles = state.profiles.values().map(|one| ("profile", one.name.as_str(), &one.project, &one.devices));
-    instances.chain(profiles).flat_map(|(kind, owner, project, devices)| {
+    let instances = state
+        .instances
+        .values()
+        .map(|instance| ("instance", instance.name.as_str(), &instance.project, &instance.spec.devices));
+    let profiles =
+        state.profiles.values().map(|profile| ("profile", profile.name.as_str(), &profile.project, &profile.devices));
+    instances.chain(profiles).flat_map(|(kind, object_name, project, devices)| {
         devices.iter().filter_map(move |(name, properties)| {
             let proxy = parse_member_proxy(properties)?;
-            Some(ConfiguredProxy { proxy, project, description: format!("device {name} of {kind} {owner}") })
+            Some(ConfiguredProxy { proxy, project, description: format!("device {name} of {kind} {object_name}") })
         })
     })
 }
@@ -117,15 +130,15 @@ fn parse_member_proxy(properties: &Map) -> Option<Proxy> {
     (proxy.bind == Side::Member).then_some(proxy)
 }
 
-/// Returns what the forward of a network listens at.
+/// Returns the port ranges on which a network forward listens.
 pub fn forward_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
     let ports =
         forward.port_mappings().into_iter().map(|(transport, port, ..)| (transport, forward.listen, port, port));
-    let rest = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen, 0, u16::MAX));
-    if forward.default_target().is_some() { ports.chain(rest).collect() } else { ports.collect() }
+    let all_ports = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen, 0, u16::MAX));
+    if forward.default_target().is_some() { ports.chain(all_ports).collect() } else { ports.collect() }
 }
 
-/// Returns what a load balancer listens at.
+/// Returns the port ranges on which a load balancer listens.
 pub fn balancer_ranges(balancer: &Balancer) -> BTreeSet<ListenRange> {
     let ports = balancer.port_mappings().into_iter();
     ports.map(|(transport, port, _)| (transport, balancer.listen, port, port)).collect()
@@ -140,18 +153,21 @@ pub(super) fn listen_ranges(listen: &Endpoint) -> Vec<ListenRange> {
     ports.ranges.iter().map(|(first, last)| (transport, ports.ip, *first, *last)).collect()
 }
 
-/// Whether both have a port in common, regardless of their addresses.
-fn ports_overlap(one: &ListenRange, other: &ListenRange) -> bool {
-    one.0 == other.0 && one.2 <= other.3 && other.2 <= one.3
+/// Whether two ranges have a port in common, regardless of their addresses.
+fn ports_overlap(range: &ListenRange, other_range: &ListenRange) -> bool {
+    let (transport, _, first_port, last_port) = range;
+    let (other_transport, _, other_first_port, other_last_port) = other_range;
+    transport == other_transport && first_port <= other_last_port && other_first_port <= last_port
 }
 
-/// Whether a program that listens at `listen_ip` does so at all addresses, `ip` among them.
+/// Whether `listen_ip` is a wildcard address that covers `ip`.
 pub(super) fn is_wildcard_for(listen_ip: IpAddr, ip: IpAddr) -> bool {
     listen_ip.is_unspecified() && (listen_ip.is_ipv6() || ip.is_ipv4())
 }
 
-fn format_range((transport, ip, first, last): ListenRange) -> String {
-    format!("{}:{}", transport.as_str(), Ports { ip, ranges: vec![(first, last)] })
+fn format_range(range: ListenRange) -> String {
+    let (transport, ip, first_port, last_port) = range;
+    format!("{}:{}", transport.as_str(), Ports { ip, ranges: vec![(first_port, last_port)] })
 }
 
 #[cfg(test)]

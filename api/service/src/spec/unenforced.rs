@@ -1,4 +1,5 @@
-//! Limits that the pool of a container's disk cannot enforce: a root `size` in plain directories, and a speed on ZFS.
+//! Detects limits that the pool of a container's disk cannot enforce: a root `size` in a `dir` pool, and I/O limits on
+//! ZFS.
 //!
 //! A request that introduces such a limit is refused. A profile may have these limits, as they work for VMs. An
 //! instance that already has one keeps it, also in its copies and backups: it takes effect after a move to another
@@ -63,44 +64,47 @@ fn find_unenforced_limits(state: &ClusterState, project: &ProjectName, spec: &Sp
     limits
 }
 
-fn first_new_limit(before: &[Limit], after: Vec<Limit>) -> Option<Limit> {
-    after.into_iter().find(|limit| !before.contains(limit))
+fn first_new_limit(old_limits: &[Limit], new_limits: Vec<Limit>) -> Option<Limit> {
+    new_limits.into_iter().find(|limit| !old_limits.contains(limit))
 }
 
-/// Checks an instance that is new, or that is a change or a copy of `previous`.
+/// Checks an instance that is new, or that is a change or a copy of `previous_instance`.
 ///
 /// # Errors
-/// Names a limit that `previous` does not have.
+/// Names a limit that `previous_instance` does not have.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    previous: Option<&Instance>,
+    previous_instance: Option<&Instance>,
 ) -> Result<(), Error> {
-    let before =
-        previous.map(|previous| find_unenforced_limits(state, &previous.project, &previous.spec)).unwrap_or_default();
-    let Some(limit) = first_new_limit(&before, find_unenforced_limits(state, project, spec)) else { return Ok(()) };
+    let old_limits = previous_instance
+        .map(|previous_instance| find_unenforced_limits(state, &previous_instance.project, &previous_instance.spec))
+        .unwrap_or_default();
+    let Some(limit) = first_new_limit(&old_limits, find_unenforced_limits(state, project, spec)) else { return Ok(()) };
     let Limit { device, key, .. } = &limit;
     let why =
         format!("{}, or unset the key (`--device {device},{key}=` overrides a profile or a source)", limit.reason());
     Err(Error::invalid(limit.field(), why))
 }
 
-/// Checks the containers that use a profile, which becomes `changed`. `can_see_project` indicates whether the caller
+/// Checks the containers that use a profile, which is about to become `new_profile`. `can_see_project` indicates
+/// whether the caller
 /// may see those in a project.
 ///
 /// # Errors
 /// Names a limit, and the first container that would newly have it.
 pub fn check_profile_users(
     state: &ClusterState,
-    changed: &Profile,
+    new_profile: &Profile,
     can_see_project: impl Fn(&ProjectName) -> bool,
 ) -> Result<(), Error> {
-    let mut after = state.clone();
-    after.profiles.insert((changed.project.clone(), changed.name.clone()), changed.clone());
-    for user in state.profile_users(&changed.project, &changed.name) {
-        let before = find_unenforced_limits(state, &user.project, &user.spec);
-        if let Some(limit) = first_new_limit(&before, find_unenforced_limits(&after, &user.project, &user.spec)) {
+    let mut new_state = state.clone();
+    new_state.profiles.insert((new_profile.project.clone(), new_profile.name.clone()), new_profile.clone());
+    for user in state.profile_users(&new_profile.project, &new_profile.name) {
+        let old_limits = find_unenforced_limits(state, &user.project, &user.spec);
+        if let Some(limit) = first_new_limit(&old_limits, find_unenforced_limits(&new_state, &user.project, &user.spec))
+        {
             let container_label = if can_see_project(&user.project) {
                 format!("container {}", user.name)
             } else {

@@ -1,4 +1,5 @@
-//! Refuses settings that would not take effect as written. They may come from the instance and from its profiles.
+//! Refuses settings that would not take effect as written. They may come from the instance and from its profiles. Each
+//! such setting is a `Fault`: the path of the field and the error message.
 //!
 //! Only settings that a user has just written are refused. Copies, imports and restores keep their settings, and an
 //! existing fault blocks no other change. Failover is the exception: a move or copy never leaves it enabled where it
@@ -20,43 +21,57 @@ use basalt_types::Map;
 use super::vm::refuse_new_fault;
 use crate::error::Error;
 
-/// Checks an instance, except for faults that the `current` one has, too.
-pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, current: Option<&Spec>) -> Result<(), Error> {
-    let after = faults(state, project, spec);
-    if after.is_empty() {
+/// Checks an instance, ignoring faults that `current_spec` already has.
+pub fn check(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    current_spec: Option<&Spec>,
+) -> Result<(), Error> {
+    let new_faults = faults(state, project, spec);
+    if new_faults.is_empty() {
         return Ok(());
     }
-    refuse_new_fault(&current.map(|current| faults(state, project, current)).unwrap_or_default(), after)
+    refuse_new_fault(
+        &current_spec.map(|current_spec| faults(state, project, current_spec)).unwrap_or_default(),
+        new_faults,
+    )
 }
 
-/// Checks the instances that use the `current` profile, which becomes the `changed` one.
-pub fn check_profile_users(state: &ClusterState, current: &Profile, changed: &Profile) -> Result<(), Error> {
-    let mut after = state.clone();
-    after.profiles.insert((current.project.clone(), current.name.clone()), changed.clone());
-    for user in state.profile_users(&current.project, &current.name) {
-        let new = faults(&after, &user.project, &user.spec);
-        if !new.is_empty() {
-            refuse_new_fault(&faults(state, &user.project, &user.spec), new)?;
+/// Checks the instances that use `current_profile`, which is about to become `new_profile`.
+pub fn check_profile_users(
+    state: &ClusterState,
+    current_profile: &Profile,
+    new_profile: &Profile,
+) -> Result<(), Error> {
+    let mut new_state = state.clone();
+    new_state.profiles.insert((current_profile.project.clone(), current_profile.name.clone()), new_profile.clone());
+    for user in state.profile_users(&current_profile.project, &current_profile.name) {
+        let new_faults = faults(&new_state, &user.project, &user.spec);
+        if !new_faults.is_empty() {
+            refuse_new_fault(&faults(state, &user.project, &user.spec), new_faults)?;
         }
     }
     Ok(())
 }
 
-/// Checks that failover, if it is on, has data to start from, unless that was already missing in the `previous` project and
-/// spec of the instance.
+/// Checks that an instance with failover has standby copies or a shared pool to start from, unless `previous_instance`
+/// already lacked both.
 pub fn check_failover(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    previous: Option<&Instance>,
+    previous_instance: Option<&Instance>,
 ) -> Result<(), Error> {
-    if previous.is_some_and(|previous| failover_fault(state, &previous.project, &previous.spec).is_some()) {
+    if previous_instance.is_some_and(|previous_instance| {
+        failover_fault(state, &previous_instance.project, &previous_instance.spec).is_some()
+    }) {
         return Ok(());
     }
     failover_fault(state, project, spec).map_or(Ok(()), |(field, why)| Err(Error::invalid(field, why)))
 }
 
-/// Turns failover off in a copy that would have no data to start from. Returns what was left out.
+/// Turns failover off in a copy that would have no data to start from. Returns a description of the dropped setting.
 pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec: &mut Spec) -> Option<String> {
     failover_fault(state, project, spec)?;
     spec.config.remove(REPLICATION_FAILOVER.name());
@@ -82,32 +97,34 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     let config = state.expanded_config(project, spec);
     let mut faults = Vec::from_iter(failover_fault(state, project, spec));
     if spec.kind == Kind::Container {
-        let escapes = state.forbidden_escapes(project, &config);
-        faults.extend(escapes.into_iter().map(|(key, why)| (format!("config.{key}"), why)));
+        let forbidden_settings = state.forbidden_escapes(project, &config);
+        faults.extend(forbidden_settings.into_iter().map(|(key, why)| (format!("config.{key}"), why)));
         faults.extend(unused_id_range(&spec.config, &config));
     }
-    for (name, expanded) in state.expanded_devices(project, spec) {
-        let imposed = spec.devices.get(&name).and_then(|own| imposed_filter(own, &expanded));
-        let fault = imposed.or_else(|| unused_propagation(&expanded));
+    for (name, expanded_device) in state.expanded_devices(project, spec) {
+        let filter_fault =
+            spec.devices.get(&name).and_then(|local_device| imposed_filter(local_device, &expanded_device));
+        let fault = filter_fault.or_else(|| unused_propagation(&expanded_device));
         faults.extend(fault.map(|(key, why)| (format!("devices.{name}.{key}"), why)));
     }
     faults
 }
 
 /// Finds an ID range that a container requests although it is not isolated, and so uses the shared range.
-fn unused_id_range(own: &Config, expanded: &Config) -> Option<Fault> {
-    if SECURITY_IDMAP_ISOLATED.of(expanded) {
+fn unused_id_range(local_config: &Config, expanded_config: &Config) -> Option<Fault> {
+    if SECURITY_IDMAP_ISOLATED.of(expanded_config) {
         return None;
     }
-    let key =
-        [SECURITY_IDMAP_BASE.name(), SECURITY_IDMAP_SIZE.name()].into_iter().find(|key| own.contains_key(*key))?;
+    let key = [SECURITY_IDMAP_BASE.name(), SECURITY_IDMAP_SIZE.name()]
+        .into_iter()
+        .find(|key| local_config.contains_key(*key))?;
     Some((format!("config.{key}"), format!("has no effect with {SECURITY_IDMAP_ISOLATED}=false: unset one of them")))
 }
 
-/// Finds a filter that a device turns off, and its project turns on again.
-fn imposed_filter(own: &Map, expanded: &Map) -> Option<(&'static str, String)> {
-    let still_off = filters_turned_off(expanded);
-    let key = filters_turned_off(own).into_iter().find(|key| !still_off.contains(key))?;
+/// Finds a traffic filter that a device turns off but its project enforces. Returns the key and the error message.
+fn imposed_filter(local_device: &Map, expanded_device: &Map) -> Option<(&'static str, String)> {
+    let effectively_disabled_filters = filters_turned_off(expanded_device);
+    let key = filters_turned_off(local_device).into_iter().find(|key| !effectively_disabled_filters.contains(key))?;
     let remedy = restriction::remedy(RESTRICTED_DEVICES_NIC_FILTERING.name());
     Some((key, format!("the project requires this filter: unset the key, or {remedy}")))
 }
@@ -121,7 +138,8 @@ fn filters_turned_off(properties: &Map) -> Vec<&'static str> {
     filters.into_iter().filter(|(key, is_on)| properties.contains_key(*key) && !is_on).map(|(key, _)| key).collect()
 }
 
-/// Finds a restricted disk with mount propagation: later mounts of the host would appear without the restrictions.
+/// Finds mount propagation on a disk with restrictive mount options: later mounts of the host would appear without
+/// those restrictions. Returns the key and the error message.
 fn unused_propagation(properties: &Map) -> Option<(&'static str, String)> {
     if !matches!(PROPAGATION.text(properties)?, "slave" | "rslave" | "shared" | "rshared") {
         return None;

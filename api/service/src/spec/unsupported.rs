@@ -47,8 +47,9 @@ const UNSUPPORTED_DEVICE_VALUES: [(&str, &str, &str, &str); 5] = [
 /// Checks the keys of an instance or a profile.
 pub(super) fn check_instance_keys(config: &Map) -> Result<(), Error> {
     for key in config.keys() {
-        let is_below = |name: &str| key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        if let Some((_, why)) = UNSUPPORTED_KEYS.iter().find(|(name, _)| is_below(name)) {
+        let is_key_or_subkey_of =
+            |name: &str| key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        if let Some((_, why)) = UNSUPPORTED_KEYS.iter().find(|(name, _)| is_key_or_subkey_of(name)) {
             return Err(Error::invalid(format!("config.{key}"), why));
         }
     }
@@ -69,13 +70,17 @@ pub(crate) fn check_server_keys(config: &Map) -> Result<(), Error> {
 
 /// Checks one device.
 pub(super) fn check_device(properties: &Map) -> Result<(), InvalidKey> {
-    let has = |key: &str, value: &str| properties.get(key).is_some_and(|found| found == value);
-    if let Some((_, key, why)) =
-        UNSUPPORTED_DEVICE_KEYS.into_iter().find(|(kind, key, _)| has("type", kind) && properties.contains_key(*key))
+    let has_value = |key: &str, value: &str| properties.get(key).is_some_and(|actual_value| actual_value == value);
+    if let Some((_, key, why)) = UNSUPPORTED_DEVICE_KEYS
+        .into_iter()
+        .find(|(kind, key, _)| has_value("type", kind) && properties.contains_key(*key))
     {
         return Err(InvalidKey { key: key.to_owned(), why: why.to_owned() });
     }
-    match UNSUPPORTED_DEVICE_VALUES.into_iter().find(|(kind, key, value, _)| has("type", kind) && has(key, value)) {
+    match UNSUPPORTED_DEVICE_VALUES
+        .into_iter()
+        .find(|(kind, key, value, _)| has_value("type", kind) && has_value(key, value))
+    {
         Some((_, key, _, why)) => Err(InvalidKey { key: key.to_owned(), why: why.to_owned() }),
         None => Ok(()),
     }

@@ -1,5 +1,6 @@
-//! Keys and devices with which no member could start a virtual machine. They may come from the VM and from its
-//! profiles. Members check the same at the start, for what was stored earlier.
+//! Refuses keys and devices with which no member could start a virtual machine. They may come from the VM and from its
+//! profiles. Each is a `Fault`: the path of the field and the error message. Members repeat the checks when they start
+//! a VM, for configurations that were stored earlier.
 
 use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus, SATA_PORTS, USB_PORTS};
 use basalt_model::instance::{Instance, Kind, Origin, Spec};
@@ -14,49 +15,55 @@ use basalt_types::{Devices, Map};
 use super::saved_memory;
 use crate::error::Error;
 
-/// Checks a VM, except for faults that the `current` one has, too.
+/// Checks a VM, ignoring faults that `current_spec` already has.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    current: Option<&Spec>,
+    current_spec: Option<&Spec>,
 ) -> Result<(), Error> {
-    match current {
-        Some(current) => refuse_new_fault(&faults(state, project, current), faults(state, project, spec)),
+    match current_spec {
+        Some(current_spec) => refuse_new_fault(&faults(state, project, current_spec), faults(state, project, spec)),
         // A backup can be fixed only after it is imported.
         None if spec.origin == Origin::External => Ok(()),
         None => refuse_new_fault(&[], faults(state, project, spec)),
     }?;
-    saved_memory::check(state, project, spec, current)
+    saved_memory::check(state, project, spec, current_spec)
 }
 
-/// Checks the VMs that use the `current` profile, which becomes the `changed` one.
-pub fn check_profile_users(state: &ClusterState, current: &Profile, changed: &Profile) -> Result<(), Error> {
-    let users = state.profile_users(&current.project, &current.name);
+/// Checks the VMs that use `current_profile`, which is about to become `new_profile`.
+pub fn check_profile_users(
+    state: &ClusterState,
+    current_profile: &Profile,
+    new_profile: &Profile,
+) -> Result<(), Error> {
+    let users = state.profile_users(&current_profile.project, &current_profile.name);
     let vms: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
     if vms.is_empty() {
         return Ok(());
     }
-    let mut after = state.clone();
-    after.profiles.insert((current.project.clone(), current.name.clone()), changed.clone());
+    let mut new_state = state.clone();
+    new_state.profiles.insert((current_profile.project.clone(), current_profile.name.clone()), new_profile.clone());
     vms.into_iter().try_for_each(|user| {
         let add_instance_name = |error| match error {
             Error::Invalid { field, why } => Error::invalid(field, format!("{why} (instance {})", user.name)),
             other => other,
         };
-        refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
-            .and_then(|()| saved_memory::check_profile_user(state, &after, user))
-            .and_then(|()| held_device::check_profile_user(state, &after, user).map_err(Error::from))
+        refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&new_state, &user.project, &user.spec))
+            .and_then(|()| saved_memory::check_profile_user(state, &new_state, user))
+            .and_then(|()| held_device::check_profile_user(state, &new_state, user).map_err(Error::from))
             .map_err(add_instance_name)
     })
 }
 
 /// Returns a warning if a VM's root disk would shrink while its member is offline. This is not an error: only the owner
 /// knows whether the disk ever had the larger size, and a mistyped size must be correctable.
-pub(super) fn shrinking_root_warning(state: &ClusterState, spec: &Spec, current: &Instance) -> Option<String> {
-    let size = |spec: &Spec| state.root_disk(&current.project, spec)?.size;
-    let is_unchecked = current.placement.owner().is_some_and(|(owner, _)| !state.is_online(owner));
-    let shrinks = spec.kind == Kind::VirtualMachine && is_unchecked && size(spec)? < size(&current.spec)?;
+pub(super) fn shrinking_root_warning(state: &ClusterState, spec: &Spec, current_instance: &Instance) -> Option<String> {
+    let root_size_of = |spec: &Spec| state.root_disk(&current_instance.project, spec)?.size;
+    let is_owner_offline = current_instance.placement.owner().is_some_and(|(owner, _)| !state.is_online(owner));
+    let shrinks = spec.kind == Kind::VirtualMachine
+        && is_owner_offline
+        && root_size_of(spec)? < root_size_of(&current_instance.spec)?;
     shrinks.then(|| {
         format!(
             "a disk cannot shrink: if the root disk already has the previous {SIZE}, the VM starts only with that \
@@ -66,8 +73,8 @@ pub(super) fn shrinking_root_warning(state: &ClusterState, spec: &Spec, current:
 }
 
 /// Refuses the first fault that is new.
-pub(super) fn refuse_new_fault(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
-    match after.into_iter().find(|fault| !before.contains(fault)) {
+pub(super) fn refuse_new_fault(old_faults: &[Fault], new_faults: Vec<Fault>) -> Result<(), Error> {
+    match new_faults.into_iter().find(|fault| !old_faults.contains(fault)) {
         None => Ok(()),
         Some((field, why)) => Err(Error::invalid(field, why)),
     }
@@ -89,12 +96,13 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     faults
 }
 
-/// Returns the fault of a disk other than the root disk. Its field is below that of the device.
+/// Returns the fault of a disk other than the root disk. The field in the fault is relative to the device, such as
+/// `.source`.
 fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
     let is_readonly_disk = match device::parse(properties).ok()? {
         Device::Drive(drive) => {
-            if let Some(why) = device::non_raw_image_error(drive.source.as_ref()) {
-                return Some((format!(".{SOURCE}"), why));
+            if let Some(format_message) = device::non_raw_image_error(drive.source.as_ref()) {
+                return Some((format!(".{SOURCE}"), format_message));
             }
             let is_cd =
                 drive.is_for_agent() || drive.is_for_cloud_init() || drive.source.to_lowercase().ends_with(".iso");
@@ -117,21 +125,27 @@ fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, propertie
     if name == "root" {
         return Some((String::new(), "only the root disk can have this name".to_owned()));
     }
-    let why = || format!("only CDs on sata can be read-only: choose another {IO_BUS}");
-    (is_readonly_disk && DiskIo::of(properties).bus == DiskBus::Sata).then(|| (format!(".{READONLY}"), why()))
+    let format_message = || format!("only CDs on sata can be read-only: choose another {IO_BUS}");
+    (is_readonly_disk && DiskIo::of(properties).bus == DiskBus::Sata)
+        .then(|| (format!(".{READONLY}"), format_message()))
 }
 
-/// Returns a fault for each device that is one too many on its bus, so that a VM can lose them one by one.
+/// Returns one fault for each device beyond the capacity of its bus, so that removing the surplus devices one at a time
+/// is not refused as a new fault.
 fn bus_faults(devices: &Devices) -> Vec<Fault> {
     // Optional disks are not counted, because their source may be missing.
-    let required = || devices.values().filter(|properties| REQUIRED.of(properties));
-    let sata = required().filter(|device| DiskIo::of(device).bus == DiskBus::Sata).count();
-    let usb = required().filter(|device| DiskIo::of(device).bus == DiskBus::Usb || NicBus::of(device) == NicBus::Usb);
-    let surplus = |(bus, count, max_devices): (&'static str, usize, usize)| {
+    let required_devices = || devices.values().filter(|properties| REQUIRED.of(properties));
+    let sata_count = required_devices().filter(|device| DiskIo::of(device).bus == DiskBus::Sata).count();
+    let usb_devices =
+        required_devices().filter(|device| DiskIo::of(device).bus == DiskBus::Usb || NicBus::of(device) == NicBus::Usb);
+    let surplus_faults = |(bus, count, max_devices): (&'static str, usize, usize)| {
         let why = format!("a VM has at most {max_devices} devices with {IO_BUS}={bus}: choose another bus");
         (max_devices + 1..=count).map(move |number| ("devices".to_owned(), format!("{why} for number {number}")))
     };
-    [("sata", sata, SATA_PORTS), ("usb", usb.count(), USB_PORTS)].into_iter().flat_map(surplus).collect()
+    [("sata", sata_count, SATA_PORTS), ("usb", usb_devices.count(), USB_PORTS)]
+        .into_iter()
+        .flat_map(surplus_faults)
+        .collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::spec;
 /// Keys that only the creation of a file system reads.
 const INITIAL_KEYS: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];
 
-/// Keys about the owners of files, which disks do not have.
+/// Keys about the ownership of files, which do not apply to block volumes.
 const OWNERSHIP_KEYS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
 
 /// Keys that users cannot set: Basalt's own volatile keys, and the ID maps that LXD and Incus store, which clients send
@@ -25,8 +25,13 @@ const IGNORED_KEYS: [&str; 4] = [
 ];
 
 /// Checks the configuration of a new volume, and adds the defaults of its pool.
-pub(crate) fn for_new_volume(state: &ClusterState, pool: &Pool, content: Content, given: Map) -> Result<Map, Error> {
-    let mut config = check_keys(state, given, &Map::new())?;
+pub(crate) fn for_new_volume(
+    state: &ClusterState,
+    pool: &Pool,
+    content: Content,
+    requested_config: Map,
+) -> Result<Map, Error> {
+    let mut config = check_keys(state, requested_config, &Map::new())?;
     for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| default_applies_to(content, key)) {
         config.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }
@@ -44,13 +49,16 @@ fn default_applies_to(content: Content, key: &str) -> bool {
     }
 }
 
-/// Checks the configuration that replaces the `current` one, and removes unset keys.
+/// Checks the configuration that replaces `current_config`, and removes unset keys.
 ///
 /// # Errors
-/// Names every invalid key, or one that cannot be changed any more.
-pub(crate) fn for_update(state: &ClusterState, given: Map, current: &Map) -> Result<Map, Error> {
-    let config = check_keys(state, given, current)?;
-    match INITIAL_KEYS.iter().find(|key| config.get(**key).is_some_and(|value| current.get(**key) != Some(value))) {
+/// A key is invalid, or can only be set on a new volume.
+pub(crate) fn for_update(state: &ClusterState, requested_config: Map, current_config: &Map) -> Result<Map, Error> {
+    let config = check_keys(state, requested_config, current_config)?;
+    match INITIAL_KEYS
+        .iter()
+        .find(|key| config.get(**key).is_some_and(|value| current_config.get(**key) != Some(value)))
+    {
         Some(key) => {
             Err(Error::invalid(format!("config.{key}"), "applies only to new volumes: change the directory itself"))
         }
@@ -58,23 +66,23 @@ pub(crate) fn for_update(state: &ClusterState, given: Map, current: &Map) -> Res
     }
 }
 
-fn check_keys(state: &ClusterState, mut given: Map, current: &Map) -> Result<Map, Error> {
-    given.retain(|key, _| !IGNORED_KEYS.contains(&key.as_str()));
-    spec::check_changed_config(state, volume::TABLE, &given, current)?;
-    given.retain(|_, value| !value.is_empty());
-    Ok(given)
+fn check_keys(state: &ClusterState, mut config: Map, current_config: &Map) -> Result<Map, Error> {
+    config.retain(|key, _| !IGNORED_KEYS.contains(&key.as_str()));
+    spec::check_changed_config(state, volume::TABLE, &config, current_config)?;
+    config.retain(|_, value| !value.is_empty());
+    Ok(config)
 }
 
 /// Returns the configuration of a copy: what the request says, or else that of the source. A copied disk is not smaller
 /// than its source.
-pub(crate) fn for_copy(state: &ClusterState, source: &CustomVolume, given: Map) -> Result<Map, Error> {
-    let given = if given.is_empty() { source.config.clone() } else { given };
-    let mut config = check_keys(state, given, &source.config)?;
+pub(crate) fn for_copy(state: &ClusterState, source: &CustomVolume, requested_config: Map) -> Result<Map, Error> {
+    let requested_config = if requested_config.is_empty() { source.config.clone() } else { requested_config };
+    let mut config = check_keys(state, requested_config, &source.config)?;
     let key = &volume::SIZE;
     match source.content {
         Content::Files => {}
         Content::Block | Content::Iso => {
-            if key.of(&config).zip(source.size()).is_some_and(|(size, needed)| size < needed) {
+            if key.of(&config).zip(source.size()).is_some_and(|(size, source_size)| size < source_size) {
                 return Err(Error::invalid(format!("config.{key}"), "is smaller than the disk being copied"));
             }
             if let Some(size) = key.text(&source.config) {
