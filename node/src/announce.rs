@@ -1,4 +1,5 @@
-//! Announces this host's facts to the cluster, at startup and when they change. Telemetry is not included.
+//! Announces this host's version, hardware and capabilities to the cluster, at startup and when they change.
+//! Measurements such as its load are not included.
 
 pub mod host_warnings;
 mod offer;
@@ -22,7 +23,7 @@ use tokio::sync::watch;
 /// Interval between two checks of the host's capabilities for virtual machines.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Capabilities of this host, known before its addresses are.
+/// The part of this host's announcement that does not depend on its addresses.
 #[derive(Debug, Clone, Default)]
 pub struct HostCapabilities {
     pub host_info: HostInfo,
@@ -50,7 +51,7 @@ impl HostCapabilities {
             memory: self.host_info.memory,
             drivers: self.drivers.clone(),
             storage_drivers: self.storage_drivers.clone(),
-            // Unknown until the switch has been queried.
+            // The OVN chassis name is unknown until Open vSwitch has been queried.
             chassis: None,
             // A cluster at a lower feature level refuses these fields, so `run` adds them later.
             emulates: false,
@@ -60,7 +61,7 @@ impl HostCapabilities {
     }
 
     /// Returns the host's current capabilities for virtual machines; `None` if it cannot run any.
-    fn vm_offer(&self) -> Option<VmCapabilities> {
+    fn vm_capabilities(&self) -> Option<VmCapabilities> {
         self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates_vms))
     }
 
@@ -68,37 +69,39 @@ impl HostCapabilities {
         self.vm_driver.as_ref()?.migratable()?.host_cpu().await
     }
 
-    /// Waits until the host's capabilities differ from `offer`.
-    async fn until_offer_changes(&self, offer: Option<VmCapabilities>) {
-        while self.vm_offer() == offer {
+    /// Waits until the host's capabilities differ from `known_capabilities`.
+    async fn wait_for_vm_capability_change(&self, known_capabilities: Option<VmCapabilities>) {
+        while self.vm_capabilities() == known_capabilities {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Announces changes since this member's last announcement: at startup, when it becomes a chassis, and when its VM
-/// capabilities change. Its addresses stay the same, and so does the chassis while the switch cannot be queried.
+/// Announces changes since this member's last announcement: at startup, when it becomes an OVN chassis, and when its VM
+/// capabilities change. The announced addresses are never changed, and the chassis name is kept while Open vSwitch
+/// cannot be queried.
 pub async fn run(
     cluster: Arc<dyn Cluster>,
-    me: NodeId,
-    abilities: HostCapabilities,
+    local_member: NodeId,
+    capabilities: HostCapabilities,
     mut chassis: watch::Receiver<Option<String>>,
     shutdown: Shutdown,
 ) {
     let mut chassis_may_change = true;
     loop {
         let current_chassis = chassis.borrow_and_update().clone();
-        let offer = abilities.vm_offer();
-        if !announce_changes(&*cluster, me, &abilities, current_chassis, offer, &shutdown).await {
+        let vm_capabilities = capabilities.vm_capabilities();
+        if !announce_changes(&*cluster, local_member, &capabilities, current_chassis, vm_capabilities, &shutdown).await
+        {
             return;
         }
-        if !chassis_may_change && offer.is_none() {
+        if !chassis_may_change && vm_capabilities.is_none() {
             return;
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            changed = chassis.changed(), if chassis_may_change => chassis_may_change = changed.is_ok(),
-            () = abilities.until_offer_changes(offer), if offer.is_some() => {}
+            change_result = chassis.changed(), if chassis_may_change => chassis_may_change = change_result.is_ok(),
+            () = capabilities.wait_for_vm_capability_change(vm_capabilities), if vm_capabilities.is_some() => {}
         }
     }
 }
@@ -106,34 +109,36 @@ pub async fn run(
 /// Announces this member if anything changed. Returns false at shutdown.
 async fn announce_changes(
     cluster: &dyn Cluster,
-    me: NodeId,
-    abilities: &HostCapabilities,
+    local_member: NodeId,
+    capabilities: &HostCapabilities,
     chassis: Option<String>,
-    offer: Option<VmCapabilities>,
+    vm_capabilities: Option<VmCapabilities>,
     shutdown: &Shutdown,
 ) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     let mut view = cluster.view();
     loop {
-        match view.members.get(&me).map(|member| (member.awaited, member.announced.clone())) {
-            // A new joiner is not in its own replica yet: the state is still being replicated.
+        match view.members.get(&local_member).map(|member| (member.awaited, member.announced.clone())) {
+            // A member that has just joined is not in its own copy of the state until replication catches up.
             None => {
                 tokio::select! {
                     () = shutdown.cancelled() => return false,
-                    changed = cluster.changed_since(view.version) => view = changed,
+                    changed_view = cluster.changed_since(view.version) => view = changed_view,
                 }
             }
-            Some((awaited, reported)) => {
-                let mut current =
-                    abilities.announcement(reported.api_address.clone(), reported.cluster_address.clone());
-                current.chassis = chassis.clone().or_else(|| reported.chassis.clone());
-                current.emulates = abilities.emulates_vms;
-                current.offer = offer;
-                current.cpu = abilities.cpu().await;
-                if current == reported && !awaited {
+            Some((is_announcement_awaited, recorded_announcement)) => {
+                let mut announcement = capabilities.announcement(
+                    recorded_announcement.api_address.clone(),
+                    recorded_announcement.cluster_address.clone(),
+                );
+                announcement.chassis = chassis.clone().or_else(|| recorded_announcement.chassis.clone());
+                announcement.emulates = capabilities.emulates_vms;
+                announcement.offer = vm_capabilities;
+                announcement.cpu = capabilities.cpu().await;
+                if announcement == recorded_announcement && !is_announcement_awaited {
                     return true;
                 }
-                let command = MemberCommand::Announce { id: me, announcement: Box::new(current) };
+                let command = MemberCommand::Announce { id: local_member, announcement: Box::new(announcement) };
                 match cluster.propose(Command::Member(command)).await {
                     Ok(_) => return true,
                     Err(error) => {

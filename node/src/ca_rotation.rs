@@ -1,7 +1,8 @@
-//! This member's part in the replacement of the cluster's CA: see [`basalt_model::ca_rotation`].
+//! Carries out this member's steps in a rotation (replacement) of the cluster's CA. [`basalt_model::ca_rotation`]
+//! describes the stages.
 //!
-//! **Invariants.** A stage is on disk and in effect before it is reported. Decisions use the state of the quorum, because
-//! a member that replays the log passes through rotations that ended long ago.
+//! **Invariants.** A stage is on disk and in effect before it is reported. Decisions use a linearizable read, because a
+//! member that replays the log passes through rotations that ended long ago.
 //!
 //! **Failure.** Every step can be repeated, so a restart continues where the member was.
 
@@ -30,14 +31,14 @@ pub(crate) struct Credentials {
 impl Credentials {
     /// Runs until shutdown.
     pub(crate) async fn run(self, shutdown: Shutdown) {
-        let follow = async {
+        let follow_rotations = async {
             loop {
                 let view = self.raft.view();
-                let is_due = |identity: Arc<NodeIdentity>| {
+                let needs_update = |identity: Arc<NodeIdentity>| {
                     view.secrets.rotation.is_some() || identity.ca_certificate != view.secrets.ca_certificate
                 };
                 if view.is_initialised()
-                    && self.raft.identity().is_some_and(is_due)
+                    && self.raft.identity().is_some_and(needs_update)
                     && let Err(error) = self.advance().await
                 {
                     tracing::warn!(error = format!("{error:#}"), "cannot follow the replacement of the CA yet");
@@ -47,7 +48,7 @@ impl Credentials {
                 self.raft.settings_changed_since(view.version).await;
             }
         };
-        shutdown.token().run_until_cancelled(follow).await;
+        shutdown.token().run_until_cancelled(follow_rotations).await;
     }
 
     /// Takes the next step, if the other members are ready for it.
@@ -55,11 +56,14 @@ impl Credentials {
         let view = self.raft.linearizable().await?;
         let mut identity = NodeIdentity::clone(&*self.raft.identity().context("this host is not a member")?);
         let Some(rotation) = &view.secrets.rotation else { return self.abandon(&view, identity).await };
-        let is_held = |progress: &&Progress| {
+        let has_local_certificate = |progress: &&Progress| {
             progress.certificate == identity.certificate
-                || identity.next.as_ref().is_some_and(|next| next.certificate == progress.certificate)
+                || identity
+                    .next
+                    .as_ref()
+                    .is_some_and(|next_credentials| next_credentials.certificate == progress.certificate)
         };
-        let Some(progress) = rotation.members.get(&identity.node_id).filter(is_held) else {
+        let Some(progress) = rotation.members.get(&identity.node_id).filter(has_local_certificate) else {
             return self.prepare(&view, rotation, identity).await;
         };
         if rotation.common_stage(view.members.keys()) != Some(progress.stage) {
@@ -68,9 +72,9 @@ impl Credentials {
         let stage = match progress.stage {
             Stage::Prepared => Stage::Informed,
             Stage::Informed => {
-                if let Some(next) = identity.next.take() {
-                    identity.key = next.key;
-                    identity.certificate = next.certificate;
+                if let Some(next_credentials) = identity.next.take() {
+                    identity.key = next_credentials.key;
+                    identity.certificate = next_credentials.certificate;
                     self.install(&identity).await?;
                 }
                 Stage::Switched
@@ -80,12 +84,14 @@ impl Credentials {
                 self.install(&identity).await?;
                 Stage::Retired
             }
-            // The last member that was behind has been removed. Repeating the report ends the rotation.
+            // The rotation was still waiting for a member that has since been removed. Repeating the report ends the
+            // rotation.
             Stage::Retired => Stage::Retired,
         };
         self.report(&identity, Progress { stage, ..progress.clone() }).await
     }
 
+    /// Creates this member's next key and certificate, trusts both CAs, and reports `Stage::Prepared`.
     async fn prepare(
         &self,
         state: &ClusterState,
@@ -93,16 +99,17 @@ impl Credentials {
         mut identity: NodeIdentity,
     ) -> anyhow::Result<()> {
         let both_authorities = format!("{}{}", state.secrets.ca_certificate, rotation.authority.certificate);
-        let next = match &identity.next {
-            Some(next) if identity.ca_certificate == both_authorities => next.clone(),
+        let next_credentials = match &identity.next {
+            Some(next_credentials) if identity.ca_certificate == both_authorities => next_credentials.clone(),
             Some(_) | None => {
                 let member = state.members.get(&identity.node_id).context("this member was removed")?;
                 pki::make_node_certificate(&rotation.authority, member.id, &member.name)?
             }
         };
-        let fingerprint = pki::fingerprint(&next.certificate)?;
-        let progress = Progress { stage: Stage::Prepared, fingerprint, certificate: next.certificate.clone() };
-        identity.next = Some(next);
+        let fingerprint = pki::fingerprint(&next_credentials.certificate)?;
+        let progress =
+            Progress { stage: Stage::Prepared, fingerprint, certificate: next_credentials.certificate.clone() };
+        identity.next = Some(next_credentials);
         identity.ca_certificate = both_authorities;
         self.install(&identity).await?;
         self.report(&identity, progress).await
@@ -117,8 +124,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Stores the identity, and uses it for all new connections. Returns once no handshake presents the previous one, so
-    /// that the others can drop its CA.
+    /// Stores the identity, and uses it for all new connections. Returns once no TLS handshake presents the previous
+    /// identity, so that other members can stop trusting its CA.
     async fn install(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
         let server = tls::server_config(identity)?;
         let client = tls::client_config(identity)?;

@@ -5,13 +5,13 @@ use basalt_service::event::{EventHub, LifecycleEvent};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Runs as long as the agent exists.
-pub async fn publish(mut ends: Receiver<GuestExit>, events: EventHub) {
+/// Publishes an event for each guest exit that the agent reports. Returns when the agent is dropped.
+pub async fn publish(mut exits: Receiver<GuestExit>, events: EventHub) {
     loop {
-        match ends.recv().await {
-            Ok(end) => events.publish_lifecycle(lifecycle_event(end)),
-            Err(RecvError::Lagged(missed)) => {
-                tracing::warn!(missed, "too many guests have ended at once to report each")
+        match exits.recv().await {
+            Ok(exit) => events.publish_lifecycle(lifecycle_event(exit)),
+            Err(RecvError::Lagged(missed_count)) => {
+                tracing::warn!(missed = missed_count, "too many guests have ended at once to report each")
             }
             Err(RecvError::Closed) => return,
         }

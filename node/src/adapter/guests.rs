@@ -17,6 +17,7 @@ use basalt_step::user_error::{configured_paths, redact, redact_for_response};
 pub struct NodeGuests {
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
+    /// Lets a request wait while a migration has paused its guest.
     pub paused: Arc<PauseLocks>,
 }
 
@@ -28,8 +29,8 @@ impl NodeGuests {
     }
 
     fn access(&self, id: InstanceId) -> Result<&dyn GuestAccess, PortError> {
-        let access = self.driver(id)?.and_then(|driver| driver.access());
-        access.ok_or_else(|| PortError::Invalid("this kind of instance does not support exec or consoles".into()))
+        let guest_access = self.driver(id)?.and_then(|driver| driver.access());
+        guest_access.ok_or_else(|| PortError::Invalid("this kind of instance does not support exec or consoles".into()))
     }
 
     fn screens(&self, id: InstanceId) -> Result<&dyn GuestScreen, PortError> {
@@ -57,8 +58,8 @@ pub(super) fn to_port_error(error: Error) -> PortError {
 }
 
 /// Explains a missing log: a member deletes the log when the instance leaves.
-fn log_error(why: Error) -> PortError {
-    match why {
+fn log_error(error: Error) -> PortError {
+    match error {
         Error::NotFound { .. } => PortError::Invalid(
             "There is no log: the instance has not run on its current member. `basalt info` and `basalt warning \
              list --all` show why it failed earlier"
@@ -86,24 +87,24 @@ impl GuestProcess for Process {
     }
 }
 
-type OpenedProcess = (GuestIo, Box<dyn GuestProcess>);
+type ProcessWithIo = (GuestIo, Box<dyn GuestProcess>);
 
-fn wrap_process((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> OpenedProcess {
+fn wrap_process((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> ProcessWithIo {
     (io, Box::new(Process(process)))
 }
 
 #[async_trait]
 impl Guests for NodeGuests {
-    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<OpenedProcess, PortError> {
-        let access = self.access(id)?;
+    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<ProcessWithIo, PortError> {
+        let guest_access = self.access(id)?;
         self.paused
-            .retry_after_pause(id, || access.exec(id, request.clone()))
+            .retry_after_pause(id, || guest_access.exec(id, request.clone()))
             .await
             .map(wrap_process)
             .map_err(to_port_error)
     }
 
-    async fn console(&self, id: InstanceId) -> Result<OpenedProcess, PortError> {
+    async fn console(&self, id: InstanceId) -> Result<ProcessWithIo, PortError> {
         self.access(id)?.console(id).await.map(wrap_process).map_err(to_port_error)
     }
 
@@ -118,8 +119,9 @@ impl Guests for NodeGuests {
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
         let log = self.access(id)?.engine_log(id).await.map_err(log_error)?;
         let view = self.cluster.view();
-        let own = view.instances.get(&id).map(|instance| configured_paths(&view, instance)).unwrap_or_default();
-        Ok(redact(&String::from_utf8_lossy(&log), &own).into_bytes())
+        let instance_paths =
+            view.instances.get(&id).map(|instance| configured_paths(&view, instance)).unwrap_or_default();
+        Ok(redact(&String::from_utf8_lossy(&log), &instance_paths).into_bytes())
     }
 
     async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, PortError> {

@@ -1,4 +1,4 @@
-//! Image files of this member.
+//! Gives the API access to the image files of this member: uploads, downloads and images made from instances.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub struct NodeImages {
 
 struct Upload {
     import: Import,
-    in_rootfs: bool,
+    has_begun_rootfs: bool,
     image_cache: Arc<ImageCache>,
     cluster: Arc<dyn Cluster>,
 }
@@ -31,7 +31,7 @@ struct Upload {
 #[async_trait]
 impl ImageUpload for Upload {
     async fn write_metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
-        if self.in_rootfs {
+        if self.has_begun_rootfs {
             Err(PortError::Invalid("the metadata part must come before the rootfs part".into()))
         } else {
             self.import.write(&bytes).await.map_err(from_storage_error)
@@ -39,9 +39,9 @@ impl ImageUpload for Upload {
     }
 
     async fn write_rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
-        if !self.in_rootfs {
+        if !self.has_begun_rootfs {
             self.import.start_rootfs().await.map_err(from_storage_error)?;
-            self.in_rootfs = true;
+            self.has_begun_rootfs = true;
         }
         self.import.write(&bytes).await.map_err(from_storage_error)
     }
@@ -69,11 +69,11 @@ impl Images for NodeImages {
         let import = self.image_cache.store.begin_import().await.map_err(from_storage_error)?;
         let image_cache = Arc::clone(&self.image_cache);
         let cluster = Arc::clone(&self.cluster);
-        Ok(Box::new(Upload { import, in_rootfs: false, image_cache, cluster }))
+        Ok(Box::new(Upload { import, has_begun_rootfs: false, image_cache, cluster }))
     }
 
     async fn fetch_and_protect(&self, image: &Image) -> Result<(), PortError> {
-        // Protect the image before looking for its files: a sweep may be under way.
+        // Protect the image before looking for its files: the removal of unused images may be running.
         self.image_cache.protect(image.fingerprint.clone(), &self.cluster.view());
         let files = self.files(image).await;
         files.map(drop).inspect_err(|_| self.image_cache.release(&image.fingerprint))
@@ -85,8 +85,8 @@ impl Images for NodeImages {
 
     async fn files(&self, image: &Image) -> Result<ImageFiles, PortError> {
         let view = self.cluster.view();
-        let me = self.cluster.raft_status().me;
-        let files = self.image_cache.ensure_files(me, image, |node| view.is_online(node)).await;
+        let local_member = self.cluster.raft_status().me;
+        let files = self.image_cache.ensure_files(local_member, image, |node| view.is_online(node)).await;
         let files = files.map_err(|why| PortError::Unavailable(why.to_string()))?;
         Ok(ImageFiles { metadata: files.metadata, rootfs: files.rootfs })
     }

@@ -1,4 +1,4 @@
-//! Joining and leaving a cluster.
+//! Creates a cluster with this node, joins an existing cluster, and removes members.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,10 +29,11 @@ pub struct NodeMembership {
     pub abilities: HostCapabilities,
     pub facts: HostFacts,
     pub identity_dir: PathBuf,
-    /// Where this node listens for clients, and for other members.
+    /// Where this node listens for clients.
     pub listen: SocketAddr,
+    /// Where this node listens for other members.
     pub cluster_listen: SocketAddr,
-    /// Allows only one attempt at a time.
+    /// Allows only one attempt to bootstrap or join at a time.
     pub attempt_lock: tokio::sync::Mutex<()>,
     /// Receives each new identity of this node.
     pub identity_sender: tokio::sync::watch::Sender<Option<Arc<NodeIdentity>>>,
@@ -44,14 +45,17 @@ fn internal_error(error: impl std::error::Error + 'static) -> PortError {
 
 /// Splits `host:port` or `[v6]:port`; the port defaults to 8443.
 fn split_address(address: &str) -> Result<(String, u16), PortError> {
-    let bad = || PortError::Invalid(format!("server_address: {address:?} is not an address such as 10.0.0.1:8443"));
+    let invalid_address =
+        || PortError::Invalid(format!("server_address: {address:?} is not an address such as 10.0.0.1:8443"));
     let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().map_err(|_| bad())?),
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
+            (host, port.parse().map_err(|_| invalid_address())?)
+        }
         Some(_) | None => (address, 8443),
     };
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let unspecified = bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    if bare.is_empty() || unspecified {
+    let unbracketed_host = host.trim_start_matches('[').trim_end_matches(']');
+    let is_unspecified = unbracketed_host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    if unbracketed_host.is_empty() || is_unspecified {
         Err(PortError::Invalid(format!(
             "server_address: {address:?} is not reachable by other members: specify one of this host's addresses"
         )))
@@ -70,25 +74,26 @@ impl NodeMembership {
 
     /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
     async fn wait_for_leader(&self) -> Result<StateView, PortError> {
-        let me = self.raft.raft_status().me;
-        let wait_for_leader = async {
+        let local_member = self.raft.raft_status().me;
+        let membership_replicated = async {
             let mut view = self.raft.view();
-            while !view.members.contains_key(&me) {
+            while !view.members.contains_key(&local_member) {
                 view = self.raft.changed_since(view.version).await;
             }
             view
         };
-        tokio::time::timeout(Duration::from_secs(60), wait_for_leader).await.map_err(|_| {
+        tokio::time::timeout(Duration::from_secs(60), membership_replicated).await.map_err(|_| {
             PortError::Unavailable("admitted, but the leader has not reached this node yet: check its address".into())
         })
     }
 
-    /// Handles a repeated join request, in case this node was killed during the first one: it may already be a member.
+    /// Handles a repeated join request. This node may have been killed during the first request, after it became a
+    /// member.
     async fn check_repeated_join(&self, ticket: &JoinTicket) -> Result<(), PortError> {
         let view = self.wait_for_leader().await?;
-        let served = pki::fingerprint(&view.secrets.api_certificate).map_err(internal_error)?;
+        let cluster_fingerprint = pki::fingerprint(&view.secrets.api_certificate).map_err(internal_error)?;
         let name = view.members.get(&self.raft.raft_status().me).map(|member| member.name.clone());
-        if served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
+        if cluster_fingerprint == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
             Ok(())
         } else {
             Err(PortError::Conflict("this node is already part of a cluster".into()))
@@ -106,9 +111,9 @@ impl NodeMembership {
 #[async_trait]
 impl Membership for NodeMembership {
     async fn bootstrap(&self, settings: Bootstrap) -> Result<(), PortError> {
-        let _one = self.attempt_lock.lock().await;
+        let _attempt_guard = self.attempt_lock.lock().await;
         self.check_standalone()?;
-        let announced = self.announcement(&settings.api_address)?;
+        let announcement = self.announcement(&settings.api_address)?;
         let cluster_id = uuid::Uuid::new_v4();
         let (host, _) = split_address(&settings.api_address)?;
         let names = [settings.name.to_string(), host.trim_start_matches('[').trim_end_matches(']').to_owned()];
@@ -124,13 +129,13 @@ impl Membership for NodeMembership {
             ca_certificate: secrets.ca_certificate.clone(),
             next: None,
         };
-        let at = self.clock.now();
+        let now = self.clock.now();
         let member = Member {
             id,
             name: settings.name,
             certificate: pki::fingerprint(&certificate).map_err(internal_error)?,
             certificate_pem: certificate,
-            joined_at: at,
+            joined_at: now,
             redeemed: None,
             awaited: false,
             duty: Duty::Active,
@@ -142,24 +147,24 @@ impl Membership for NodeMembership {
             groups: Default::default(),
             roles: Default::default(),
             config: Default::default(),
-            announced,
+            announced: announcement,
         };
-        let init = Init { cluster_id, secrets, member, at };
+        let init = Init { cluster_id, secrets, member, at: now };
         self.raft.bootstrap(init, identity).await.map_err(internal_error)?;
         self.identity_sender.send_replace(self.raft.identity());
         Ok(())
     }
 
     async fn join(&self, ticket: JoinTicket, settings: Bootstrap) -> Result<(), PortError> {
-        let _one = self.attempt_lock.lock().await;
+        let _attempt_guard = self.attempt_lock.lock().await;
         if self.raft.identity().is_some() {
             return self.check_repeated_join(&ticket).await;
         }
         if settings.name != ticket.name {
             return Err(PortError::Invalid(format!("server_name: the token was made for {}", ticket.name)));
         }
-        let announced = self.announcement(&settings.api_address)?;
-        let identity = join::request_admission(&self.identity_dir, &ticket, settings.name, announced).await?;
+        let announcement = self.announcement(&settings.api_address)?;
+        let identity = join::request_admission(&self.identity_dir, &ticket, settings.name, announcement).await?;
         self.raft.start_member(identity).await.map_err(internal_error)?;
         join::remove_attempt(&self.identity_dir);
         self.identity_sender.send_replace(self.raft.identity());
@@ -167,7 +172,7 @@ impl Membership for NodeMembership {
     }
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
-        // Its health in the state is up to `cluster.offline_threshold` old, so the member itself is asked.
+        // The member's recorded health can be `cluster.offline_threshold` old, so probe the member itself.
         if force && (node == self.raft.raft_status().me || cluster_port_answers(node, &self.peers).await) {
             return Err(PortError::Conflict(
                 "the member still answers, and force would forget its instances and volumes while they run: evacuate it \

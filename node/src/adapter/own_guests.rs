@@ -1,6 +1,6 @@
-//! The state as the API shows it. A member without a quorum cannot report that its guests have exited, were stopped
-//! with the lease, or were lost in a reboot. It then inspects the guests itself, and corrects their last reports in its
-//! view.
+//! Corrects the guest states that the API shows on a member without a quorum. Such a member cannot report that its
+//! guests have exited, were killed at the end of its lease, or were lost in a reboot. It therefore inspects the guests
+//! itself, and overrides their last reports in its local view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,11 +38,12 @@ impl CorrectedCluster {
 
     /// Keeps the corrections current until shutdown. The agent cannot do this: it does not start without a quorum.
     pub async fn watch(self: Arc<Self>, drivers: Drivers, leases: Arc<Leases>, shutdown: Shutdown) {
-        let watching = async {
+        let watch_loop = async {
             let mut was_isolated = false;
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                // The lease also ends for a member that hears the leader, but is not heard.
+                // The lease also ends for a member that receives the leader's messages, but whose own messages do not
+                // arrive.
                 let is_isolated = self.cluster.raft_status().stale || !leases.is_held();
                 // Require two consecutive checks, so that a brief election causes no corrections.
                 let corrections =
@@ -51,7 +52,7 @@ impl CorrectedCluster {
                 was_isolated = is_isolated;
             }
         };
-        shutdown.token().run_until_cancelled(watching).await;
+        shutdown.token().run_until_cancelled(watch_loop).await;
     }
 
     async fn inspect(&self, drivers: &Drivers) -> BTreeMap<InstanceId, Correction> {

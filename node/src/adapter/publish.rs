@@ -25,9 +25,9 @@ impl NodeImages {
         report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageFacts, PortError> {
         let instance = self.instance(&request)?;
-        let running = || PortError::Conflict("Cannot export a running instance as an image".into());
+        let running_error = || PortError::Conflict("Cannot export a running instance as an image".into());
         if request.snapshot.is_none() && !is_stopped(&instance) {
-            return Err(running());
+            return Err(running_error());
         }
         let pool = self.cluster.view().root_pool(&instance.project, &instance.spec);
         let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
@@ -35,12 +35,12 @@ impl NodeImages {
         let point = request.snapshot.map_or(Point::Now, Point::Snapshot);
         let tree = store.snapshots.view(instance.id.into(), point).await.map_err(from_storage_error)?;
         let info = self.pack(tree, &instance, &request, report_progress).await?;
-        // Every user request changes `run`, so even a short run is noticed.
+        // Every user request to start or stop changes `instance.run`, so even a short run is noticed.
         if request.snapshot.is_none() && self.instance(&request)?.run != instance.run {
             self.discard(&info.fingerprint).await?;
-            return Err(running());
+            return Err(running_error());
         }
-        // Files of a snapshot that is deleted during the read look as if they had never existed.
+        // If the snapshot was deleted during the read, files are missing from the image without any error.
         if let Some(snapshot) = request.snapshot
             && !store.snapshots.list(instance.id.into()).await.map_err(from_storage_error)?.contains(&snapshot)
         {
@@ -66,11 +66,11 @@ impl NodeImages {
             compression: request.compression,
         };
         let progress = Progress::new();
-        let mut packed = Box::pin(self.image_cache.store.publish(self.pools.runner(), tree, publication, &progress));
+        let mut packing = Box::pin(self.image_cache.store.publish(self.pools.runner(), tree, publication, &progress));
         loop {
-            // `packed` is polled again after each report, so packing continues where it was.
+            // `packing` is polled again after each report, so it continues where it was.
             tokio::select! {
-                done = &mut packed => return done.map_err(from_storage_error),
+                result = &mut packing => return result.map_err(from_storage_error),
                 () = tokio::time::sleep(PROGRESS_INTERVAL) => report_progress(progress.done_and_total().0),
             }
         }

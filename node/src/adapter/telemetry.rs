@@ -1,4 +1,4 @@
-//! Measurements of running guests and of hosts, from memory.
+//! Implements the `Telemetry` port: the latest measurements of running guests and of hosts, which are kept in memory.
 
 mod host;
 
@@ -48,9 +48,9 @@ pub struct NodeTelemetry {
 #[async_trait]
 impl Telemetry for NodeTelemetry {
     async fn live_states(&self) -> BTreeMap<InstanceId, LiveState> {
-        let mut all = self.peer_live_states.all().await;
-        all.extend(self.local_live_states());
-        all
+        let mut live_states = self.peer_live_states.all().await;
+        live_states.extend(self.local_live_states());
+        live_states
     }
 
     fn local_live_states(&self) -> BTreeMap<InstanceId, LiveState> {
@@ -70,15 +70,15 @@ impl Telemetry for NodeTelemetry {
     }
 
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
-        // The timer has not measured a new pool yet.
-        let mut all = self.agent.get().map(|agent| agent.pool_space()).unwrap_or_default();
-        all.extend(self.space.free_and_total());
-        all
+        // Start with the agent's figures, because the periodic measurement may not include a new pool yet.
+        let mut space_by_pool = self.agent.get().map(|agent| agent.pool_space()).unwrap_or_default();
+        space_by_pool.extend(self.space.free_and_total());
+        space_by_pool
     }
 
     fn pool_device_numbers(&self) -> BTreeMap<String, u64> {
-        let open = self.standbys.pools.ready_pools().into_iter();
-        open.filter_map(|(name, store)| Some((name.to_string(), store.volumes.device()?))).collect()
+        let ready_pools = self.standbys.pools.ready_pools().into_iter();
+        ready_pools.filter_map(|(name, store)| Some((name.to_string(), store.volumes.device()?))).collect()
     }
 
     fn load(&self, node: NodeId) -> Option<Load> {
@@ -96,18 +96,18 @@ impl Telemetry for NodeTelemetry {
     async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError> {
         // A member without an agent yet checks the dnsmasq configuration when it applies it.
         let Some(agent) = self.agent.get() else { return Ok(()) };
-        let rejection = agent.check_dnsmasq(network).await;
-        rejection.map_err(PortError::Internal)?.map_or(Ok(()), |why| Err(PortError::Invalid(why)))
+        let check_result = agent.check_dnsmasq(network).await;
+        check_result.map_err(PortError::Internal)?.map_or(Ok(()), |why| Err(PortError::Invalid(why)))
     }
 
-    async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError> {
+    async fn acl_log(&self, acl_number: u32) -> Result<Vec<LogEntry>, PortError> {
         let file = self.ovn_log.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let failed = |error| PortError::Internal(format!("read {}: {error}", file.display()));
-            acl_log::read(&file, list).map_err(failed)
+        let read_task = tokio::task::spawn_blocking(move || {
+            let read_error = |error| PortError::Internal(format!("read {}: {error}", file.display()));
+            acl_log::read(&file, acl_number).map_err(read_error)
         });
-        let packets = read.await.map_err(|e| PortError::Internal(e.to_string()))??;
-        let entry = |packet: acl_log::Packet| LogEntry {
+        let packets = read_task.await.map_err(|e| PortError::Internal(e.to_string()))??;
+        let to_log_entry = |packet: acl_log::Packet| LogEntry {
             time: packet.time,
             proto: packet.protocol,
             src: packet.source,
@@ -118,30 +118,30 @@ impl Telemetry for NodeTelemetry {
             icmp_code: packet.icmp_code,
             action: packet.verdict,
         };
-        Ok(packets.into_iter().map(entry).collect())
+        Ok(packets.into_iter().map(to_log_entry).collect())
     }
 
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
-        let applied = &self.networks.applied_versions;
+        let applied_versions = &self.networks.applied_versions;
         match part {
             HostPart::Networks => {
-                let errors = applied.wait_for_networks(version).await.into_iter();
+                let errors = applied_versions.wait_for_networks(version).await.into_iter();
                 if let Some(agent) = self.agent.get() {
                     agent.check_applies_network_changes().await.map_err(PortError::Unavailable)?;
                 }
                 Ok(errors.map(|(network, why)| (NetworkKey::in_default(network), why)).collect())
             }
             HostPart::Tunnels => {
-                applied.wait_for_tunnels(version).await;
+                applied_versions.wait_for_tunnels(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Zones => {
-                applied.wait_for_zones(version).await;
+                applied_versions.wait_for_zones(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Guests => {
-                let starting = || PortError::Unavailable("it is still starting".into());
-                self.agent.get().ok_or_else(starting)?.wait_for_guest_updates(version).await;
+                let still_starting_error = || PortError::Unavailable("it is still starting".into());
+                self.agent.get().ok_or_else(still_starting_error)?.wait_for_guest_updates(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Northbound => {
@@ -156,11 +156,11 @@ impl Telemetry for NodeTelemetry {
 impl TrafficSums for NodeTelemetry {
     async fn sums(&self) -> (u32, Traffic) {
         let month = clock::month(clock::now());
-        let own = match self.agent.get() {
+        let local_traffic = match self.agent.get() {
             Some(agent) => agent.traffic_in_month(month).await,
             None => Traffic::new(),
         };
-        (month, self.traffic.total(month, own).await)
+        (month, self.traffic.total(month, local_traffic).await)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Space of this member's storage volumes, and uploads that become volumes.
+//! Implements the `Volumes` port: the space that this member's storage volumes use, uploads that become volumes, and
+//! changes to pools.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::peer::estimates::Estimates;
 
-/// Access to volumes, through the pools; new ones are made by the agent.
+/// Accesses volumes through the pools. New volumes are handed to the agent, which creates them.
 #[derive(Debug)]
 pub struct NodeVolumes {
     pub cluster: Arc<dyn Cluster>,
@@ -47,8 +48,8 @@ impl Volumes for NodeVolumes {
             Some(Attached::Directory(_)) => None,
             Some(Attached::Device { size, .. }) => Some(size),
         };
-        let used = store.volumes.usage(id).await.map_err(from_storage_error)?;
-        Ok(Some(VolumeUsage { used, size }))
+        let used_bytes = store.volumes.usage(id).await.map_err(from_storage_error)?;
+        Ok(Some(VolumeUsage { used: used_bytes, size }))
     }
 
     async fn bytes_to_move(&self, id: VolumeId, member: NodeId, pool: &PoolName) -> Option<u64> {
@@ -69,14 +70,15 @@ impl Volumes for NodeVolumes {
     }
 
     fn can_limit_files(&self, pool: &PoolName) -> bool {
-        // While the pool is not open, this is unknown, and no warning is needed.
+        // The answer is unknown while the pool is not open. Return true then, so that the user gets no warning.
         self.store(pool).ok().is_none_or(|store| store.volumes.can_limit_files())
     }
 
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError> {
         let store = self.store(&volume.pool)?;
-        let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
-        let BuildStart::New(mut build) = store.streams.build(&to, None).await.map_err(from_storage_error)? else {
+        let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
+        let BuildStart::New(mut build) = store.streams.build(&new_volume, None).await.map_err(from_storage_error)?
+        else {
             return Err(PortError::Conflict("the storage volume exists already".into()));
         };
         let Attached::Device { disk, .. } = build.begin_state(false, None).await.map_err(from_storage_error)? else {
@@ -86,8 +88,8 @@ impl Volumes for NodeVolumes {
         let file = File::options().write(true).open(disk).await.map_err(|error| write_error(&pool, &error))?;
         let incoming_volume =
             UploadedVolume { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
-        let meter = store.volumes.directory_on_state_disk().map(ReserveMeter::new);
-        Ok(Box::new(Upload { pool, file, meter, length: 0, incoming_volume }))
+        let reserve_meter = store.volumes.directory_on_state_disk().map(ReserveMeter::new);
+        Ok(Box::new(Upload { pool, file, meter: reserve_meter, length: 0, incoming_volume }))
     }
 
     async fn unpacked_images(&self, pool: &PoolName) -> Vec<Fingerprint> {
@@ -126,7 +128,9 @@ fn write_error(pool: &PoolName, error: &io::Error) -> PortError {
 struct Upload {
     pool: PoolName,
     file: File,
+    /// Protects the reserve of the state directory's disk, if the pool is on that disk.
     meter: Option<ReserveMeter>,
+    /// Bytes written so far.
     length: u64,
     incoming_volume: UploadedVolume,
 }
@@ -150,7 +154,7 @@ impl VolumeUpload for Upload {
     }
 }
 
-/// An uploaded volume whose build only needs to be finished.
+/// A volume whose data is fully uploaded. The agent only has to finish its `Build`.
 #[derive(Debug)]
 struct UploadedVolume {
     id: VolumeId,

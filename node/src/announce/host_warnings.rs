@@ -22,7 +22,7 @@ use super::soft_limits;
 const PERIOD: Duration = Duration::from_secs(2);
 /// Minimum interval between two scans of the host's firewall rules, which other programs can change at any time.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(30);
-/// Scans may take at most a hundredth of the time, but run at least every `MAX_SCAN_INTERVAL`.
+/// The interval between scans is this multiple of a scan's duration, up to `MAX_SCAN_INTERVAL`.
 const SCAN_INTERVAL_FACTOR: u32 = 100;
 const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -32,16 +32,17 @@ type BlockedNetworks = BTreeMap<NetworkName, String>;
 /// Results of the latest scans of the firewall rules.
 #[derive(Debug, Default)]
 struct FirewallScans {
-    last: Option<BlockedNetworks>,
+    last_blocked: Option<BlockedNetworks>,
     /// Networks that the last two scans both found blocked: a firewall may drop everything while it loads its rules.
     /// `None` until there have been two scans.
-    confirmed: Option<BlockedNetworks>,
+    confirmed_blocked: Option<BlockedNetworks>,
 }
 
 impl FirewallScans {
-    fn add(&mut self, found: BlockedNetworks) {
-        if let Some(last) = self.last.replace(found.clone()) {
-            self.confirmed = Some(found.into_iter().filter(|(network, _)| last.contains_key(network)).collect());
+    fn add(&mut self, blocked_networks: BlockedNetworks) {
+        if let Some(previous_scan) = self.last_blocked.replace(blocked_networks.clone()) {
+            self.confirmed_blocked =
+                Some(blocked_networks.into_iter().filter(|(network, _)| previous_scan.contains_key(network)).collect());
         }
     }
 }
@@ -50,6 +51,7 @@ impl FirewallScans {
 #[derive(Debug)]
 pub struct HostWarnings {
     pub cluster: Arc<dyn Cluster>,
+    /// This member.
     pub me: NodeId,
     /// What the host cannot do, each with the remedy.
     pub missing_facilities: Vec<String>,
@@ -69,16 +71,18 @@ impl HostWarnings {
     /// Runs until shutdown.
     pub async fn run(self, shutdown: Shutdown) {
         let mut scans = FirewallScans::default();
-        let mut next_scan = Instant::now();
+        let mut next_scan_at = Instant::now();
         loop {
             let now = Instant::now();
-            if now >= next_scan {
-                if let Some(found) = self.networks.find_blocked_networks().await {
-                    scans.add(found.into_iter().map(|(network, blockage)| (network, blockage.text)).collect());
+            if now >= next_scan_at {
+                if let Some(blocked_networks) = self.networks.find_blocked_networks().await {
+                    scans.add(
+                        blocked_networks.into_iter().map(|(network, blockage)| (network, blockage.text)).collect(),
+                    );
                 }
-                next_scan = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
+                next_scan_at = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
             }
-            self.update_warnings(scans.confirmed.as_ref()).await;
+            self.update_warnings(scans.confirmed_blocked.as_ref()).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(PERIOD) => {}
@@ -86,18 +90,18 @@ impl HostWarnings {
         }
     }
 
-    /// Updates the recorded warnings. Those about blocked networks stay while `blocked` is unknown, and so do those
-    /// about pools that have not been checked.
-    async fn update_warnings(&self, blocked: Option<&BlockedNetworks>) {
+    /// Updates the recorded warnings. Warnings about blocked networks stay unchanged while `blocked_networks` is
+    /// `None`, and so do warnings about pools that have not been checked.
+    async fn update_warnings(&self, blocked_networks: Option<&BlockedNetworks>) {
         let view = self.cluster.view();
         if !view.members.contains_key(&self.me) {
             return;
         }
         let pools = self.pools.borrow().clone();
-        let unchecked_pools = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(entity_of);
+        let unchecked_pools = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(pool_entity);
         let unchecked_pools: BTreeSet<String> = unchecked_pools.collect();
         let is_checked = |cause: &Cause| match cause.kind {
-            Kind::NetworkFailure => blocked.is_some(),
+            Kind::NetworkFailure => blocked_networks.is_some(),
             Kind::PoolDegraded | Kind::PoolFilling | Kind::UnknownVolumes => !unchecked_pools.contains(&cause.entity),
             Kind::StandbyCopy => self.late_copies.borrow().is_some(),
             Kind::HostLacks => true,
@@ -120,10 +124,11 @@ impl HostWarnings {
             | Kind::IncompleteCopy
             | Kind::TrafficLimit => false,
         };
-        let is_own = |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.me) && is_checked(cause);
-        let causes = self.causes(&view, blocked, &pools);
-        let fresh = || WarningId(uuid::Uuid::new_v4());
-        for command in warning::update_commands(&view, &causes, is_own, self.clock.now(), fresh) {
+        let is_managed_cause =
+            |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.me) && is_checked(cause);
+        let problems = self.causes(&view, blocked_networks, &pools);
+        let new_warning_id = || WarningId(uuid::Uuid::new_v4());
+        for command in warning::update_commands(&view, &problems, is_managed_cause, self.clock.now(), new_warning_id) {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
                 break;
@@ -134,69 +139,80 @@ impl HostWarnings {
     fn causes(
         &self,
         view: &StateView,
-        blocked: Option<&BlockedNetworks>,
+        blocked_networks: Option<&BlockedNetworks>,
         pools: &BTreeMap<PoolName, Health>,
     ) -> BTreeMap<Cause, String> {
-        let cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
+        let make_cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
         let mut causes = BTreeMap::new();
-        let member = view.members.get(&self.me).map(|member| format!("/1.0/cluster/members/{}", member.name));
+        let member_entity =
+            view.members.get(&self.me).map(|member_entity| format!("/1.0/cluster/members/{}", member_entity.name));
         if !self.missing_facilities.is_empty()
-            && let Some(entity) = member.clone()
+            && let Some(entity) = member_entity.clone()
         {
-            causes.insert(cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
+            causes.insert(make_cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
         }
         if self.discards_soft_limits {
             for instance in view.assigned_to(self.me) {
                 let Some(why) = soft_limits::warning(view, instance) else { continue };
-                let shortfall = cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
-                causes.insert(Cause { project: Some(instance.project.clone()), ..shortfall }, why);
+                let cause_of_limit = make_cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
+                causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_limit }, why);
             }
         }
-        let network = |(name, why): (&NetworkName, &String)| {
-            (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
+        let network_warning = |(name, why): (&NetworkName, &String)| {
+            (make_cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
         };
-        causes.extend(blocked.into_iter().flatten().map(network));
-        if let Some((entity, why)) = member.zip(self.switch_error.borrow().clone()) {
-            causes.insert(cause(Kind::NetworkFailure, entity), why);
+        causes.extend(blocked_networks.into_iter().flatten().map(network_warning));
+        if let Some((entity, why)) = member_entity.zip(self.switch_error.borrow().clone()) {
+            causes.insert(make_cause(Kind::NetworkFailure, entity), why);
         }
         for (name, health) in pools {
             let Some(pool) = view.pools.get(name) else { continue };
             let warnings = pool_warnings(health, grow::cli_command(view, pool, self.me)).into_iter();
-            causes.extend(warnings.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
+            causes.extend(warnings.filter_map(|(kind, why)| Some((make_cause(kind, pool_entity(name)), why?))));
         }
         for (id, why) in self.late_copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };
-            let late = cause(Kind::StandbyCopy, format!("/1.0/instances/{}", instance.name));
-            causes.insert(Cause { project: Some(instance.project.clone()), ..late }, why.clone());
+            let cause_of_copy = make_cause(Kind::StandbyCopy, format!("/1.0/instances/{}", instance.name));
+            causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_copy }, why.clone());
         }
         causes
     }
 }
 
-fn entity_of(pool: &PoolName) -> String {
+fn pool_entity(pool: &PoolName) -> String {
     format!("/1.0/storage-pools/{pool}")
 }
 
-/// Returns the warning messages for a pool, by kind. `grow` is the command that enlarges the pool, if there is one.
-fn pool_warnings(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
-    let filling = health.space_warning.clone().map(|why| match grow {
+/// Returns the warning messages for a pool, by kind. `grow_command` is the CLI command that enlarges the pool, if there
+/// is one.
+fn pool_warnings(health: &Health, grow_command: Option<String>) -> [(Kind, Option<String>); 3] {
+    let space_message = health.space_warning.clone().map(|why| match grow_command {
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
     // Do not suggest enlarging a pool file that its disk cannot hold.
-    let filling = if health.is_overcommitted {
+    let space_message = if health.is_overcommitted {
         let why = "The files of the pools can grow by more than the disk of the state directory can spare: free some space on \
                    that disk or enlarge it, or move to a pool on another disk";
-        Some(health.space_warning.as_ref().map_or_else(|| why.to_owned(), |filling| format!("{filling}. {why}")))
+        Some(
+            health
+                .space_warning
+                .as_ref()
+                .map_or_else(|| why.to_owned(), |space_message| format!("{space_message}. {why}")),
+        )
     } else {
-        filling
+        space_message
     };
-    let unknown = match health.unknown_volumes {
+    let unknown_volumes_message = match health.unknown_volumes {
         0 => None,
         1 => Some("The cluster does not know a volume in it: see `basalt recover`".to_owned()),
         count => Some(format!("The cluster does not know {count} volumes in it: see `basalt recover`")),
     };
-    [(Kind::PoolDegraded, health.fault.clone()), (Kind::PoolFilling, filling), (Kind::UnknownVolumes, unknown)]
+    [
+        (Kind::PoolDegraded, health.fault.clone()),
+        (Kind::PoolFilling, space_message),
+        (Kind::UnknownVolumes, unknown_volumes_message),
+    ]
 }
 
 #[cfg(test)]
@@ -313,10 +329,10 @@ mod tests {
         };
         let mut scans = FirewallScans::default();
         scans.add(found(&["lab"]));
-        assert_eq!(scans.confirmed, None);
+        assert_eq!(scans.confirmed_blocked, None);
         scans.add(found(&["lab", "dmz"]));
-        assert_eq!(scans.confirmed, Some(found(&["lab"])));
+        assert_eq!(scans.confirmed_blocked, Some(found(&["lab"])));
         scans.add(found(&["dmz"]));
-        assert_eq!(scans.confirmed, Some(found(&["dmz"])));
+        assert_eq!(scans.confirmed_blocked, Some(found(&["dmz"])));
     }
 }

@@ -6,20 +6,21 @@ use basalt_model::member::VmCapabilities;
 use basalt_runtime::fs;
 use basalt_runtime::host_info::meminfo;
 
-/// Reads the capabilities of this host, which either `emulates` VMs or has KVM.
-pub(super) fn read(emulates: bool) -> VmCapabilities {
-    read_below(Path::new("/"), emulates, meminfo("Hugepagesize").unwrap_or(0))
+/// Reads the capabilities of this host. `emulates_vms` is true if it runs VMs without KVM.
+pub(super) fn read(emulates_vms: bool) -> VmCapabilities {
+    read_below(Path::new("/"), emulates_vms, meminfo("Hugepagesize").unwrap_or(0))
 }
 
 /// Reads the capabilities below `root`. The files are missing if the kernel lacks the KVM module or huge pages.
-fn read_below(root: &Path, emulates: bool, page_size: u64) -> VmCapabilities {
-    let text = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
-    let nests = |module: &str| matches!(text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");
-    // Not `HugePages_Total`, which comes and goes with surplus pages.
-    let pages: u64 = text("proc/sys/vm/nr_hugepages").trim().parse().unwrap_or(0);
+fn read_below(root: &Path, emulates_vms: bool, huge_page_bytes: u64) -> VmCapabilities {
+    let read_text = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
+    let allows_nesting =
+        |module: &str| matches!(read_text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");
+    // `HugePages_Total` in /proc/meminfo is unsuitable: it includes surplus pages, whose number varies.
+    let huge_page_count: u64 = read_text("proc/sys/vm/nr_hugepages").trim().parse().unwrap_or(0);
     VmCapabilities {
-        nested: !emulates && ["kvm_intel", "kvm_amd"].into_iter().any(nests),
-        huge_pages: pages.saturating_mul(page_size),
+        nested: !emulates_vms && ["kvm_intel", "kvm_amd"].into_iter().any(allows_nesting),
+        huge_pages: huge_page_count.saturating_mul(huge_page_bytes),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Warns about containers whose memory is unlimited because the kernel discards soft limits. They still run, as they
-//! did with earlier releases.
+//! Warns about containers whose memory is unlimited because the kernel ignores soft memory limits. Such containers are
+//! still allowed to run.
 
 use basalt_driver::host::cgroup::Layout;
 use basalt_model::ClusterState;
@@ -8,13 +8,14 @@ use basalt_model::keys::instance::{LIMITS_MEMORY, LIMITS_MEMORY_ENFORCE};
 
 /// Whether this host discards soft limits.
 pub fn are_discarded() -> bool {
-    let tried = Layout::read_from_host().and_then(|layout| layout.discards_soft_limits());
-    tried
+    let probe_result = Layout::read_from_host().and_then(|layout| layout.discards_soft_limits());
+    probe_result
         .inspect_err(|error| tracing::warn!(%error, "cannot determine whether soft memory limits work"))
         .unwrap_or(false)
 }
 
-/// Returns the warning for an instance on such a host, if it has one.
+/// Returns the warning for an instance on a host that ignores soft limits, if it is a running container with such a
+/// limit.
 pub(super) fn warning(view: &ClusterState, instance: &Instance) -> Option<String> {
     if instance.spec.kind != Kind::Container || !instance.runs() {
         return None;

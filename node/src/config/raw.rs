@@ -6,7 +6,7 @@ use basalt_agent::network::ovn::config::RawOvn;
 use clap::Parser;
 use serde::Deserialize;
 
-/// The file. Unknown keys are refused.
+/// The contents of the configuration file. Unknown keys are refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Raw {
@@ -21,7 +21,7 @@ pub struct Raw {
     pub engine: Option<String>,
     /// A filter in the syntax of `tracing`, e.g. `info,basalt_raft=debug`.
     pub log: Option<String>,
-    /// Prefix of our cgroups; nodes that share a host need different ones.
+    /// Prefix of this node's cgroups; nodes that share a host need different prefixes.
     pub cgroup_prefix: Option<String>,
     /// Additional certificate authorities (PEM) to trust for image servers, backup targets and other services.
     pub image_ca_file: Option<PathBuf>,
@@ -37,7 +37,8 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Extracts the settings that locate the guests from a file that has errors.
+    /// Extracts the settings that are needed to find the running guests, `state_dir` and `cgroup_prefix`, from a file
+    /// that has errors.
     pub fn salvage_guest_settings(text: &str) -> Self {
         let lines: Vec<Raw> = text.lines().filter_map(|line| toml::from_str(line).ok()).collect();
         Raw {

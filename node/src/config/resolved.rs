@@ -1,4 +1,4 @@
-//! Validated configuration.
+//! Validates the agent's configuration and applies the defaults. `Raw` describes the settings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -34,7 +34,9 @@ pub struct Config {
     pub image_ca_file: Option<PathBuf>,
     pub backup_keys: PathBuf,
     pub web_dir: PathBuf,
+    /// Raft's heartbeat interval.
     pub heartbeat: Duration,
+    /// Minimum and maximum of Raft's election timeout.
     pub election: (Duration, Duration),
     pub ovn: OvnConfig,
 }
@@ -57,9 +59,9 @@ impl TryFrom<Raw> for Config {
     fn try_from(raw: Raw) -> Result<Self, ConfigErrors> {
         let mut mistakes = Vec::new();
         let listen = parse_address("listen", raw.listen.as_deref().unwrap_or("[::]:8443"), &mut mistakes);
-        let default_cluster = listen.map_or_else(String::new, |a| SocketAddr::new(a.ip(), 8444).to_string());
-        let cluster_text = raw.cluster_listen.unwrap_or(default_cluster);
-        let cluster_listen = listen.and_then(|_| parse_address("cluster_listen", &cluster_text, &mut mistakes));
+        let default_cluster_listen = listen.map_or_else(String::new, |a| SocketAddr::new(a.ip(), 8444).to_string());
+        let cluster_listen_text = raw.cluster_listen.unwrap_or(default_cluster_listen);
+        let cluster_listen = listen.and_then(|_| parse_address("cluster_listen", &cluster_listen_text, &mut mistakes));
         if listen.is_some() && listen == cluster_listen {
             mistakes.push("cluster_listen: must differ from listen".into());
         }
@@ -77,8 +79,8 @@ impl TryFrom<Raw> for Config {
             }
         };
         let cgroup_prefix = raw.cgroup_prefix.unwrap_or_else(|| "basalt".into());
-        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '/');
-        if cgroup_prefix.is_empty() || !cgroup_prefix.chars().all(fits) || cgroup_prefix.starts_with('/') {
+        let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '/');
+        if cgroup_prefix.is_empty() || !cgroup_prefix.chars().all(is_allowed_char) || cgroup_prefix.starts_with('/') {
             mistakes.push(format!("cgroup_prefix: {cgroup_prefix:?} is not a relative path of plain names"));
         }
         if let Some(file) = raw.image_ca_file.as_ref().filter(|file| !fs::is_file(file)) {
@@ -88,9 +90,9 @@ impl TryFrom<Raw> for Config {
         if let Err(error) = EnvFilter::try_new(&log) {
             mistakes.push(format!("log: {log:?} is not a filter {FILTER_EXAMPLES}: {error}"));
         }
-        let ms = |value: Option<u64>, default: u64| Duration::from_millis(value.unwrap_or(default));
-        let heartbeat = ms(raw.heartbeat_ms, 100);
-        let election = (ms(raw.election_min_ms, 350), ms(raw.election_max_ms, 500));
+        let millis_or_default = |value: Option<u64>, default: u64| Duration::from_millis(value.unwrap_or(default));
+        let heartbeat = millis_or_default(raw.heartbeat_ms, 100);
+        let election = (millis_or_default(raw.election_min_ms, 350), millis_or_default(raw.election_max_ms, 500));
         if heartbeat.is_zero() || election.0 < heartbeat * 2 || election.1 <= election.0 {
             mistakes.push(
                 "heartbeat_ms, election_min_ms, election_max_ms: the election timeout must be at least two \
@@ -137,20 +139,20 @@ fn default_web_dir() -> PathBuf {
 }
 
 fn parse_address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAddr> {
-    let parsed = text.parse().ok();
-    if parsed.is_none() {
+    let address = text.parse().ok();
+    if address.is_none() {
         mistakes.push(format!("{key}: {text:?} is not an address with a port, such as 10.0.0.1:8443 or [::]:8443"));
     }
-    parsed
+    address
 }
 
 fn find_group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
     block_in_place(|| {
-        let found = Group::from_name(name).ok().flatten();
-        if found.is_none() {
+        let group = Group::from_name(name).ok().flatten();
+        if group.is_none() {
             mistakes.push(format!("socket_group: this host has no group {name:?}"));
         }
-        found.map(|group| group.gid)
+        group.map(|group| group.gid)
     })
 }
 

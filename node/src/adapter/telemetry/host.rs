@@ -6,56 +6,66 @@ use std::path::Path;
 use basalt_port::rates::Counters;
 use basalt_runtime::fs;
 
-/// Nanoseconds per unit of /proc/stat (`USER_HZ` is 100), and bytes per unit of /proc/diskstats.
+/// Nanoseconds per unit of /proc/stat (`USER_HZ` is 100).
 const NANOS_PER_TICK: u64 = 10_000_000;
+/// Bytes per unit of /proc/diskstats.
 const SECTOR_SIZE: u64 = 512;
 
 pub(super) fn counters() -> Counters {
-    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let read_text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| fs::exists(Path::new(class).join(name).join("device"));
-    let [read, written] = disk_bytes(&text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
-    let links = text("/proc/net/dev");
-    let [received, sent] = match interface_bytes(&links, |name| is_hardware("/sys/class/net", name)) {
+    let [read_bytes, written_bytes] = disk_bytes(&read_text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
+    let net_dev = read_text("/proc/net/dev");
+    let [received_bytes, sent_bytes] = match interface_bytes(&net_dev, |name| is_hardware("/sys/class/net", name)) {
         // A member in a container has no hardware of its own: the interface of its default route counts.
         [0, 0] => {
-            let routes = text("/proc/net/route");
-            let default =
-                routes.lines().find_map(|line| line.split_once('\t').filter(|(_, to)| to.starts_with("00000000")));
-            interface_bytes(&links, |name| default.is_some_and(|(uplink, _)| uplink == name))
+            let routes = read_text("/proc/net/route");
+            let default_route = routes.lines().find_map(|line| {
+                line.split_once('\t').filter(|(_, route_fields)| route_fields.starts_with("00000000"))
+            });
+            interface_bytes(&net_dev, |name| default_route.is_some_and(|(uplink, _)| uplink == name))
         }
         bytes => bytes,
     };
-    Counters { cpu_ns: busy_nanos(&text("/proc/stat")), read, written, received, sent }
+    Counters {
+        cpu_ns: busy_nanos(&read_text("/proc/stat")),
+        read: read_bytes,
+        written: written_bytes,
+        received: received_bytes,
+        sent: sent_bytes,
+    }
 }
 
-fn parse_field(fields: &[&str], at: usize) -> u64 {
-    fields.get(at).and_then(|field| field.parse().ok()).unwrap_or(0)
+fn parse_field(fields: &[&str], index: usize) -> u64 {
+    fields.get(index).and_then(|field| field.parse().ok()).unwrap_or(0)
 }
 
 /// Returns the nanoseconds spent in user, nice, system, irq and softirq. Guest time is included in the first two.
 fn busy_nanos(stat: &str) -> u64 {
     let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
-    [1, 2, 3, 6, 7].iter().map(|at| parse_field(&fields, *at)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
+    [1, 2, 3, 6, 7].iter().map(|index| parse_field(&fields, *index)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
 }
 
-/// Sums two `columns` over the lines whose value in column `name` satisfies `is_selected`.
-fn sum_columns(text: &str, name: usize, columns: [usize; 2], is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
+/// Sums two `columns` over the lines whose value in `name_column` satisfies `is_selected`.
+fn sum_columns(text: &str, name_column: usize, columns: [usize; 2], is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
     let mut sums = [0; 2];
     for line in text.lines() {
         let fields: Vec<&str> = line.split([' ', ':']).filter(|field| !field.is_empty()).collect();
-        if fields.get(name).is_some_and(|name| is_selected(name)) {
-            sums = [0, 1].map(|at| sums[at] + parse_field(&fields, columns[at]));
+        if fields.get(name_column).is_some_and(|name| is_selected(name)) {
+            sums = [0, 1].map(|i| sums[i] + parse_field(&fields, columns[i]));
         }
     }
     sums
 }
 
+/// Returns the bytes read and written by the selected disks, from the text of /proc/diskstats.
 fn disk_bytes(diskstats: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
     sum_columns(diskstats, 2, [5, 9], is_selected).map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
 }
 
-fn interface_bytes(dev: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum_columns(dev, 0, [1, 9], is_selected)
+/// Returns the bytes received and sent by the selected interfaces, from the text of /proc/net/dev.
+fn interface_bytes(net_dev: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
+    sum_columns(net_dev, 0, [1, 9], is_selected)
 }
 
 #[cfg(test)]
