@@ -1,4 +1,4 @@
-//! Life cycle of microVMs.
+//! The driver for microVMs: their life cycle. Each runs in its own monitor process, `basalt-vmm`.
 
 mod access;
 mod change;
@@ -60,26 +60,23 @@ pub struct MicroDriver {
     guest_api_sockets: Sockets,
 }
 
-/// Finds the program: beside this one, which is of the same release, or in the usual directories.
+/// Finds `basalt-vmm`: preferably beside the running executable, which is of the same release, or else in the usual
+/// directories.
 fn find_vmm_program() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().map(|agent_path| agent_path.with_file_name(VMM_PROGRAM));
-    beside.filter(|path| fs::is_file(path)).or_else(|| find_program(VMM_PROGRAM))
+    let sibling_path = std::env::current_exe().ok().map(|agent_path| agent_path.with_file_name(VMM_PROGRAM));
+    sibling_path.filter(|path| fs::is_file(path)).or_else(|| find_program(VMM_PROGRAM))
 }
 
 impl MicroDriver {
-    /// Inspects the host and creates `STATE/micro`. Fails only without that directory; a start says what else is missing.
+    /// Inspects the host and creates `STATE/micro`. A missing `/dev/kvm` or `basalt-vmm` is reported only when a VM
+    /// starts.
     pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
-        let layout =
+        let cgroup_layout =
             Layout::read_from_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
-        let root = create_engine_directory(&state_dir, "micro")?;
-        let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let host = Arc::new(Host {
-            engine_directory: root,
-            cgroup_prefix: prefix,
-            runner,
-            cgroup_layout: layout,
-            shared_memory: Arc::default(),
-        });
+        let engine_directory = create_engine_directory(&state_dir, "micro")?;
+        let cgroup_prefix = check_cgroup_prefix(cgroup_prefix)?;
+        let host =
+            Arc::new(Host { engine_directory, cgroup_prefix, runner, cgroup_layout, shared_memory: Arc::default() });
         let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         Ok(MicroDriver {
             running_guests: RunningGuests::new(Arc::clone(&host), sender.clone()),
@@ -105,7 +102,7 @@ impl MicroDriver {
             Ok((program, serde_json::from_slice(&output.stdout).map_err(|error| format!("{VMM_PROGRAM}: {error}"))?))
         };
         let result = self.probed_vmm.get_or_try_init(run_probe).await;
-        result.map_err(|why| Error::Host(format!("this member cannot run microVMs: {why}; {REMEDY}")))
+        result.map_err(|reason| Error::Host(format!("this member cannot run microVMs: {reason}; {REMEDY}")))
     }
 
     /// Kills the VM, also one whose start was interrupted.
@@ -120,15 +117,15 @@ impl MicroDriver {
     async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         loop {
             // A paused guest would not react.
-            let pressed = async {
+            let button_press = async {
                 self.resume_guest(id).await?;
                 self.host.monitor(id).execute("press the power button", Request::PressPowerButton).await
             };
-            let pressed = pressed.await;
+            let press_result = button_press.await;
             if process.wait_for_exit_within(POWER_BUTTON_INTERVAL).await.map_err(step_error(id, "stop"))? {
                 return Ok(());
             }
-            pressed?;
+            press_result?;
         }
     }
 }
@@ -149,11 +146,11 @@ impl InstanceDriver for MicroDriver {
     }
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for stamp in list_stamps(&self.host.engine_directory, &self.locks)? {
-            all.extend(status_or_log(stamp.id, self.status(&stamp).await));
+            statuses.extend(status_or_log(stamp.id, self.status(&stamp).await));
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
@@ -217,14 +214,16 @@ impl InstanceDriver for MicroDriver {
         let process = self.require_running(id).await?;
         let hardware = self.host.read_record(id)?.hardware;
         let status = self.host.monitor(id).status().await?;
-        let disk_usage = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
+        let to_disk_usage = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
             read_bytes,
             reads,
             written_bytes,
             writes,
         };
-        let disks =
-            hardware.disks.into_iter().filter_map(|disk| Some((disk_usage(*status.disks.get(&disk.name)?), disk.name)));
+        let disks = hardware
+            .disks
+            .into_iter()
+            .filter_map(|disk| Some((to_disk_usage(*status.disks.get(&disk.name)?), disk.name)));
         Ok(Usage {
             memory_total: status.memory.min(hardware.memory),
             cpus: hardware.processors,

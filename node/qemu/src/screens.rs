@@ -6,7 +6,7 @@ use basalt_runtime::fs;
 
 /// Name of the socket for VNC, in the guest's runtime directory.
 pub(crate) const VNC_SOCKET: &str = "vnc.sock";
-/// The layout that QEMU's VNC server loads, below the directory in which QEMU is installed.
+/// The keyboard layout that QEMU's VNC server loads, relative to QEMU's installation prefix.
 const KEYMAP: &str = "share/qemu/keymaps/en-us";
 
 /// Which protocols are served.

@@ -1,8 +1,8 @@
-//! TPMs of guests: swtpm emulates each one, beside QEMU.
+//! Starts swtpm, which emulates the TPM of one VM in a process beside QEMU.
 //!
 //! ```text
 //!   <id>/tpm/control    QEMU connects here
-//!   STATE/tpm/          what the TPM remembers, on the VM's own volume
+//!   STATE/tpm/          the TPM's persistent state, on the VM's own volume
 //! ```
 //! The program runs as the guest's user, in the guest's control group, and ends when QEMU does.
 
@@ -22,10 +22,10 @@ const CHDIR_AND_EXEC_SCRIPT: &str = r#"cd "$1"; shift; exec "$@""#;
 /// The loaded AppArmor profiles, as lines of `NAME (MODE)`.
 const APPARMOR_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
 
-/// The host's program; the error says what to install.
+/// Returns the path of swtpm. The error says what to install.
 pub(crate) fn find_swtpm() -> Result<PathBuf, String> {
-    let missing = || format!("this member has no {PROGRAM}, which emulates TPMs: apt-get install {PROGRAM}");
-    find_program(PROGRAM).ok_or_else(missing)
+    let missing_message = || format!("this member has no {PROGRAM}, which emulates TPMs: apt-get install {PROGRAM}");
+    find_program(PROGRAM).ok_or_else(missing_message)
 }
 
 /// Socket on which QEMU connects to the program.
@@ -50,36 +50,50 @@ impl Tpm<'_> {
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let io_error = |source: io::Error| ExecError::Io { program: PROGRAM.to_owned(), source };
         let program = find_swtpm().map_err(|_| ExecError::NotFound { program: PROGRAM.to_owned() })?;
-        let state = self.state_directory.join(VM_TPM_DIRECTORY);
-        chown_state_directory(&state, self.user).map_err(io_error)?;
-        let control = control_socket(self.directory);
+        let tpm_state_directory = self.state_directory.join(VM_TPM_DIRECTORY);
+        chown_state_directory(&tpm_state_directory, self.user).map_err(io_error)?;
+        let socket = control_socket(self.directory);
         create_user_directory(&self.directory.join("tpm"), self.user).map_err(io_error)?;
         let log = self.directory.join("tpm.log");
-        let null = fs::open("/dev/null").map_err(io_error)?.into();
-        let profiles = fs::read_to_string(APPARMOR_PROFILES_PATH).unwrap_or_default();
-        let command = swtpm_command(&program, &state, &control, self.user, &profiles);
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
-        wait_for_socket(PROGRAM, &control, &log).await
+        let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
+        let apparmor_profiles = fs::read_to_string(APPARMOR_PROFILES_PATH).unwrap_or_default();
+        let command = swtpm_command(&program, &tpm_state_directory, &socket, self.user, &apparmor_profiles);
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
+        wait_for_socket(PROGRAM, &socket, &log).await
     }
 }
 
-fn swtpm_command(program: &Path, state: &Path, control: &Path, user: u32, profiles: &str) -> Vec<String> {
+fn swtpm_command(
+    program: &Path,
+    state_directory: &Path,
+    control_socket: &Path,
+    user: u32,
+    apparmor_profiles: &str,
+) -> Vec<String> {
     let program = program.to_string_lossy();
-    let state = state.to_string_lossy();
+    let state_directory = state_directory.to_string_lossy();
     let uid = format!("--reuid={user}");
     let gid = format!("--regid={user}");
-    let control = format!("type=unixio,path={}", control.display());
-    let enter = ["/bin/sh", "-ec", CHDIR_AND_EXEC_SCRIPT, "sh", &*state];
-    let drop_privileges = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
-    let serve = [&*program, "socket", "--tpm2", "--tpmstate", "dir=.", "--terminate", "--ctrl", &*control];
+    let control_socket = format!("type=unixio,path={}", control_socket.display());
+    let chdir_command = ["/bin/sh", "-ec", CHDIR_AND_EXEC_SCRIPT, "sh", &*state_directory];
+    let setpriv_command = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
+    let server_command =
+        [&*program, "socket", "--tpm2", "--tpmstate", "dir=.", "--terminate", "--ctrl", &*control_socket];
     // Ubuntu's profile allows only libvirt's directories. Without it, the program is confined as on Debian, by its user.
-    let mut names = profiles.lines().filter_map(|line| line.rsplit_once(" (")).map(|(name, _)| name);
-    let profile = names.any(|name| name == PROGRAM || name == program).then_some("--apparmor-profile=unconfined");
-    enter.into_iter().chain(drop_privileges).chain(profile).chain(serve).map(str::to_owned).collect()
+    let mut profile_names = apparmor_profiles.lines().filter_map(|line| line.rsplit_once(" (")).map(|(name, _)| name);
+    let profile_option =
+        profile_names.any(|name| name == PROGRAM || name == program).then_some("--apparmor-profile=unconfined");
+    chdir_command
+        .into_iter()
+        .chain(setpriv_command)
+        .chain(profile_option)
+        .chain(server_command)
+        .map(str::to_owned)
+        .collect()
 }
 
-/// Makes the guest's user, whose uid differs in a copy of the VM, the owner of the state directory. A link in it could
-/// lead anywhere, so only regular files with one link are changed.
+/// Makes the guest's user the owner of the state directory, because a copy of a VM has another uid. A link in the
+/// directory could lead anywhere, so only regular files with one link are changed.
 fn chown_state_directory(directory: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| {
         match DirBuilder::new().mode(0o700).create(directory) {

@@ -23,8 +23,8 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 /// The name of the key exchange key, in UTF-16. Secure boot is off without one.
 const KEK_NAME: &[u8] = b"K\0E\0K\0\0\0";
 
-/// Returns `template` with the variables of another such file in `state_directory`, if one fits. For secure boot,
-/// it must have keys.
+/// Returns `template` with the variables of the newest compatible variables file in `state_directory`, if there is one.
+/// For secure boot, that file must contain keys.
 pub(crate) fn inherit_from_other_build(
     state_directory: &Path,
     template: &[u8],
@@ -43,18 +43,18 @@ pub(crate) fn inherit_from_other_build(
     }
     files.sort();
     for (_, path) in files.into_iter().rev() {
-        let other = std::fs::read(path)?;
-        let has_keys = other.windows(KEK_NAME.len()).any(|name| name == KEK_NAME);
+        let other_image = std::fs::read(path)?;
+        let has_keys = other_image.windows(KEK_NAME.len()).any(|name| name == KEK_NAME);
         if (has_keys || !has_secure_boot)
-            && let Some(merged) = with_variables_of(&other, template)
+            && let Some(merged_image) = with_variables_of(&other_image, template)
         {
-            return Ok(Some(merged));
+            return Ok(Some(merged_image));
         }
     }
     Ok(None)
 }
 
-/// Returns the GUID that identifies the format of a file's variables, and where they are.
+/// Returns the GUID that identifies the format of a file's variable store, and the byte range of its variables.
 fn locate_store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
     let start = usize::from(u16::from_le_bytes(*file.get(HEADER_LENGTH_OFFSET..)?.first_chunk()?));
     let size = u32::from_le_bytes(*file.get(start + GUID_BYTES..)?.first_chunk()?);
@@ -63,19 +63,20 @@ fn locate_store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
     Some((&file[start..start + GUID_BYTES], variables))
 }
 
-fn with_variables_of(other: &[u8], template: &[u8]) -> Option<Vec<u8>> {
-    let (other_format, variables) = locate_store(other)?;
+/// Returns `template` with the variables of `other_image`. `None` if the formats differ, or the variables do not fit.
+fn with_variables_of(other_image: &[u8], template: &[u8]) -> Option<Vec<u8>> {
+    let (other_format, variables) = locate_store(other_image)?;
     let (format, area) = locate_store(template)?;
-    let variables = &other[variables];
-    let used = variables.iter().rposition(|byte| *byte != ERASED).map_or(0, |last| last + 1);
-    if other_format != format || used > area.len() {
+    let variables = &other_image[variables];
+    let used_bytes = variables.iter().rposition(|byte| *byte != ERASED).map_or(0, |index| index + 1);
+    if other_format != format || used_bytes > area.len() {
         return None;
     }
-    let mut merged = template.to_vec();
-    let area = &mut merged[area];
+    let mut merged_image = template.to_vec();
+    let area = &mut merged_image[area];
     area.fill(ERASED);
-    area[..used].copy_from_slice(&variables[..used]);
-    Some(merged)
+    area[..used_bytes].copy_from_slice(&variables[..used_bytes]);
+    Some(merged_image)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Directories of the host for guests: virtiofsd serves each one, beside QEMU.
+//! Starts virtiofsd, which serves one directory of the host to a VM in a process beside QEMU.
 //!
 //! ```text
 //!   <id>/fs5.sock    QEMU connects here, for the device at port 5
 //!   <id>/fs5         where the program sees the directory, in a mount namespace of its own
 //! ```
-//! Files keep their owners: the root user of a guest is that of the directory. The program runs in the guest's control group,
-//! and ends when QEMU leaves it.
+//! File owners are not mapped: root in the guest is root in the directory. virtiofsd runs in the guest's control group,
+//! and exits when QEMU disconnects.
 
 use std::io;
 use std::os::unix::fs::chown;
@@ -16,7 +16,7 @@ use basalt_driver::host::find_program;
 use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs, ignore_missing};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
-/// Where packages install the program, out of the search path.
+/// Where packages install virtiofsd, outside the search path.
 const PROGRAM_PATHS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
 
 /// Script that bind-mounts the directory, then runs the server. Other guests may write to its parents, so the script
@@ -26,7 +26,7 @@ cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a 
 mkdir -p "$place"; mount -c --bind . "$place"; mount -c --make-private "$place"
 mount -c -o "remount,bind,$options" "$place"; cd /; exec "$@""#;
 
-/// The host's program.
+/// Returns the path of virtiofsd.
 pub(crate) fn find_virtiofsd() -> Option<PathBuf> {
     PROGRAM_PATHS.iter().map(PathBuf::from).find(|path| fs::is_file(path)).or_else(|| find_program("virtiofsd"))
 }
@@ -50,6 +50,7 @@ pub(crate) struct Server<'a> {
     pub(crate) cgroup_procs_files: &'a [PathBuf],
     /// The user that QEMU runs as.
     pub(crate) user: u32,
+    /// The PCIe port of the device.
     pub(crate) port: usize,
     /// An absolute path without links.
     pub(crate) source: &'a Path,
@@ -66,24 +67,24 @@ impl Server<'_> {
         let name = format!("fs{}", self.port);
         let mount_point = self.directory.join(&name);
         let log = self.directory.join(format!("{name}.log"));
-        for old in [&socket, &log] {
-            ignore_missing(fs::remove_file(old)).map_err(io_error)?;
+        for stale_file in [&socket, &log] {
+            ignore_missing(fs::remove_file(stale_file)).map_err(io_error)?;
         }
-        let text = |path: &Path| path.to_string_lossy().into_owned();
+        let to_text = |path: &Path| path.to_string_lossy().into_owned();
         // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
-        let mount =
+        let mount_command =
             ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT_SCRIPT, "sh"].map(str::to_owned);
         let options = if self.readonly { "ro" } else { "rw" };
-        let script_arguments = [text(self.source), text(&mount_point), options.to_owned()];
-        let serve = [
+        let script_arguments = [to_text(self.source), to_text(&mount_point), options.to_owned()];
+        let server_command = [
             program.clone(),
             format!("--socket-path={}", socket.display()),
             "-o".to_owned(),
             format!("source={},xattr", mount_point.display()),
         ];
-        let command = mount.into_iter().chain(script_arguments).chain(serve).collect();
-        let null = fs::open("/dev/null").map_err(io_error)?.into();
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
+        let command = mount_command.into_iter().chain(script_arguments).chain(server_command).collect();
+        let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
         wait_for_socket(&program, &socket, &log).await?;
         block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(io_error)
     }

@@ -21,7 +21,8 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 
 pub(crate) use listener::Listener;
 
-/// How to get the program. Cargo's usual directory is none of those in which programs are looked for.
+/// The command that installs the helper. `--root` is needed because Cargo's default directory is not searched for
+/// programs.
 pub(crate) const INSTALL_COMMAND: &str = "cargo install --root /usr/local vhost-device-vsock";
 /// The directory of the sockets, in the guest's runtime directory.
 const SOCKET_DIRECTORY: &str = "vsock";
@@ -75,7 +76,7 @@ pub(crate) struct VsockHelper<'a> {
 }
 
 impl VsockHelper<'_> {
-    /// Starts the program, or one in place of another that has ended, and waits until QEMU can connect.
+    /// Starts the helper, or restarts it after it has exited, and waits until QEMU can connect.
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let program = self.program.to_string_lossy().into_owned();
         let io_error = |source: io::Error| ExecError::Io { program: program.clone(), source };
@@ -94,8 +95,8 @@ impl VsockHelper<'_> {
             format!("--socket={}", control_socket(self.directory).display()),
             format!("--uds-path={}", guest_socket(self.directory).display()),
         ];
-        let null = fs::open("/dev/null").map_err(io_error)?.into();
-        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
+        let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
         wait_for_socket(&program, &control_socket(self.directory), &log).await
     }
 }

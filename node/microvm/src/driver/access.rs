@@ -43,9 +43,9 @@ impl MicroDriver {
         let record = self.host.read_record(id)?;
         if let Some(agent) = agent
             && !record.ignores_agent
-            && let Some(reported) = agent.report().await?
+            && let Some(reported_links) = agent.report().await?
         {
-            return Ok(reported);
+            return Ok(reported_links);
         }
         let links = record.hardware.cards.iter().map(|card| card.tap.guest_link(&card.name, card.mac)).collect();
         Ok(Links::Reported { links, processes: 0, measured: None })
@@ -81,7 +81,7 @@ impl GuestAccess for MicroDriver {
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         match fs::read(self.require_directory(id)?.file(LOG_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read.map_err(step_error(id, "read the monitor log")),
+            result => result.map_err(step_error(id, "read the monitor log")),
         }
     }
 }
@@ -106,8 +106,8 @@ impl GuestFiles for MicroDriver {
 impl GuestCalls for MicroDriver {
     fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.guest_api_sockets.take_calls()?;
-        let all = list_instance_ids(&self.host.engine_directory).unwrap_or_default();
-        for id in all.into_iter().filter(|id| fs::exists(self.host.directory(*id).file(VSOCK_DIRECTORY))) {
+        let ids = list_instance_ids(&self.host.engine_directory).unwrap_or_default();
+        for id in ids.into_iter().filter(|id| fs::exists(self.host.directory(*id).file(VSOCK_DIRECTORY))) {
             if let Err(error) = self.open_guest_api_socket(id) {
                 tracing::error!(%error, "a guest cannot use its API until it starts again");
             }

@@ -37,13 +37,13 @@ impl MicroDriver {
         let vm = guest.vm()?;
         let record = VmRecord { ignores_agent: vm.ignores_agent, ..self.host.read_record(id)? };
         self.host.write_record(id, &record)?;
-        let group = self.host.cgroup(id);
+        let cgroup = self.host.cgroup(id);
         let mut errors: Vec<Error> =
-            match live_settings(&monitor_process_limits(guest), &self.host.cgroup_layout, &group.all_cpus()) {
-                Ok(settings) => group
+            match live_settings(&monitor_process_limits(guest), &self.host.cgroup_layout, &cgroup.all_cpus()) {
+                Ok(settings) => cgroup
                     .apply_each(&settings)
                     .into_iter()
-                    .map(|(_, why)| step_error(id, LIVE_UPDATE_STEP)(why))
+                    .map(|(_, reason)| step_error(id, LIVE_UPDATE_STEP)(reason))
                     .collect(),
                 Err(error) => vec![Error::Host(error.to_string())],
             };
@@ -51,7 +51,7 @@ impl MicroDriver {
             tracing::warn!(instance = %id, %error, "the guest API change takes effect when the guest agent starts");
         }
         match self.check_and_build_hardware(guest).await {
-            Ok(desired) => errors.extend(self.change_hardware(id, &record.hardware, &desired).await),
+            Ok(desired_hardware) => errors.extend(self.change_hardware(id, &record.hardware, &desired_hardware).await),
             // The VM will next start in QEMU, which supports this configuration.
             Err(error) if vm.micro.is_none() => errors.push(change_error(id, error.user_message())),
             Err(error) => errors.push(error),
@@ -59,51 +59,64 @@ impl MicroDriver {
         Ok(errors)
     }
 
-    async fn change_hardware(&self, id: InstanceId, current: &Hardware, desired: &Hardware) -> Vec<Error> {
-        let (lost, changed): (Vec<&str>, _) =
-            current.changed_devices(desired).into_iter().partition(|name| current.would_lose(name, desired));
-        let mut deferred: Vec<String> = changed.into_iter().map(|name| format!("device {name}")).collect();
-        deferred.extend((desired.processors != current.processors).then(|| LIMITS_CPU.to_string()));
-        deferred.extend(
-            (desired.memory > current.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", current.memory >> 20)),
+    async fn change_hardware(
+        &self,
+        id: InstanceId,
+        current_hardware: &Hardware,
+        desired_hardware: &Hardware,
+    ) -> Vec<Error> {
+        let (removed_devices, changed_devices): (Vec<&str>, _) = current_hardware
+            .changed_devices(desired_hardware)
+            .into_iter()
+            .partition(|name| current_hardware.would_lose(name, desired_hardware));
+        let mut deferred_changes: Vec<String> =
+            changed_devices.into_iter().map(|name| format!("device {name}")).collect();
+        deferred_changes
+            .extend((desired_hardware.processors != current_hardware.processors).then(|| LIMITS_CPU.to_string()));
+        deferred_changes.extend(
+            (desired_hardware.memory > current_hardware.memory)
+                .then(|| format!("{LIMITS_MEMORY} above {} MiB", current_hardware.memory >> 20)),
         );
         let deferred_error = |subject| {
             let detail = format!("{subject}: a microVM applies this at its next start");
             Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail }
         };
-        let mut errors: Vec<Error> = deferred.into_iter().map(deferred_error).collect();
+        let mut errors: Vec<Error> = deferred_changes.into_iter().map(deferred_error).collect();
         // A removal cannot be deferred: the volume would count as unused, and could be deleted while the guest uses it.
         let cannot_remove_error =
             |name| change_error(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));
-        errors.extend(lost.into_iter().map(cannot_remove_error));
-        for disk in desired.disks.iter().filter(|disk| current.disks.iter().any(|existing| existing.name == disk.name))
+        errors.extend(removed_devices.into_iter().map(cannot_remove_error));
+        for disk in desired_hardware
+            .disks
+            .iter()
+            .filter(|disk| current_hardware.disks.iter().any(|current_disk| current_disk.name == disk.name))
         {
             let update = Request::UpdateDisk { name: disk.name.clone(), limits: disk.limits };
             errors.extend(self.host.monitor(id).execute(LIVE_UPDATE_STEP, update).await.err());
         }
-        errors.extend(self.balloon_to(id, desired.memory.min(current.memory)).await.err());
+        errors.extend(self.balloon_to(id, desired_hardware.memory.min(current_hardware.memory)).await.err());
         errors
     }
 
     /// Asks the guest to use this many bytes, and waits until it does.
-    async fn balloon_to(&self, id: InstanceId, memory: u64) -> Result<(), Error> {
+    async fn balloon_to(&self, id: InstanceId, target_bytes: u64) -> Result<(), Error> {
         let monitor = self.host.monitor(id);
-        let mut lowest_memory = u64::MAX;
+        let mut lowest_bytes = u64::MAX;
         let mut last_progress_at = Instant::now();
-        monitor.execute(LIVE_UPDATE_STEP, Request::Balloon { memory }).await?;
+        monitor.execute(LIVE_UPDATE_STEP, Request::Balloon { memory: target_bytes }).await?;
         loop {
             let status = monitor.status().await?;
-            if status.memory <= memory {
+            if status.memory <= target_bytes {
                 return Ok(());
             }
-            if status.memory.saturating_add(MIN_BALLOON_PROGRESS) <= lowest_memory {
-                (lowest_memory, last_progress_at) = (status.memory, Instant::now());
+            if status.memory.saturating_add(MIN_BALLOON_PROGRESS) <= lowest_bytes {
+                (lowest_bytes, last_progress_at) = (status.memory, Instant::now());
             }
             if status.stage != Stage::Running || last_progress_at.elapsed() > BALLOON_TIMEOUT {
-                let why = "it is paused, needs the memory, or has no balloon driver";
+                let reason = "it is paused, needs the memory, or has no balloon driver";
                 return Err(change_error(
                     id,
-                    format!("limits.memory: the guest still has {} MiB: {why}", status.memory >> 20),
+                    format!("limits.memory: the guest still has {} MiB: {reason}", status.memory >> 20),
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -113,12 +126,13 @@ impl MicroDriver {
     /// Enables or disables the guest API.
     async fn update_guest_api_access(&self, guest: &GuestSpec, record: &VmRecord) -> Result<(), Error> {
         let id = guest.id;
-        let share = record.state.join("config");
-        let access = Access::new(&Keys::load_for_driver(id, &record.state)?, guest.has_api);
-        if read_access(&share).is_none_or(|current| current == access) {
+        let config_share = record.state.join("config");
+        let api_access = Access::new(&Keys::load_for_driver(id, &record.state)?, guest.has_api);
+        if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
             return Ok(());
         }
-        write_access(&share, &access).map_err(|error| step_error(id, "write the share")(io::Error::other(error)))?;
-        self.host.guest_agent(id)?.set_access(&access).await.map_err(|error| error.into_driver_error(id))
+        write_access(&config_share, &api_access)
+            .map_err(|error| step_error(id, "write the share")(io::Error::other(error)))?;
+        self.host.guest_agent(id)?.set_access(&api_access).await.map_err(|error| error.into_driver_error(id))
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the monitor of an instance, and the state of its guest.
+//! Finds the monitor process (`basalt-vmm`) of an instance, and the state of its guest.
 
 use std::time::Duration;
 
@@ -17,44 +17,54 @@ use basalt_vmm::protocol::Stage;
 use super::{MicroDriver, VMM_PROGRAM, identity};
 use crate::monitor::{LOG_FILE, sanitize_message};
 
-/// How long the shell above the monitor may take to write its exit status.
+/// How long the shell that started the monitor may take to write the monitor's exit status.
 const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MicroDriver {
-    /// Returns the last start, and its monitor if that is alive; adopts a monitor that this driver did not know. An
-    /// interrupted start is resolved only with `may_resolve_start`, for which no other operation may work on the guest.
+    /// Returns the last start, and its monitor process if that is alive. Begins to watch a monitor that this driver did
+    /// not know. An interrupted start is resolved only with `may_resolve_start`, which requires that no other operation
+    /// works on the guest.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
         may_resolve_start: bool,
     ) -> Result<(Option<Started>, Option<Process>), Error> {
-        let last = match self.host.directory(id).read_run().map_err(step_error(id, "read the record"))? {
-            Some(Run { last, starting: None }) => last,
+        let last_start = match self.host.directory(id).read_run().map_err(step_error(id, "read the record"))? {
+            Some(Run { last: last_start, starting: None }) => last_start,
             run if may_resolve_start => self.resolve_start(id, run.unwrap_or_default()).await?,
             run => run.and_then(|run| run.last),
         };
-        let process =
-            last.as_ref().and_then(|last| last.init.filter(|process| last.boot == self.boot_id && process.is_alive()));
-        if let Some((last, process)) = last.as_ref().zip(process) {
-            self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
+        let process = last_start.as_ref().and_then(|last_start| {
+            last_start.init.filter(|process| last_start.boot == self.boot_id && process.is_alive())
+        });
+        if let Some((last_start, process)) = last_start.as_ref().zip(process) {
+            self.watcher.watch(WatchTarget { id, process: last_start.monitor.unwrap_or(process), init: Some(process) });
             self.running_guests.supervise(id, process, None);
         }
-        Ok((last, process))
+        Ok((last_start, process))
     }
 
     /// Determines the outcome of a start that a crash interrupted. A VM that has run, or has its memory, is adopted;
     /// any other is removed. A VM whose monitor does not answer counts as running, so that it can be killed.
-    async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
+    async fn resolve_start(
+        &self,
+        id: InstanceId,
+        Run { last: mut last_start, starting }: Run,
+    ) -> Result<Option<Started>, Error> {
         let directory = self.host.directory(id);
-        let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let live_start = process_of(&directory).map(|process| start_record(&directory, start, &self.boot_id, process));
+        let start_number = starting
+            .map(|starting| starting.start)
+            .or(last_start.as_ref().map(|last_start| last_start.start))
+            .unwrap_or(0);
+        let live_start =
+            process_of(&directory).map(|process| start_record(&directory, start_number, &self.boot_id, process));
         match (live_start, self.host.monitor(id).status().await.map(|status| status.stage)) {
             (Some(live_start), Err(_)) => return Ok(Some(live_start)),
-            (Some(live_start), Ok(Stage::Running | Stage::Paused)) => last = Some(live_start),
+            (Some(live_start), Ok(Stage::Running | Stage::Paused)) => last_start = Some(live_start),
             (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
         }
-        directory.write_run(last.clone()).map_err(step_error(id, "write the record"))?;
-        Ok(last)
+        directory.write_run(last_start.clone()).map_err(step_error(id, "write the record"))?;
+        Ok(last_start)
     }
 
     /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
@@ -89,17 +99,17 @@ impl MicroDriver {
 
     pub(super) async fn status(&self, stamp: &Stamp) -> Result<GuestStatus, Error> {
         let id = stamp.id;
-        let (last, process) = self.discover_unlocked(id).await?;
+        let (last_start, process) = self.discover_unlocked(id).await?;
         let (state, mut problem) = match process {
             None => (State::Stopped, None),
             Some(process) => self.query_state(id, process).await,
         };
-        let same_boot = last.as_ref().is_some_and(|last| last.boot == self.boot_id);
-        if let Some(last) = last.as_ref()
-            && same_boot
+        let is_same_boot = last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
+        if let Some(last_start) = last_start.as_ref()
+            && is_same_boot
             && state == State::Stopped
         {
-            if let Some(shell) = last.monitor {
+            if let Some(shell) = last_start.monitor {
                 shell
                     .wait_for_exit_within(EXIT_STATUS_TIMEOUT)
                     .await
@@ -117,11 +127,11 @@ impl MicroDriver {
             id,
             epoch: stamp.epoch,
             state,
-            start: last.as_ref().map_or(0, |last| last.start),
+            start: last_start.as_ref().map_or(0, |last_start| last_start.start),
             generation: stamp.generation,
             pid: if state == State::Stopped { None } else { process.map(|process| process.pid) },
-            started_at: last.map(|last| last.at),
-            started_in_this_boot: same_boot,
+            started_at: last_start.map(|last_start| last_start.at),
+            started_in_this_boot: is_same_boot,
             failure: problem,
         })
     }

@@ -20,18 +20,20 @@ use crate::saved::SharedMemoryFiles;
 
 const RECORD_FILE: &str = "machine.json";
 
-/// Facts about a started VM that a later driver needs.
+/// Facts about a started VM that must survive a restart of `basaltd`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct VmRecord {
     pub(super) hardware: Hardware,
-    /// The directory for its state, on its volume.
+    /// The VM's state directory, on its volume.
     pub(super) state: PathBuf,
     /// Whether the guest agent's metrics are not requested.
     pub(super) ignores_agent: bool,
-    /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
+    /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
+    /// down.
     pub(super) arrives: bool,
 }
 
+/// The paths and services of the host that the driver shares with its tasks.
 #[derive(Debug)]
 pub(super) struct Host {
     /// `STATE/micro`.
@@ -46,7 +48,7 @@ pub(super) struct Host {
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    spawn_blocking("files of a microVM", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+    spawn_blocking("files of a microVM", work).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
 impl Host {
@@ -67,8 +69,9 @@ impl Host {
     }
 
     pub(super) fn read_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
-        let read = fs::read(self.directory(id).file(RECORD_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        read.map_err(step_error(id, "read the VM's record"))
+        let result =
+            fs::read(self.directory(id).file(RECORD_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        result.map_err(step_error(id, "read the VM's record"))
     }
 
     pub(super) fn write_record(&self, id: InstanceId, record: &VmRecord) -> Result<(), Error> {
@@ -89,9 +92,10 @@ impl Host {
             .map_err(|error| error.into_driver_error(id))
     }
 
-    /// Removes the control groups of a guest, with whatever is still in them. Its taps end with its monitor.
+    /// Removes the control groups of a guest, and kills the processes that remain in them. Its taps disappear when its
+    /// monitor exits.
     pub(super) async fn remove_cgroups(&self, id: InstanceId) -> Result<(), Error> {
-        let group = self.cgroup(id);
-        if group.exists() { group.remove().await.map_err(step_error(id, "remove the cgroups")) } else { Ok(()) }
+        let cgroup = self.cgroup(id);
+        if cgroup.exists() { cgroup.remove().await.map_err(step_error(id, "remove the cgroups")) } else { Ok(()) }
     }
 }

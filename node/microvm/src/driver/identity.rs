@@ -1,9 +1,10 @@
-//! A copy that resumes with the memory of its source needs its own identity. Its monitor gives it a new generation ID,
-//! and keeps its links down until its drivers have read their new addresses. A script in the guest does the rest.
+//! Gives a fork its own identity. A fork is a copy of a VM that resumes with the memory of its source. Its monitor
+//! gives it a new generation ID, and keeps its links down until its drivers have read their new MAC addresses. A script
+//! in the guest changes the host name, the machine ID and the NIC addresses.
 //!
-//! A file in the runtime directory holds the script's arguments until the script has run, so that a later driver can
-//! finish. A copy that cannot get its own identity must not keep running as its source: it is stopped, and another file
-//! records why.
+//! A file in the runtime directory holds the script's arguments until the script has run, so that `basaltd` can finish
+//! after a restart. A fork that cannot get its own identity must not keep running with that of its source: it is
+//! stopped, and another file records why.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -23,18 +24,19 @@ use super::host::Host;
 const PENDING_FILE: &str = "identity";
 const FAILURE_FILE: &str = "identity.failed";
 const SCRIPT: &str = include_str!("identity.sh");
-/// How long a copy may run without its identity. The script waits for the guest's own programs and DHCP clients.
+/// How long a fork may run without its own identity. The script waits for the guest's own programs and DHCP clients.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a start waits for the identity. It expires only if the copy was paused meanwhile, as by a full pool.
+/// How long a start waits for the identity. It expires only if the fork was paused meanwhile, for example by a full
+/// pool.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
 /// Shortest and longest delay between attempts.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Records whether the guest that is about to start is a `copy`.
-pub(super) fn set_pending(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
+/// Records that the guest that is about to start needs a new identity, or clears that record if `fork` is `None`.
+pub(super) fn set_pending(directory: &Directory, fork: Option<&GuestSpec>) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.file(FAILURE_FILE)))?;
-    let Some(guest) = copy else { return ignore_missing(fs::remove_file(directory.file(PENDING_FILE))) };
+    let Some(guest) = fork else { return ignore_missing(fs::remove_file(directory.file(PENDING_FILE))) };
     let machine_id = guest.vm().map_err(io::Error::other)?.uuid.simple();
     directory.write_if_changed(PENDING_FILE, &format!("{}\n{machine_id}", guest.hostname))
 }
@@ -49,11 +51,11 @@ pub(super) fn read_failure(directory: &Directory) -> Option<String> {
     fs::read_to_string(directory.file(FAILURE_FILE)).ok()
 }
 
-/// Gives a copy its identity as soon as its agent answers, or else stops it.
+/// Gives a fork its identity as soon as its guest agent answers, or else kills it.
 pub(super) async fn renew_or_kill(host: &Host, id: InstanceId, process: Process) {
     let directory = host.directory(id);
     let Ok(arguments) = fs::read_to_string(directory.file(PENDING_FILE)) else { return };
-    let why = match run_script_with_retries(host, id, &arguments).await {
+    let reason = match run_script_with_retries(host, id, &arguments).await {
         Some(0) => match set_pending(&directory, None) {
             Ok(()) => return,
             Err(error) => error.to_string(),
@@ -61,10 +63,11 @@ pub(super) async fn renew_or_kill(host: &Host, id: InstanceId, process: Process)
         Some(_) => "its host name, machine ID or NIC address cannot be changed".to_owned(),
         None => format!("its agent did not respond within {} seconds", RENEWAL_TIMEOUT.as_secs()),
     };
-    let why =
-        format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
+    let reason = format!(
+        "the fork did not get its own identity, and was stopped: {reason}. Its next start boots it from its disk"
+    );
     // Stop the VM even if the reason cannot be recorded.
-    let _ = directory.write_if_changed(FAILURE_FILE, &why);
+    let _ = directory.write_if_changed(FAILURE_FILE, &reason);
     if let Err(error) = kill(id, process).await {
         tracing::error!(instance = %id, %error, "cannot stop a fork that still has its source's identity");
     }
@@ -79,27 +82,32 @@ async fn run_script_with_retries(host: &Host, id: InstanceId, arguments: &str) -
         if host.monitor(id).status().await.is_ok_and(|status| status.stage != Stage::Running) {
             started_at = Instant::now();
         } else if let Ok(agent) = host.guest_agent(id) {
-            let random = Uuid::new_v4().to_string();
-            let arguments: Vec<&str> = arguments.lines().chain([random.as_str()]).collect();
-            if let Ok(code) = run_script(&agent, SCRIPT, &arguments, time_left).await {
-                return Some(code);
+            let random_seed = Uuid::new_v4().to_string();
+            let arguments: Vec<&str> = arguments.lines().chain([random_seed.as_str()]).collect();
+            if let Ok(exit_code) = run_script(&agent, SCRIPT, &arguments, time_left).await {
+                return Some(exit_code);
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Waits until a running guest has its own identity, or has exited. This blocks other operations, hence the `limit`.
-pub(super) async fn wait_until_renewed(directory: &Directory, process: Process, limit: Duration) -> Result<(), Error> {
+/// Waits until a running guest has its own identity, or has exited. This blocks other operations, hence the
+/// `time_limit`.
+pub(super) async fn wait_until_renewed(
+    directory: &Directory,
+    process: Process,
+    time_limit: Duration,
+) -> Result<(), Error> {
     let started_at = Instant::now();
     while is_pending(directory) {
         if !process.is_alive() {
             let exited_message = || "the fork exited before it had its own identity".to_owned();
             return Err(Error::Host(read_failure(directory).unwrap_or_else(exited_message)));
         }
-        if started_at.elapsed() > limit {
-            let why = "the fork was paused before it had its own identity, and will get one when it runs again";
-            return Err(Error::Host(format!("{why}: check whether its storage pool is full")));
+        if started_at.elapsed() > time_limit {
+            let reason = "the fork was paused before it had its own identity, and will get one when it runs again";
+            return Err(Error::Host(format!("{reason}: check whether its storage pool is full")));
         }
         tokio::time::sleep(MIN_RETRY_DELAY).await;
     }

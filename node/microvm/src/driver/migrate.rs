@@ -1,9 +1,9 @@
-//! Live migration: see [`basalt_driver::migrate`].
+//! Live migration of microVMs: see [`basalt_driver::migrate`]. The monitor is the VM's `basalt-vmm` process.
 //!
 //! ```text
 //!   source                                                       target
-//!     the monitor tells what has changed on a disk  == disk ===>   this driver writes it            see `disk`
-//!     the monitor sends pages, round by round       == memory =>   an empty monitor takes them      see `send`
+//!     the monitor reports changed disk blocks       == disk ===>   this driver writes them          see `disk`
+//!     the monitor sends dirty pages repeatedly      == memory =>   an empty monitor loads them      see `send`
 //!     paused: the last changes, pages and the state ===========>   paused, ready to run
 //! ```
 
@@ -50,7 +50,7 @@ fn spawn_socket_relay(mut connection: Box<dyn ByteStream>) -> io::Result<(UnixSt
     relay_end.set_nonblocking(true)?;
     let mut relay_end = tokio::net::UnixStream::from_std(relay_end)?;
     // Errors are ignored here, because the monitor reports their effect.
-    let copy = async move {
+    let relay = async move {
         drop(
             tokio::io::copy_bidirectional_with_sizes(
                 &mut relay_end,
@@ -61,7 +61,7 @@ fn spawn_socket_relay(mut connection: Box<dyn ByteStream>) -> io::Result<(UnixSt
             .await,
         )
     };
-    Ok((monitor_end, spawn("memory of a microVM", copy)))
+    Ok((monitor_end, spawn("memory of a microVM", relay)))
 }
 
 impl MicroDriver {
@@ -74,23 +74,17 @@ impl MicroDriver {
     ) -> Result<(Box<dyn ByteStream>, Vec<DiskConnection>), Error> {
         block_in_place(|| {
             let disks = self.host.read_record(id)?.hardware.disks;
-            let open = |(name, connection): (String, Box<dyn ByteStream>)| {
+            let open_disk = |(name, connection): (String, Box<dyn ByteStream>)| {
                 let disk = disks.iter().find(|disk| disk.name == name);
                 let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
-                Ok((
-                    name,
-                    File::options()
-                        .read(true)
-                        .write(is_writable)
-                        .open(path)
-                        .map_err(step_error(id, "open its disk"))?,
-                    connection,
-                ))
+                let file = File::options().read(true).write(is_writable).open(path);
+                Ok((name, file.map_err(step_error(id, "open its disk"))?, connection))
             };
-            let root =
+            let root_connection =
                 connections.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
-            let all = std::iter::once((ROOT_DISK_NAME.to_owned(), root)).chain(connections.volumes);
-            Ok((connections.memory, all.map(open).collect::<Result<_, Error>>()?))
+            let disk_connections =
+                std::iter::once((ROOT_DISK_NAME.to_owned(), root_connection)).chain(connections.volumes);
+            Ok((connections.memory, disk_connections.map(open_disk).collect::<Result<_, Error>>()?))
         })
     }
 
@@ -110,26 +104,29 @@ impl Migratable for MicroDriver {
     }
 
     async fn check_description(&self, description: &str) -> Result<(), Error> {
-        let missing = parse_description(description)?
+        let obstacle = parse_description(description)?
             .processor
             .describe_missing_features(&self.probe_vmm_once().await?.1.processor);
-        missing.map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running VM: {why}"))))
+        obstacle
+            .map_or(Ok(()), |reason| Err(Error::Host(format!("this member cannot take over the running VM: {reason}"))))
     }
 
     async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.require_running(id).await {
             // A stopped VM writes nothing that would need tracking.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
-            running => running?,
+            result => result?,
         };
         let name = volume.map_or(ROOT_DISK_NAME, |disk| &disk.device).to_owned();
         let disks = self.host.read_record(id)?.hardware.disks;
-        let is_same_disk = |attached: &&basalt_vmm::protocol::Disk| {
-            attached.name == name
-                && volume.is_none_or(|disk| attached.path == disk.source && (attached.readonly || !disk.readonly))
+        let is_same_disk = |attached_disk: &&basalt_vmm::protocol::Disk| {
+            attached_disk.name == name
+                && volume
+                    .is_none_or(|disk| attached_disk.path == disk.source && (attached_disk.readonly || !disk.readonly))
         };
-        let why = || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
-        disks.iter().find(is_same_disk).ok_or_else(|| Error::Unsupported(why()))?;
+        let mismatch_message =
+            || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
+        disks.iter().find(is_same_disk).ok_or_else(|| Error::Unsupported(mismatch_message()))?;
         self.host.monitor(id).execute("follow its disk", Request::Track { name }).await
     }
 
@@ -138,7 +135,7 @@ impl Migratable for MicroDriver {
         let source_vm = parse_description(description)?;
         let is_copy = source_vm.identity != Some(guest.id);
         let hardware = self.check_and_build_hardware(guest).await?.adapt_to_saved(&source_vm.hardware, is_copy);
-        let hardware = hardware.map_err(|why| Error::Unsupported(format!("{why}: restart it first")))?;
+        let hardware = hardware.map_err(|reason| Error::Unsupported(format!("{reason}: restart it first")))?;
         self.create_vm(guest, StartPlan { hardware, source: MemorySource::Migration, is_copy }, None).await?;
         // Flush now, as most of the disk was just copied. A later flush would add to the downtime.
         self.sync_disks(guest.id).await
@@ -146,20 +143,20 @@ impl Migratable for MicroDriver {
 
     async fn receive(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
         let (connection, disks) = self.open_disks(id, connections, true)?;
-        let (socket, pump) = spawn_socket_relay(connection).map_err(step_error(id, RECEIVE_STEP))?;
+        let (socket, memory_relay) = spawn_socket_relay(connection).map_err(step_error(id, RECEIVE_STEP))?;
         let monitor = self.host.monitor(id);
-        let written = futures_util::future::try_join_all(
+        let disk_transfers = futures_util::future::try_join_all(
             disks.into_iter().map(|(_, file, connection)| disk::receive(file, connection)),
         );
         // The source sends the end of the memory only after the last change was acknowledged.
         tokio::select! {
-            received = monitor.request_with_file::<()>(RECEIVE_STEP, Request::Receive, Some(socket.as_fd())) => received?,
-            Err(error) = written => return Err(step_error(id, "receive the changes of its disk")(error)),
+            result = monitor.request_with_file::<()>(RECEIVE_STEP, Request::Receive, Some(socket.as_fd())) => result?,
+            Err(error) = disk_transfers => return Err(step_error(id, "receive the changes of its disk")(error)),
         }
         drop(socket);
         // The monitor's last message may still be in transit: without it, the source would consider the migration
         // failed.
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, pump.join()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, memory_relay.join()).await;
         Ok(())
     }
 
@@ -189,8 +186,8 @@ impl Migratable for MicroDriver {
     ) -> Result<Box<dyn Sending>, Error> {
         self.require_running(id).await?;
         let (connection, disks) = self.open_disks(id, connections, false)?;
-        let memory = spawn_socket_relay(connection).map_err(step_error(id, "connect its memory"))?;
-        Ok(Box::new(send::OutgoingMigration::new(self.host.monitor(id), memory, disks, max_downtime)))
+        let memory_relay = spawn_socket_relay(connection).map_err(step_error(id, "connect its memory"))?;
+        Ok(Box::new(send::OutgoingMigration::new(self.host.monitor(id), memory_relay, disks, max_downtime)))
     }
 
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {

@@ -15,12 +15,12 @@ pub(crate) trait Command: Serialize + Sync {
 pub(crate) struct EmptyResponse {}
 
 macro_rules! commands {
-    ($($(#[$doc:meta])* $type:ident { $($(#[$attribute:meta])* $field:ident: $of:ty),* } = $name:literal -> $answer:ty;)*) => {$(
+    ($($(#[$doc:meta])* $type:ident { $($(#[$attribute:meta])* $field:ident: $field_type:ty),* } = $name:literal -> $answer:ty;)*) => {$(
         $(#[$doc])*
         #[derive(Debug, Serialize)]
         #[serde(rename_all = "kebab-case")]
         pub(crate) struct $type {
-            $($(#[$attribute])* pub(crate) $field: $of,)*
+            $($(#[$attribute])* pub(crate) $field: $field_type,)*
         }
 
         impl Command for $type {
@@ -40,7 +40,7 @@ commands! {
     Stop {} = "stop" -> EmptyResponse;
     /// Presses the power button.
     Powerdown {} = "system_powerdown" -> EmptyResponse;
-    /// Leaves the guest `value` bytes of memory.
+    /// Sets the guest's memory to `value` bytes, through the balloon.
     Balloon { value: u64 } = "balloon" -> EmptyResponse;
     /// How much memory the guest has now.
     QueryBalloon {} = "query-balloon" -> BalloonInfo;
@@ -48,18 +48,18 @@ commands! {
     RingbufRead { device: &'static str, size: u32 } = "ringbuf-read" -> String;
     /// Asks the guest to release a device.
     DeviceDel { id: String } = "device_del" -> EmptyResponse;
-    /// Its arguments are those of `-device`.
+    /// Plugs in a device. The arguments are those of `-device`.
     DeviceAdd { #[serde(flatten)] device: Value } = "device_add" -> EmptyResponse;
     ChardevAdd { id: String, backend: Value } = "chardev-add" -> Value;
-    /// Refused while a device uses it.
+    /// Removes a character device. Refused while a guest device uses it.
     ChardevRemove { id: String } = "chardev-remove" -> EmptyResponse;
-    /// Its arguments are those of `-netdev`.
+    /// Adds a network backend. The arguments are those of `-netdev`.
     NetdevAdd { #[serde(flatten)] netdev: Value } = "netdev_add" -> EmptyResponse;
     NetdevDel { id: String } = "netdev_del" -> EmptyResponse;
-    /// Its arguments are those of `-blockdev`.
+    /// Adds a block node. The arguments are those of `-blockdev`.
     BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> EmptyResponse;
     BlockdevDel { node_name: String } = "blockdev-del" -> EmptyResponse;
-    /// Takes over all disks after a migration, or gives them up. QEMU 10.0 or later.
+    /// Activates all disks after a migration, or deactivates them. QEMU 10.0 or later.
     BlockdevSetActive { active: bool } = "blockdev-set-active" -> EmptyResponse;
     /// Puts `overlay` in the place of `node`, which is flushed and becomes its backing node.
     BlockdevSnapshot { node: String, overlay: String } = "blockdev-snapshot" -> EmptyResponse;
@@ -72,9 +72,9 @@ commands! {
     BlockSetIoThrottle { id: String, #[serde(flatten)] limits: Value } = "block_set_io_throttle" -> EmptyResponse;
     /// The objects at a path.
     QomList { path: &'static str } = "qom-list" -> Vec<QomObject>;
-    /// Takes the file that is sent along, for a `netdev_add` on the same connection.
+    /// Receives the file descriptor that is sent with the command, for a later command on the same connection.
     Getfd { fdname: &'static str } = "getfd" -> EmptyResponse;
-    /// Takes the file that is sent along, which can then be opened as `/dev/fdset/ID`.
+    /// Receives the file descriptor that is sent with the command. QEMU can then open it as `/dev/fdset/ID`.
     AddFd {} = "add-fd" -> FdSet;
     /// Removes a descriptor set. Files that QEMU has opened from it stay open.
     RemoveFd { fdset_id: i64 } = "remove-fd" -> EmptyResponse;
@@ -90,9 +90,9 @@ commands! {
     QueryKvm {} = "query-kvm" -> Kvm;
     /// The slots for processors, in no particular order.
     QueryHotpluggableCpus {} = "query-hotpluggable-cpus" -> Vec<ProcessorSlot>;
-    /// The memory that a VM has besides that of its start.
+    /// Lists the devices that add memory to the boot memory.
     QueryMemoryDevices {} = "query-memory-devices" -> Vec<MemoryDevice>;
-    /// From now on, QEMU remembers which blocks of a disk change.
+    /// Starts to track which blocks of a disk change.
     BlockDirtyBitmapAdd { node: String, name: &'static str } = "block-dirty-bitmap-add" -> EmptyResponse;
     BlockDirtyBitmapRemove { node: String, name: &'static str } = "block-dirty-bitmap-remove" -> EmptyResponse;
     /// Copies blocks from one disk to another, in the background.
@@ -115,7 +115,7 @@ commands! {
     Migrate { uri: String } = "migrate" -> EmptyResponse;
     /// Begins to receive the memory of a VM.
     MigrateIncoming { uri: String } = "migrate-incoming" -> EmptyResponse;
-    /// Sends the rest of a VM that was paused for that.
+    /// Continues a migration that waits in `state`, and sends the remaining memory of the paused VM.
     MigrateContinue { state: &'static str } = "migrate-continue" -> EmptyResponse;
     MigrateCancel {} = "migrate_cancel" -> EmptyResponse;
     QueryMigrate {} = "query-migrate" -> Migration;
@@ -137,7 +137,7 @@ pub(crate) struct FdSet {
 /// A disk, or a drive for CDs.
 #[derive(Debug, Deserialize)]
 pub(crate) struct BlockInfo {
-    /// What QEMU calls the device.
+    /// QEMU's id or path of the device.
     qdev: Option<String>,
     /// `None` if it has no tray.
     tray_open: Option<bool>,
@@ -146,7 +146,7 @@ pub(crate) struct BlockInfo {
 }
 
 impl BlockInfo {
-    /// The drive, if the guest has opened it and a CD is still in it.
+    /// Returns the drive's id, if the guest has opened its tray and a CD is still in it.
     pub(crate) fn drive_if_ejected(self) -> Option<String> {
         if self.tray_open == Some(true) && self.inserted.is_some() { self.qdev } else { None }
     }
@@ -180,9 +180,9 @@ pub(crate) struct Kvm {
 pub(crate) struct ProcessorSlot {
     #[serde(rename = "type")]
     pub(crate) driver: String,
-    /// Where it is, as arguments of `device_add`.
+    /// The slot's position in the CPU topology, as arguments of `device_add`.
     pub(crate) props: Value,
-    /// The processor in it.
+    /// The path of the processor in the slot; `None` if the slot is empty.
     pub(crate) qom_path: Option<String>,
 }
 
@@ -195,7 +195,7 @@ pub(crate) struct MemoryDevice {
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct MemoryDeviceData {
     pub(crate) id: Option<String>,
-    /// How much the guest has, in bytes.
+    /// The memory that the guest has taken from the device, in bytes.
     pub(crate) size: u64,
     /// The requested amount, subject to the guest's cooperation.
     pub(crate) requested_size: u64,
@@ -239,8 +239,9 @@ pub(crate) struct Migration {
 pub(crate) struct Ram {
     /// Number of dirty bitmap syncs, each of which finds the pages that have changed.
     pub(crate) dirty_sync_count: u64,
-    /// Pages that were sent, and zero pages, which need not be.
+    /// Number of pages that were sent in full.
     pub(crate) normal: u64,
+    /// Number of zero pages, whose content need not be sent.
     pub(crate) duplicate: u64,
     pub(crate) page_size: u64,
     /// In bytes.
@@ -263,11 +264,11 @@ pub(crate) struct Status {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RunState {
     Running,
-    /// They never ran.
+    /// The virtual CPUs have never run.
     Prelaunch,
-    /// Paused by us.
+    /// Paused by this driver.
     Paused,
-    /// It waits for its memory from another host.
+    /// The VM waits for its memory from another host.
     Inmigrate,
     /// Paused until the rest of its memory is sent to another host.
     FinishMigrate,

@@ -10,7 +10,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
-/// A socket that all guests of the host can reach, also those of other programs.
+/// A listening socket that all VMs of the host can reach, including those that Basalt does not manage.
 #[derive(Debug)]
 pub(crate) struct Listener(AsyncFd<OwnedFd>);
 
@@ -27,9 +27,9 @@ impl Listener {
     /// Returns the next connection, and the guest's address on vsock(7).
     pub(crate) async fn accept(&self) -> io::Result<(UnixStream, u32)> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let accepted = self.0.async_io(Interest::READABLE, |socket| Ok(accept_with(socket, flags)?)).await?;
-        let guest = getpeername::<VsockAddr>(accepted.as_raw_fd())?.cid();
+        let connection = self.0.async_io(Interest::READABLE, |socket| Ok(accept_with(socket, flags)?)).await?;
+        let guest_cid = getpeername::<VsockAddr>(connection.as_raw_fd())?.cid();
         // Reading, writing and closing are the same for stream sockets of all families.
-        Ok((UnixStream::from_std(accepted.into())?, guest))
+        Ok((UnixStream::from_std(connection.into())?, guest_cid))
     }
 }
