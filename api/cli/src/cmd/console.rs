@@ -63,9 +63,9 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     }
     if let Some(file) = args.screenshot {
         let picture = client.screenshot(&args.name).await?;
-        let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);
-        let written = created.and_then(|mut created| created.write_all(&picture));
-        return written.with_context(|| format!("cannot write {}", file.display()));
+        let open_result = File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);
+        let write_result = open_result.and_then(|mut writer| writer.write_all(&picture));
+        return write_result.with_context(|| format!("cannot write {}", file.display()));
     }
     let protocol = match args.kind {
         Kind::Console => args.vga.then_some(ScreenProtocol::Spice),
@@ -89,15 +89,15 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     let request = instance::Console { width, height, kind: "console".to_owned(), force: args.force };
     let session = client.attach_console(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
     output::eprint_line("Attached to the console. Press Ctrl-A q to detach.");
-    let (sender, control) = mpsc::channel(16);
-    let (input, detached) = DetachableInput::new(tokio::io::stdin());
+    let (control_sender, control) = mpsc::channel(16);
+    let (input, detach_signal) = DetachableInput::new(tokio::io::stdin());
     let raw_mode = ModeGuard::enter_raw_mode()?;
-    let ended = tokio::select! {
-        ended = Box::pin(session.run(input, tokio::io::stdout(), tokio::io::sink(), control)) => ended.map(drop),
-        _ = detached => Ok(()),
-        stopped = terminal::forward_size_changes(sender) => { stopped?; unreachable!("it returns only on error") }
+    let session_result = tokio::select! {
+        session_result = Box::pin(session.run(input, tokio::io::stdout(), tokio::io::sink(), control)) => session_result.map(drop),
+        _ = detach_signal => Ok(()),
+        resize_result = terminal::forward_size_changes(control_sender) => { resize_result?; unreachable!("it returns only on error") }
     };
     drop(raw_mode);
     output::eprint_line("");
-    Ok(ended?)
+    Ok(session_result?)
 }

@@ -79,7 +79,7 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
         (Source { kind: "none".to_owned(), ..Source::default() }, None)
     } else {
         match resolve_image(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await {
-            Ok(found) => found,
+            Ok(source_and_image) => source_and_image,
             Err(error) => return Err(Box::pin(add_other_errors(&client, args, error)).await),
         }
     };
@@ -87,21 +87,21 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let iso = args.iso.take();
     let target = args.target.take();
     let is_windows = args.windows;
-    let only_plans = args.plan;
+    let is_plan_only = args.plan;
     let mut request_body = build_request(&client, args, source, start).await?;
     // Users who set `image.os` themselves also choose the virtual hardware.
     let windows_from_image =
         image_os.filter(|os| os.to_lowercase().contains("windows") && !request_body.config.contains_key(OS_KEY));
-    let windows = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
-    let notes = if iso.is_some() || windows.is_some() {
-        Box::pin(vm::apply_options(context, &mut request_body, &VmOptions { iso, windows_os: windows, target })).await?
+    let windows_os = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
+    let pending_warnings = if iso.is_some() || windows_os.is_some() {
+        Box::pin(vm::apply_options(context, &mut request_body, &VmOptions { iso, windows_os, target })).await?
     } else {
         vm::PendingWarnings::default()
     };
-    if only_plans {
+    if is_plan_only {
         return output::print(&output::to_yaml(&client.plan_instance(&request_body).await?)?);
     }
-    let created = Box::pin(async {
+    let creation_result = Box::pin(async {
         let operation = client.create_instance(&request_body).await?;
         let name = instance_name(&operation).unwrap_or_else(|| request_body.name.clone());
         let activity = if start { format!("Launching {name}") } else { format!("Creating {name}") };
@@ -109,10 +109,10 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
         anyhow::Ok(name)
     })
     .await;
-    if let Some(warning) = notes.warning(created.as_deref().ok()) {
+    if let Some(warning) = pending_warnings.warning(creation_result.as_deref().ok()) {
         context.warn(&warning);
     }
-    let name = created?;
+    let name = creation_result?;
     context.report(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 
@@ -121,11 +121,11 @@ async fn add_other_errors(client: &Client, args: Create, error: anyhow::Error) -
     if !error.downcast_ref::<basalt_client::Error>().is_some_and(basalt_client::Error::is_not_found) {
         return error;
     }
-    let empty = Source { kind: "none".to_owned(), ..Source::default() };
-    let Ok(request_body) = build_request(client, args, empty, false).await else { return error };
+    let empty_source = Source { kind: "none".to_owned(), ..Source::default() };
+    let Ok(request_body) = build_request(client, args, empty_source, false).await else { return error };
     match client.plan_instance(&request_body).await {
-        Err(other) if other.code() == Some(400) => {
-            anyhow!("{error}\nAlso: {}", flags::reword_error(&other.to_string()))
+        Err(plan_error) if plan_error.code() == Some(400) => {
+            anyhow!("{error}\nAlso: {}", flags::reword_error(&plan_error.to_string()))
         }
         Ok(_) | Err(_) => error,
     }
@@ -134,13 +134,14 @@ async fn add_other_errors(client: &Client, args: Create, error: anyhow::Error) -
 async fn build_request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
     let name = if args.empty { args.image } else { args.name };
     let mut config = pairs::parse(&args.config)?;
-    let input: Put = edit::read_optional_object(&Instance::default())?;
-    // The input may be the `config show` of another instance, whose `volatile.*` keys must not be copied.
-    let input_keys = input.config.unwrap_or_default().into_iter().filter(|(key, _)| !key.starts_with("volatile."));
+    let stdin_fields: Put = edit::read_optional_object(&Instance::default())?;
+    // Standard input may hold the `config show` output of another instance, whose `volatile.*` keys must not be copied.
+    let input_keys =
+        stdin_fields.config.unwrap_or_default().into_iter().filter(|(key, _)| !key.starts_with("volatile."));
     for (key, value) in input_keys {
         config.entry(key).or_insert(value);
     }
-    let mut devices = input.devices.unwrap_or_default();
+    let mut devices = stdin_fields.devices.unwrap_or_default();
     for (name, keys) in pairs::parse_devices(&args.devices)? {
         devices.entry(name).or_default().extend(keys);
     }
@@ -153,7 +154,7 @@ async fn build_request(client: &Client, args: Create, source: Source, start: boo
     let profiles = if args.no_profiles {
         Some(Vec::new())
     } else {
-        Some(args.profiles).filter(|names| !names.is_empty()).or(input.profiles)
+        Some(args.profiles).filter(|names| !names.is_empty()).or(stdin_fields.profiles)
     };
     inherit_devices(client, profiles.as_deref(), &mut devices).await?;
     let mut set_device_keys = |device: &str, pairs: &[(&str, &str)]| {
@@ -172,13 +173,13 @@ async fn build_request(client: &Client, args: Create, source: Source, start: boo
         source,
         start,
         instance_type: args.instance_type,
-        architecture: input.architecture.unwrap_or_default(),
+        architecture: stdin_fields.architecture.unwrap_or_default(),
         config,
         devices,
-        ephemeral: args.ephemeral || input.ephemeral.unwrap_or_default(),
+        ephemeral: args.ephemeral || stdin_fields.ephemeral.unwrap_or_default(),
         profiles,
-        stateful: input.stateful.unwrap_or_default(),
-        description: args.description.or(input.description).unwrap_or_default(),
+        stateful: stdin_fields.stateful.unwrap_or_default(),
+        description: args.description.or(stdin_fields.description).unwrap_or_default(),
     })
 }
 

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::output::{self, Format, Output};
 use crate::table::Table;
 
-/// Timeout of the request. It includes the 5 seconds that the answering member waits for the other members.
+/// Timeout of the request. It includes the 5 seconds for which the server waits for the other members.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
@@ -66,31 +66,32 @@ async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error
     Ok(Bundle { checkup: client.get(Path::of("doctor")).await?, ..Bundle::default() })
 }
 
-fn unreachable_report(client: &Client, why: &str, hint: Option<String>) -> Bundle {
-    let problem = format!("the agent at {} does not answer: {why}", client.endpoint());
+fn unreachable_report(client: &Client, reason: &str, hint: Option<String>) -> Bundle {
+    let problem = format!("the agent at {} does not answer: {reason}", client.endpoint());
     let steps = "on its host, run `systemctl status basaltd`, `journalctl -u basaltd -n 50` and `basaltd --doctor`";
     let remedy = hint.map_or_else(|| steps.to_owned(), |hint| format!("{steps}. Hint: {hint}"));
     let checkup = Checkup { findings: vec![Finding::new(ERROR, "agent", problem, remedy)], ..Checkup::default() };
     Bundle { checkup, ..Bundle::default() }
 }
 
-/// Prints a whole `result` for programs, its findings as rows, or its `report` for people.
+/// Prints, depending on the format, the whole `result` (JSON, YAML), the `findings` as rows (CSV, compact), or the text
+/// from `render_report`.
 pub(super) fn print_findings(
     output: Output,
     result: &impl Serialize,
     findings: &[Finding],
-    report: impl FnOnce() -> String,
+    render_report: impl FnOnce() -> String,
 ) -> Result<()> {
     match output.format {
         Format::Json => output::print(&(serde_json::to_string(result)? + "\n")),
         Format::Yaml => output::print(&output::to_yaml(result)?),
         Format::Csv | Format::Compact | Format::BareCompact | Format::HeadedCsv => output.print_list(findings, || {
             let mut table = Table::new(["SEVERITY", "COMPONENT", "LOCATION", "FINDING", "REMEDY"]);
-            for f in findings {
-                table.add_row([&f.severity, &f.station, &f.location, &f.what, &f.remedy]);
+            for finding in findings {
+                table.add_row([&finding.severity, &finding.station, &finding.location, &finding.what, &finding.remedy]);
             }
             table
         }),
-        Format::Table | Format::BareTable => output::print(&report()),
+        Format::Table | Format::BareTable => output::print(&render_report()),
     }
 }

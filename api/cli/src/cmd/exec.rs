@@ -68,20 +68,20 @@ pub(crate) struct Shell {
 }
 
 pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
-    let interactive = match (args.mode, args.force_interactive, args.force_noninteractive) {
+    let is_interactive = match (args.mode, args.force_interactive, args.force_noninteractive) {
         (Mode::Interactive, ..) | (_, true, _) => true,
         (Mode::NonInteractive, ..) | (_, _, true) => false,
         (Mode::Auto, false, false) => terminal::is_interactive() && !args.disable_stdin,
     };
     let mut environment = pairs::parse_verbatim(&args.env)?;
-    if interactive && let Some(term) = &context.term {
+    if is_interactive && let Some(term) = &context.term {
         environment.entry("TERM".to_owned()).or_insert_with(|| term.clone());
     }
-    let (width, height) = if interactive { terminal::size() } else { (0, 0) };
+    let (width, height) = if is_interactive { terminal::size() } else { (0, 0) };
     let request = instance::Exec {
         command: args.command,
         wait_for_websocket: true,
-        interactive,
+        interactive: is_interactive,
         environment,
         width,
         height,
@@ -91,7 +91,7 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         ..instance::Exec::default()
     };
     let session = context.client()?.exec(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
-    attach(session, interactive, args.disable_stdin).await
+    attach(session, is_interactive, args.disable_stdin).await
 }
 
 pub(crate) async fn shell(context: &Context, args: Shell) -> Result<u8> {
@@ -112,26 +112,30 @@ pub(crate) async fn shell(context: &Context, args: Shell) -> Result<u8> {
     Box::pin(self::exec(context, exec)).await
 }
 
-async fn attach(session: Session, interactive: bool, no_input: bool) -> Result<u8> {
-    let (sender, control) = mpsc::channel(16);
-    let out = tokio::io::stdout();
-    let err = tokio::io::stderr();
-    let raw_mode = (interactive && io::stdin().is_terminal()).then(ModeGuard::enter_raw_mode).transpose()?;
+async fn attach(session: Session, is_interactive: bool, disable_stdin: bool) -> Result<u8> {
+    let (control_sender, control) = mpsc::channel(16);
+    let stdout_writer = tokio::io::stdout();
+    let stderr_writer = tokio::io::stderr();
+    let raw_mode = (is_interactive && io::stdin().is_terminal()).then(ModeGuard::enter_raw_mode).transpose()?;
     let forward_controls = async {
-        if interactive { terminal::forward_size_changes(sender).await } else { terminal::forward_signals(sender).await }
-    };
-    let run = async {
-        if no_input {
-            session.run(tokio::io::empty(), out, err, control).await
+        if is_interactive {
+            terminal::forward_size_changes(control_sender).await
         } else {
-            session.run(tokio::io::stdin(), out, err, control).await
+            terminal::forward_signals(control_sender).await
         }
     };
-    let ended = tokio::select! {
-        ended = Box::pin(run) => ended?,
-        stopped = forward_controls => { stopped?; unreachable!("it returns only on error") }
+    let run_session = async {
+        if disable_stdin {
+            session.run(tokio::io::empty(), stdout_writer, stderr_writer, control).await
+        } else {
+            session.run(tokio::io::stdin(), stdout_writer, stderr_writer, control).await
+        }
+    };
+    let final_operation = tokio::select! {
+        final_operation = Box::pin(run_session) => final_operation?,
+        forward_result = forward_controls => { forward_result?; unreachable!("it returns only on error") }
     };
     drop(raw_mode);
-    let code = basalt_client::exit_code(&ended)?;
+    let code = basalt_client::exit_code(&final_operation)?;
     Ok(u8::try_from(code).unwrap_or(u8::MAX))
 }

@@ -47,7 +47,7 @@ pub(crate) struct FormatArgs {
 }
 
 impl FormatArgs {
-    /// The request for a backup of that format, with all snapshots.
+    /// Returns the request for a backup in this format, with all snapshots.
     pub(crate) fn request(self) -> Post {
         Post {
             optimized_storage: self.optimized_storage,
@@ -91,91 +91,96 @@ pub(crate) async fn back_up_and_download(
         bail!("{} exists already: remove it, or choose another name", file.display());
     }
     request.expires_at = Some(temporary_backup_expiry()?);
-    let started = client.create_backup(source_path.clone(), &request).await.with_context(|| name.to_owned())?;
-    let creation = context.wait_for(client, &started, &format!("Backing up {name}")).await?;
-    let backup = &Client::backup_name(&creation)?;
-    let mut volumes = Vec::new();
-    let saved = async {
+    let operation = client.create_backup(source_path.clone(), &request).await.with_context(|| name.to_owned())?;
+    let backup_operation = context.wait_for(client, &operation, &format!("Backing up {name}")).await?;
+    let backup_name = &Client::backup_name(&backup_operation)?;
+    let mut volume_files = Vec::new();
+    let download_all = async {
         if request.with_volumes {
-            download_volumes(client, name, &creation, file, &mut volumes).await?;
+            download_volumes(client, name, &backup_operation, file, &mut volume_files).await?;
         }
         let download_path =
             source_path.clone().with_optional_query("without-volumes", request.with_volumes.then_some("true"));
-        download(client, download_path, backup, file, "").await
+        download(client, download_path, backup_name, file, "").await
     };
-    let saved = match Box::pin(saved).await {
-        Err(error) => {
-            Err(find_server_error(client, &creation).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
-        }
-        saved => saved,
+    let download_result = match Box::pin(download_all).await {
+        Err(error) => Err(find_server_error(client, &backup_operation)
+            .await
+            .map_or(error, |reason| anyhow!("cannot export {name}: {reason}"))),
+        result => result,
     };
-    for (volume, file) in volumes {
-        if saved.is_ok() {
+    for (volume, file) in volume_files {
+        if download_result.is_ok() {
             context.report(format!("Exported {volume} to {}", file.display()))?;
         } else if let Err(error) = std::fs::remove_file(&file) {
             context.warn(&format!("cannot remove {} of the incomplete export: {error}", file.display()));
         }
     }
-    let deleted = async {
-        let deletion = client.delete_backup(source_path, backup).await?;
+    let delete_backup = async {
+        let deletion = client.delete_backup(source_path, backup_name).await?;
         context.wait_for(client, &deletion, "Cleaning up").await
     };
-    let deleted = deleted.await;
-    let saved = saved?;
-    deleted.with_context(|| format!("the file is complete, but the server keeps backup {backup} until tomorrow"))?;
-    match saved {
+    let delete_result = delete_backup.await;
+    let saved_file = download_result?;
+    delete_result
+        .with_context(|| format!("the file is complete, but the server keeps backup {backup_name} until tomorrow"))?;
+    match saved_file {
         Some(file) => context.report(format!("Exported {name} to {}", file.display())),
         None => Ok(()),
     }
 }
 
-/// Returns the server's error for a failed download of a backup or its volumes. `creation` is the operation that
-/// created the backup.
-async fn find_server_error(client: &Client, creation: &Operation) -> Option<String> {
-    let volumes = creation.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
-    let is_of_volume = |operation: &Operation| {
+/// Returns the server's error for a failed download of a backup or its volumes. `backup_operation` is the operation
+/// that created the backup.
+async fn find_server_error(client: &Client, backup_operation: &Operation) -> Option<String> {
+    let volumes = backup_operation.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
+    let is_volume_export = |operation: &Operation| {
         let name = Client::backup_name(operation).unwrap_or_default();
-        volumes.is_some_and(|all| all.iter().any(|volume| volume["id"] == name))
+        volumes.is_some_and(|entries| entries.iter().any(|volume| volume["id"] == name))
     };
     // An earlier backup may have had the same name.
-    let time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
-    let is_of_backup =
-        |operation: &Operation| operation.resources == creation.resources && time(operation) >= time(creation);
-    let mut all = client.operations(false).await.ok()?.into_iter();
-    let failed =
-        all.find(|found| found.description == EXPORT_DESCRIPTION && (is_of_backup(found) || is_of_volume(found)));
-    failed.map(|found| found.err)
+    let creation_time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
+    let is_backup_export = |operation: &Operation| {
+        operation.resources == backup_operation.resources && creation_time(operation) >= creation_time(backup_operation)
+    };
+    let mut operations = client.operations(false).await.ok()?.into_iter();
+    let failed_export = operations.find(|candidate| {
+        candidate.description == EXPORT_DESCRIPTION && (is_backup_export(candidate) || is_volume_export(candidate))
+    });
+    failed_export.map(|candidate| candidate.err)
 }
 
-/// Saves the volumes of an instance's backup in the directory of its `file`. Adds each to `saved` with its file.
+/// Saves the volumes of an instance's backup in the directory of `file`. Appends each volume's `POOL/NAME` and file
+/// path to `volume_files`.
 async fn download_volumes(
     client: &Client,
     instance: &str,
-    creation: &Operation,
+    backup_operation: &Operation,
     file: Option<&FilePath>,
-    saved: &mut Vec<(String, PathBuf)>,
+    volume_files: &mut Vec<(String, PathBuf)>,
 ) -> Result<()> {
-    let listed = creation.metadata.as_ref().and_then(|metadata| metadata.get("volumes"));
-    let listed = listed.context("the server does not support --with-volumes: export each volume separately")?;
-    let volumes: Vec<AttachedVolume> = serde_json::from_value(listed.clone())?;
+    let volumes_json = backup_operation.metadata.as_ref().and_then(|metadata| metadata.get("volumes"));
+    let volumes_json =
+        volumes_json.context("the server does not support --with-volumes: export each volume separately")?;
+    let volumes: Vec<AttachedVolume> = serde_json::from_value(volumes_json.clone())?;
     let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
-    let own_file = file.filter(|file| !file.is_dir()).unwrap_or(FilePath::new(instance));
+    let instance_file = file.filter(|file| !file.is_dir()).unwrap_or(FilePath::new(instance));
     // Other members may have volumes of the same names.
     let location = client.instance_full(instance).await?.instance.location;
     let client = client.with_target(Some(location.as_str()).filter(|member| *member != "none"));
     for volume in volumes {
-        let prefix = volume_prefix(own_file, &volume);
+        let prefix = volume_prefix(instance_file, &volume);
         let AttachedVolume { id, pool, name, .. } = volume;
         let source_path = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
         let file = download(&client, source_path, &id, directory, &prefix).await?;
-        saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
+        volume_files.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }
     Ok(())
 }
 
 /// Returns the prefix of a volume's file name, which is derived from the file name of its instance.
-pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> String {
-    let name = instance.file_name().unwrap_or_default().to_string_lossy();
+pub(super) fn volume_prefix(instance_file: &FilePath, volume: &AttachedVolume) -> String {
+    let name = instance_file.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split(".tar").next().unwrap_or_default();
     let device = volume.devices.first().unwrap_or(&volume.pool);
     // No two devices may have the same prefix, and no prefix may begin with another one.
@@ -191,10 +196,10 @@ async fn download(
     file: Option<&FilePath>,
     prefix: &str,
 ) -> Result<Option<PathBuf>> {
-    let choose_file = |proposed: &str| match file {
-        Some(directory) if directory.is_dir() => directory.join(format!("{prefix}{proposed}")),
+    let choose_file = |proposed_name: &str| match file {
+        Some(directory) if directory.is_dir() => directory.join(format!("{prefix}{proposed_name}")),
         Some(file) => file.to_owned(),
-        None => format!("{prefix}{proposed}").into(),
+        None => format!("{prefix}{proposed_name}").into(),
     };
     let (bar, on_progress) = progress::transfer_bar("Exporting");
     let save = async {
@@ -205,10 +210,10 @@ async fn download(
         }
     };
     // Dropping the download removes its partial file.
-    let saved = tokio::select! {
-        saved = Box::pin(save) => saved.map_err(anyhow::Error::from),
-        ended = terminal::termination_signal() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
+    let save_result = tokio::select! {
+        save_result = Box::pin(save) => save_result.map_err(anyhow::Error::from),
+        signal_result = terminal::termination_signal() => signal_result.and_then(|()| bail!("interrupted: nothing was exported")),
     };
     bar.finish_and_clear();
-    saved
+    save_result
 }

@@ -33,7 +33,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         directories: DirectoryArgs,
         #[command(flatten)]
-        set: AttributeArgs,
+        attributes: AttributeArgs,
     },
     /// Copy files from instances; the target `-` is standard output
     Pull {
@@ -45,7 +45,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         dereference: DereferenceArgs,
         #[command(flatten)]
-        from: SnapshotArgs,
+        snapshot: SnapshotArgs,
     },
     /// Edit a file in an instance, or replace its contents with standard input
     Edit {
@@ -63,7 +63,7 @@ pub(crate) enum Command {
         #[arg(value_name = "INSTANCE/PATH")]
         file: RemotePath,
         #[command(flatten)]
-        new: CreateArgs,
+        options: CreateArgs,
     },
     /// List a directory in an instance
     #[command(visible_alias = "ls")]
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         #[arg(value_name = "INSTANCE/PATH")]
         directory: RemotePath,
         #[command(flatten)]
-        from: SnapshotArgs,
+        snapshot: SnapshotArgs,
     },
 }
 
@@ -117,7 +117,7 @@ impl SnapshotArgs {
     }
 }
 
-// What `create` makes.
+// Options of `create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
     /// Target of a symbolic link
@@ -130,7 +130,7 @@ pub(crate) struct CreateArgs {
     #[arg(short = 'p', long)]
     create_dirs: bool,
     #[command(flatten)]
-    set: AttributeArgs,
+    attributes: AttributeArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -144,6 +144,7 @@ pub(crate) enum Kind {
 /// `INSTANCE/PATH`, or `VOLUME/PATH` in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RemotePath {
+    /// The file system that holds the file: an instance, a volume, a snapshot or a backup.
     pub(crate) tree: Tree,
     /// Absolute path within `tree`.
     pub(crate) path: String,
@@ -163,22 +164,23 @@ impl std::str::FromStr for RemotePath {
 }
 
 impl RemotePath {
-    /// `VOLUME/PATH` in a pool. A volume alone is its top directory.
+    /// Parses `VOLUME/PATH` in a pool. A volume name without a path means its top directory.
     pub(crate) fn in_pool(pool: &str, text: &str) -> Self {
         let (name, path) = text.split_once('/').unwrap_or((text, ""));
         let tree = Tree::Volume { pool: pool.to_owned(), name: name.to_owned() };
         Self { tree, path: format!("/{path}") }
     }
 
-    /// Reads a file that the user has named. If it does not exist, the path is tried as `SNAPSHOT/PATH`.
+    /// Opens a file that the user has named, and returns it with its resolved path. If it does not exist, the path is
+    /// tried as `SNAPSHOT/PATH`.
     async fn open(self, client: &Client, links: Links) -> Result<(Self, RemoteFile)> {
         let spinner = matches!(self.tree, Tree::Backup { .. }).then(|| progress::spinner("Indexing the backup"));
         let remote_file = client.read_file(&self.tree, &self.path, links).await;
         if let Some(spinner) = spinner {
             spinner.finish_and_clear();
         }
-        let is_live = matches!(self.tree, Tree::Instance(_) | Tree::Volume { .. });
-        if is_live && remote_file.as_ref().is_err_and(|error| error.is_not_found()) {
+        let may_name_snapshot = matches!(self.tree, Tree::Instance(_) | Tree::Volume { .. });
+        if may_name_snapshot && remote_file.as_ref().is_err_and(|error| error.is_not_found()) {
             let path = self.path.trim_start_matches('/');
             let (name, path) = path.split_once('/').unwrap_or((path, ""));
             let tree = Tree::Snapshot { of: Box::new(self.tree.clone()), name: name.to_owned() };
@@ -201,8 +203,8 @@ impl std::fmt::Display for RemotePath {
         let path = &file_name::display(&self.path);
         match &self.tree {
             Tree::Instance(name) | Tree::Volume { name, .. } => write!(f, "{name}{path}"),
-            Tree::Snapshot { of, name } => {
-                write!(f, "{}", Self { tree: (**of).clone(), path: format!("/{name}{path}") })
+            Tree::Snapshot { of: parent, name } => {
+                write!(f, "{}", Self { tree: (**parent).clone(), path: format!("/{name}{path}") })
             }
             Tree::Backup { .. } => f.write_str(path),
         }
@@ -213,7 +215,7 @@ impl std::fmt::Display for RemotePath {
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct AttributeArgs {
     /// Permissions in octal
-    #[arg(long, value_parser = octal)]
+    #[arg(long, value_parser = parse_octal_mode)]
     mode: Option<u32>,
     /// User ID of the owner
     #[arg(long, value_parser = number::<u32>)]
@@ -224,12 +226,12 @@ pub(crate) struct AttributeArgs {
 }
 
 impl From<AttributeArgs> for Attributes {
-    fn from(set: AttributeArgs) -> Self {
-        Self { mode: set.mode, uid: set.uid, gid: set.gid }
+    fn from(args: AttributeArgs) -> Self {
+        Self { mode: args.mode, uid: args.uid, gid: args.gid }
     }
 }
 
-fn octal(text: &str) -> Result<u32, String> {
+fn parse_octal_mode(text: &str) -> Result<u32, String> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     mode.ok_or_else(|| "expected an octal number, such as 0644".to_owned())
 }
@@ -237,13 +239,13 @@ fn octal(text: &str) -> Result<u32, String> {
 pub(crate) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     let parse_path = |text: &String| text.parse::<RemotePath>().map_err(anyhow::Error::msg);
     match command {
-        Command::Push { mut paths, directories, set } => {
+        Command::Push { mut paths, directories, attributes } => {
             let target = parse_path(&paths.pop().unwrap_or_default())?;
-            Box::pin(push(context, client, &paths, target, directories, set)).await
+            Box::pin(push(context, client, &paths, target, directories, attributes)).await
         }
-        Command::Pull { mut paths, directories, dereference, from } => {
+        Command::Pull { mut paths, directories, dereference, snapshot } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| Ok(from.apply_to(parse_path(path)?))).collect::<Result<_>>()?;
+            let sources = paths.iter().map(|path| Ok(snapshot.apply_to(parse_path(path)?))).collect::<Result<_>>()?;
             Box::pin(pull(context, client, sources, &target, directories, dereference.into())).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
@@ -254,8 +256,8 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
             }
             Ok(())
         }
-        Command::Create { file, new } => create(context, client, &file, new).await,
-        Command::List { directory, from } => list(client, from.apply_to(directory)).await,
+        Command::Create { file, options } => create(context, client, &file, options).await,
+        Command::List { directory, snapshot } => list(client, snapshot.apply_to(directory)).await,
     }
 }
 
@@ -283,7 +285,7 @@ async fn create(context: &Context, client: &Client, file: &RemotePath, args: Cre
     if args.kind == Kind::File && client.read_file(&file.tree, &file.path, Links::Keep).await.is_ok() {
         bail!("{file} already exists: use `push` or `edit` to change it");
     }
-    write(client, file, args.set.into(), source).await?;
+    write(client, file, args.attributes.into(), source).await?;
     context.report(format!("Created {file}"))
 }
 
@@ -300,14 +302,14 @@ async fn edit_file(context: &Context, client: &Client, file: &RemotePath) -> Res
     }
     let remote_file = client.read_file(&file.tree, &file.path, Links::Follow).await?;
     let Content::File(content) = remote_file.content else { bail!("{file} is not a regular file") };
-    let mut before = Vec::new();
-    content.write_to(&mut before, Box::new(|_, _| {})).await.context("cannot read the file")?;
-    let after = edit::edit_bytes(&before, context.editor.as_deref())?;
-    if after == before {
+    let mut old_content = Vec::new();
+    content.write_to(&mut old_content, Box::new(|_, _| {})).await.context("cannot read the file")?;
+    let new_content = edit::edit_bytes(&old_content, context.editor.as_deref())?;
+    if new_content == old_content {
         return context.report(format!("{file} was not changed"));
     }
-    // Without attributes, the file keeps its own.
-    write(client, file, Attributes::default(), Source::Bytes(after)).await
+    // If no attributes are given, the file keeps its owner and mode.
+    write(client, file, Attributes::default(), Source::Bytes(new_content)).await
 }
 
 #[cfg(test)]
@@ -325,7 +327,7 @@ mod tests {
         }
         let top = RemotePath::in_pool("default", "data");
         assert_eq!((top.to_string(), top.join("x").to_string()), ("data/".to_owned(), "data/x".to_owned()));
-        assert_eq!(octal("0640"), Ok(0o640));
-        assert!(octal("9").is_err() && octal("17777").is_err());
+        assert_eq!(parse_octal_mode("0640"), Ok(0o640));
+        assert!(parse_octal_mode("9").is_err() && parse_octal_mode("17777").is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! The screen of a guest in a SPICE or VNC viewer, which connects to a socket of this program.
+//! Shows the screen of a guest in a SPICE or VNC viewer. The viewer connects to a local socket, which this program
+//! relays to the server.
 
 use std::fs::DirBuilder;
 use std::net::Ipv4Addr;
@@ -50,24 +51,24 @@ pub(super) async fn serve_on_port(screen: Screen, protocol: ScreenProtocol, port
     output::eprint_line("Open this address with a viewer:");
     output::print_line(format!("{}{}", viewers(protocol).tcp_prefix, listener.local_addr()?))?;
     tokio::select! {
-        served = Box::pin(screen.serve_port(&listener)) => Ok(served?),
-        ended = terminal::termination_signal() => ended,
+        serve_result = Box::pin(screen.serve_port(&listener)) => Ok(serve_result?),
+        signal_result = terminal::termination_signal() => signal_result,
     }
 }
 
 /// Shows the screen until the user closes the viewer, the guest stops, or another user takes over.
 pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()> {
-    let Viewers { programs, unix_prefix: unix, install_advice: advice, .. } = viewers(protocol);
+    let Viewers { programs, unix_prefix, install_advice, .. } = viewers(protocol);
     let directory = PrivateDirectory::new()?;
     let socket = directory.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let address = format!("{unix}{}", socket.display());
     let viewer = start_viewer(programs, &address)?;
     if viewer.is_none() {
-        output::eprint_line(advice);
+        output::eprint_line(install_advice);
         output::print_line(&address)?;
     }
-    let closed = async {
+    let viewer_exit = async {
         let Some((program, mut viewer)) = viewer else { return std::future::pending().await };
         let status = viewer.wait().await?;
         if !status.success() {
@@ -76,18 +77,18 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
         Ok(())
     };
     tokio::select! {
-        served = Box::pin(screen.serve(&listener)) => Ok(served?),
-        closed = closed => closed,
-        ended = terminal::termination_signal() => ended,
-    }
+            serve_result = Box::pin(screen.serve(&listener)) => Ok(serve_result?),
+    exit_result = viewer_exit => exit_result,
+            signal_result = terminal::termination_signal() => signal_result,
+        }
 }
 
-/// Starts the first viewer that is installed. Dropping the `Child` kills it.
+/// Starts the first viewer that is installed, and returns its name and process. Dropping the `Child` kills it.
 #[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is not a host command")]
 fn start_viewer(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
-    for &(program, option) in programs {
+    for &(program, address_prefix) in programs {
         let mut command = Command::new(program);
-        match command.arg(format!("{option}{address}")).stdin(Stdio::null()).kill_on_drop(true).spawn() {
+        match command.arg(format!("{address_prefix}{address}")).stdin(Stdio::null()).kill_on_drop(true).spawn() {
             Ok(viewer) => return Ok(Some((program, viewer))),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("cannot start {program}")),
@@ -101,8 +102,8 @@ struct PrivateDirectory(PathBuf);
 
 impl PrivateDirectory {
     fn new() -> Result<Self> {
-        let stamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
-        let path = std::env::temp_dir().join(format!("basalt-{}-{stamp}", std::process::id()));
+        let timestamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
+        let path = std::env::temp_dir().join(format!("basalt-{}-{timestamp}", std::process::id()));
         DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }

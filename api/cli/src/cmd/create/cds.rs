@@ -1,4 +1,5 @@
-//! The CDs of a new VM: ISO volumes, which must all be on a member that can host the VM.
+//! Finds and uploads the ISO volumes for the CD drives of a new VM. They must all be on one member that can host the
+//! VM.
 
 use std::path::Path as FilePath;
 
@@ -45,22 +46,22 @@ pub(super) struct IsoVolumes {
 impl IsoVolumes {
     /// `pool` is the pool of the VM's root disk, and `target` a member or @GROUP.
     pub(super) async fn read(client: &Client, pool: &str, target: Option<&str>) -> Result<Self> {
-        let mut all = Vec::new();
+        let mut volumes = Vec::new();
         for Pool { name: pool, .. } in client.list::<Pool>().await? {
             let isos = client.volumes(&pool, false).await?.into_iter().filter(|volume| volume.content_type == "iso");
-            all.extend(isos.map(|volume| {
+            volumes.extend(isos.map(|volume| {
                 let member = Some(volume.location).filter(|member| !member.is_empty() && member != NO_LOCATION);
                 IsoVolume { pool: pool.clone(), name: volume.name, member }
             }));
         }
-        all.sort_by_key(|cd| cd.pool != pool);
+        volumes.sort_by_key(|cd| cd.pool != pool);
         let members = match target.and_then(|target| target.strip_prefix('@')) {
             Some(group) => {
                 Some(client.get::<Group>(Path::of("cluster").segment("groups").segment(group)).await?.members)
             }
             None => target.map(|member| vec![member.to_owned()]),
         };
-        Ok(IsoVolumes { volumes: all, allowed_members: members })
+        Ok(IsoVolumes { volumes, allowed_members: members })
     }
 
     fn is_usable(&self, cd: &IsoVolume) -> bool {
@@ -71,7 +72,7 @@ impl IsoVolumes {
         self.volumes.iter().filter(move |cd| cd.name == name && self.is_usable(cd))
     }
 
-    /// Returns the Windows driver volume. If there is a `installer` CD, it must be on the same member.
+    /// Returns the Windows driver volume. If there is an `installer` CD, the volume must be on the same member.
     pub(super) fn find_drivers(&self, installer: Option<&IsoVolume>) -> Option<&IsoVolume> {
         let is_on_same_member = |cd: &&IsoVolume| {
             installer
@@ -97,8 +98,8 @@ impl IsoVolumes {
     /// Finds a volume by name. With `wants_drivers`, prefers a member that also has the driver volume.
     pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<IsoVolume> {
         let lacks_drivers = |cd: &&IsoVolume| wants_drivers && self.find_drivers(Some(cd)).is_none();
-        if let Some(found) = self.usable_with_name(name).min_by_key(lacks_drivers) {
-            return Ok(found.clone());
+        if let Some(volume) = self.usable_with_name(name).min_by_key(lacks_drivers) {
+            return Ok(volume.clone());
         }
         match self.volumes.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
             Some(member) => bail!("the ISO volume {name} is on member {member}: select that member with --target"),
@@ -139,9 +140,9 @@ impl IsoVolumes {
         let cd = self.plan_volume(file, pool, wants_drivers)?;
         let client = context.client()?.with_target(cd.member.as_deref());
         let (bar, on_progress) = progress::transfer_bar("Sending");
-        let started = Box::pin(client.upload_iso(pool, &cd.name, file, on_progress)).await;
+        let upload_result = Box::pin(client.upload_iso(pool, &cd.name, file, on_progress)).await;
         bar.finish_and_clear();
-        context.wait_for(&client, &started?, &format!("Creating {}", cd.name)).await?;
+        context.wait_for(&client, &upload_result?, &format!("Creating {}", cd.name)).await?;
         context.report(format!("Created storage volume {}", cd.name))?;
         Ok(cd)
     }

@@ -37,9 +37,9 @@ pub(super) struct PendingWarnings {
 }
 
 impl PendingWarnings {
-    /// Returns the warning to print. `created` is the name of the VM, or `None` if its creation failed.
-    pub(super) fn warning(self, created: Option<&str>) -> Option<String> {
-        match created {
+    /// Returns the warning to print. `vm_name` is `None` if the creation of the VM failed.
+    pub(super) fn warning(self, vm_name: Option<&str>) -> Option<String> {
+        match vm_name {
             Some(name) => self.drivers_advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
             // The volume is kept, because the upload may have taken a long time.
             None => self
@@ -49,55 +49,56 @@ impl PendingWarnings {
     }
 }
 
-/// Adds the keys and devices for `extras` to a request, and uploads the ISO file if there is one.
+/// Adds the keys and devices for `options` to a request, and uploads the ISO file if there is one.
 pub(super) async fn apply_options(
     context: &Context,
     request: &mut Post,
-    extras: &VmOptions,
+    options: &VmOptions,
 ) -> Result<PendingWarnings> {
-    let VmOptions { iso, windows_os: windows, target } = extras;
-    let is_windows = windows.is_some();
+    let VmOptions { iso, windows_os, target } = options;
+    let is_windows = windows_os.is_some();
     let client = context.client()?;
-    let mut inherited = Profile::default();
+    let mut merged_profiles = Profile::default();
     for name in request.profiles.as_deref().unwrap_or(&["default".to_owned()]) {
         let profile = client.object::<Profile>(name).await?.value;
-        inherited.config.extend(profile.config);
-        inherited.devices.extend(profile.devices);
+        merged_profiles.config.extend(profile.config);
+        merged_profiles.devices.extend(profile.devices);
     }
-    let pool = root_disk(&expanded_devices(request, &inherited)).and_then(|(_, root)| root.get("pool").cloned());
+    let pool = root_disk(&expanded_devices(request, &merged_profiles)).and_then(|(_, root)| root.get("pool").cloned());
     let pool = pool.context("the VM has no root disk: choose a storage pool with --storage")?;
     let isos = IsoVolumes::read(&client, &pool, target.as_deref()).await?;
-    let mut notes = PendingWarnings::default();
-    let setup = match iso {
+    let mut warnings = PendingWarnings::default();
+    let installer = match iso {
         Some(file) if Path::new(file).is_file() => {
             let cd = isos.upload(context, Path::new(file), &pool, is_windows).await?;
-            notes.uploaded_volume = Some(cd.name.clone());
+            warnings.uploaded_volume = Some(cd.name.clone());
             Some(cd)
         }
         Some(name) => Some(isos.find(name, is_windows)?),
         None => None,
     };
-    if let Some(setup) = &setup {
+    if let Some(installer) = &installer {
         // At equal priority the root disk comes first: while it is empty, the firmware falls back to the CD.
-        add_cd_drive(request, "setup", setup, is_windows)
+        add_cd_drive(request, "setup", installer, is_windows)
             .entry("boot.priority".to_owned())
             .or_insert_with(|| "0".to_owned());
     }
-    if let Some(system) = windows {
-        configure_for_windows(request, &inherited, system);
-        match isos.find_drivers(setup.as_ref()) {
+    if let Some(os_name) = windows_os {
+        configure_for_windows(request, &merged_profiles, os_name);
+        match isos.find_drivers(installer.as_ref()) {
             Some(drivers) => _ = add_cd_drive(request, "drivers", drivers, true),
-            None => notes.drivers_advice = Some(isos.missing_drivers_advice(&pool, setup.as_ref())),
+            None => warnings.drivers_advice = Some(isos.missing_drivers_advice(&pool, installer.as_ref())),
         }
     }
-    Ok(notes)
+    Ok(warnings)
 }
 
 /// All devices that the VM would have.
-fn expanded_devices(request: &Post, inherited: &Profile) -> Devices {
-    inherited.devices.clone().into_iter().chain(request.devices.clone()).collect()
+fn expanded_devices(request: &Post, merged_profiles: &Profile) -> Devices {
+    merged_profiles.devices.clone().into_iter().chain(request.devices.clone()).collect()
 }
 
+/// Returns the name and keys of the root disk.
 fn root_disk(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, keys)| keys.get("path").is_some_and(|path| path == "/"))
 }
@@ -119,28 +120,28 @@ fn add_cd_drive<'a>(request: &'a mut Post, name: &str, cd: &IsoVolume, is_window
     keys
 }
 
-fn configure_for_windows(request: &mut Post, inherited: &Profile, os_name: &str) {
+fn configure_for_windows(request: &mut Post, merged_profiles: &Profile, os_name: &str) {
     set_defaults(&mut request.config, &[(OS_KEY, os_name)]);
-    // The server applies the limits of an instance type only to unset keys, so these defaults would override it.
+    // The Windows limits are omitted with an instance type: the server applies a type's limits only to unset keys.
     for limit in WINDOWS_LIMITS
         .iter()
-        .filter(|(key, _)| request.instance_type.is_empty() && !inherited.config.contains_key(*key))
+        .filter(|(key, _)| request.instance_type.is_empty() && !merged_profiles.config.contains_key(*key))
     {
         set_defaults(&mut request.config, &[*limit]);
     }
-    let all = expanded_devices(request, inherited);
-    // Only for new installations: an image has the virtio drivers, and boots only from the bus that it was installed
-    // on.
+    let devices = expanded_devices(request, merged_profiles);
+    // The buses are changed only for new installations: an image has the virtio drivers, and boots only from the bus
+    // that it was installed on.
     if request.source.kind == "none" {
-        let nics = all.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
+        let nics = devices.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
         let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
         for ((name, keys), defaults) in
-            nics.chain(root_disk(&all).map(|root| (root, &[("io.bus", "sata"), ("size", WINDOWS_DISK_SIZE)][..])))
+            nics.chain(root_disk(&devices).map(|root| (root, &[("io.bus", "sata"), ("size", WINDOWS_DISK_SIZE)][..])))
         {
             set_defaults(request.devices.entry(name.clone()).or_insert_with(|| keys.clone()), defaults);
         }
     }
-    if !all.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
+    if !devices.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
         set_defaults(request.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
     }
 }

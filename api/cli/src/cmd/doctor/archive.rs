@@ -1,4 +1,4 @@
-//! The file of a support bundle.
+//! Writes the support bundle of `basalt doctor --bundle` as a `.tar.gz` file.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -15,10 +15,15 @@ use time::macros::format_description;
 const ARCHIVE_NAME: &str = "basalt-support";
 
 /// Returns the path of the archive for the file or directory that the user has named.
-pub(super) fn output_path(given: &Path) -> Result<PathBuf> {
-    ensure!(given != Path::new("-"), "the archive cannot be written to standard output: name a file");
-    let now = OffsetDateTime::now_utc().format(format_description!("[year][month][day]-[hour][minute][second]"))?;
-    let file = if given.is_dir() { given.join(format!("{ARCHIVE_NAME}-{now}.tar.gz")) } else { given.to_owned() };
+pub(super) fn output_path(requested_path: &Path) -> Result<PathBuf> {
+    ensure!(requested_path != Path::new("-"), "the archive cannot be written to standard output: name a file");
+    let timestamp =
+        OffsetDateTime::now_utc().format(format_description!("[year][month][day]-[hour][minute][second]"))?;
+    let file = if requested_path.is_dir() {
+        requested_path.join(format!("{ARCHIVE_NAME}-{timestamp}.tar.gz"))
+    } else {
+        requested_path.to_owned()
+    };
     ensure!(file.symlink_metadata().is_err(), "{} exists already: remove it, or choose another name", file.display());
     Ok(file)
 }
@@ -26,13 +31,13 @@ pub(super) fn output_path(given: &Path) -> Result<PathBuf> {
 /// Writes a new file that only its owner can read. The file appears atomically.
 pub(super) fn write(file: &Path, bundle: &Bundle) -> Result<()> {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let written = build_archive(bundle).and_then(|bytes| {
-        let mut temporary = NamedTempFile::new_in(directory)?;
-        temporary.write_all(&bytes)?;
-        temporary.as_file().sync_all()?;
-        temporary.persist_noclobber(file).map(drop).map_err(|failed| failed.error)
+    let write_result = build_archive(bundle).and_then(|bytes| {
+        let mut temporary_file = NamedTempFile::new_in(directory)?;
+        temporary_file.write_all(&bytes)?;
+        temporary_file.as_file().sync_all()?;
+        temporary_file.persist_noclobber(file).map(drop).map_err(|persist_error| persist_error.error)
     });
-    written.with_context(|| format!("cannot write {}", file.display()))
+    write_result.with_context(|| format!("cannot write {}", file.display()))
 }
 
 fn build_archive(bundle: &Bundle) -> io::Result<Vec<u8>> {

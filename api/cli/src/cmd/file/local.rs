@@ -28,39 +28,41 @@ impl LocalFile {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let to_boundary = (self.length.wrapping_neg() % HOLE_SIZE as u64) as usize;
-        let (head, rest) = bytes.split_at(to_boundary.min(bytes.len()));
-        let write =
+        let bytes_to_boundary = (self.length.wrapping_neg() % HOLE_SIZE as u64) as usize;
+        let (head, rest) = bytes.split_at(bytes_to_boundary.min(bytes.len()));
+        let write_range =
             |start: usize, end: usize| self.file.as_file().write_all_at(&bytes[start..end], self.length + start as u64);
         let mut start = 0;
         let mut end = 0;
         for block in std::iter::once(head).chain(rest.chunks(HOLE_SIZE)) {
             if *block == [0; HOLE_SIZE][..block.len()] {
-                write(start, end)?;
+                write_range(start, end)?;
                 start = end + block.len();
             }
             end += block.len();
         }
-        write(start, end)?;
+        write_range(start, end)?;
         self.length += bytes.len() as u64;
         Ok(())
     }
 
-    /// Renames the file to `target`. `old` describes the file that it replaces.
-    pub(super) fn persist(self, target: &Path, mode: u32, old: Option<&Metadata>) -> io::Result<()> {
+    /// Renames the file to `target`. `old_metadata` describes the file that it replaces.
+    pub(super) fn persist(self, target: &Path, mode: u32, old_metadata: Option<&Metadata>) -> io::Result<()> {
         let file = self.file.as_file();
         file.set_len(self.length)?;
         // Without the set-user-ID and set-group-ID bits: the guest is not trusted.
         file.set_permissions(fs::Permissions::from_mode(mode & 0o777))?;
-        if let Some(old) = old {
+        if let Some(old_metadata) = old_metadata {
             // Only root may keep another user as the owner.
-            let _ = fchown(file, Some(old.uid()), Some(old.gid()));
+            let _ = fchown(file, Some(old_metadata.uid()), Some(old_metadata.gid()));
             file.sync_all()?;
         }
-        let Err(mut failed) = self.file.persist(target) else { return Ok(()) };
-        // The target is a mount point, or its directory cannot be changed.
-        let in_place = fs::File::options().write(true).truncate(true).custom_flags(nix::libc::O_NOFOLLOW).open(target);
-        io::copy(&mut failed.file, &mut in_place.map_err(|_| failed.error)?).map(drop)
+        let Err(mut persist_error) = self.file.persist(target) else { return Ok(()) };
+        // The rename fails if the target is a mount point or its directory is not writable, so copy the content
+        // instead.
+        let target_file =
+            fs::File::options().write(true).truncate(true).custom_flags(nix::libc::O_NOFOLLOW).open(target);
+        io::copy(&mut persist_error.file, &mut target_file.map_err(|_| persist_error.error)?).map(drop)
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) async fn pull(
             .with_context(|| format!("cannot create the parent directory of {target}"))?;
     }
     let copy = async {
-        let mut skipped = 0;
+        let mut skipped_count = 0;
         for source in sources {
             if target == "-" {
                 let (source, remote_file) = source.open(client, links).await?;
@@ -49,29 +49,29 @@ pub(crate) async fn pull(
                 target_path.to_owned()
             };
             let (source, remote_file) = source.open(client, links).await?;
-            skipped += pull_tree(context, client, source, remote_file, &to, directories.recursive).await?;
+            skipped_count += pull_tree(context, client, source, remote_file, &to, directories.recursive).await?;
         }
-        if skipped > 0 {
-            bail!("skipped {skipped} of the files; all others were copied");
+        if skipped_count > 0 {
+            bail!("skipped {skipped_count} of the files; all others were copied");
         }
         Ok(())
     };
     // Dropping the copy removes its temporary file.
     tokio::select! {
-        copied = Box::pin(copy) => copied,
+        copy_result = Box::pin(copy) => copy_result,
         Ok(()) = tokio::signal::ctrl_c() => bail!("interrupted"),
     }
 }
 
 /// Explains a transport error during a pull from a backup: a member that finds damage in the middle of a file can only
 /// close the connection.
-fn explain_backup_error(from: &RemotePath, copied: Result<(), Error>) -> Result<()> {
-    if matches!((&from.tree, &copied), (Tree::Backup { .. }, Err(Error::Transport { .. }))) {
+fn explain_backup_error(source: &RemotePath, copy_result: Result<(), Error>) -> Result<()> {
+    if matches!((&source.tree, &copy_result), (Tree::Backup { .. }, Err(Error::Transport { .. }))) {
         bail!(
-            "{from} is incomplete: the connection failed or the backup is damaged. Check it with `basalt backup verify`"
+            "{source} is incomplete: the connection failed or the backup is damaged. Check it with `basalt backup verify`"
         );
     }
-    Ok(copied?)
+    Ok(copy_result?)
 }
 
 fn last_component(path: &str) -> Result<&str> {
@@ -94,18 +94,18 @@ async fn pull_tree(
     to: &Path,
     recursive: bool,
 ) -> Result<usize> {
-    let mut skipped = 0;
-    let mut pending = vec![(from, to.to_owned())];
-    let mut first = Some(remote_file);
+    let mut skipped_count = 0;
+    let mut pending_copies = vec![(from, to.to_owned())];
+    let mut top_file = Some(remote_file);
     // Set the permissions of directories at the end: read-only directories could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
-    while let Some((from, to)) = pending.pop() {
-        let remote_file = match first.take() {
+    while let Some((from, to)) = pending_copies.pop() {
+        let remote_file = match top_file.take() {
             Some(remote_file) => remote_file,
             None => match client.read_file(&from.tree, &from.path, Links::Keep).await {
                 Err(Error::Api { code: 400 | 403 | 404, text }) => {
                     output::eprint_line(format!("Skipped: {text}"));
-                    skipped += 1;
+                    skipped_count += 1;
                     continue;
                 }
                 remote_file => remote_file?,
@@ -119,11 +119,11 @@ async fn pull_tree(
                 directories.push((to.clone(), remote_file.mode));
                 let names: BTreeSet<String> = names.into_iter().collect();
                 for name in names.into_iter().rev() {
-                    let local = if is_file_name(&name) { file_name::decode(&name) } else { None };
-                    let Some(local) = local else {
+                    let local_name = if is_file_name(&name) { file_name::decode(&name) } else { None };
+                    let Some(local_name) = local_name else {
                         bail!("{from} contains the invalid file name {name:?}");
                     };
-                    pending.push((from.join(&name), to.join(OsStr::from_bytes(&local))));
+                    pending_copies.push((from.join(&name), to.join(OsStr::from_bytes(&local_name))));
                 }
             }
             Content::Symlink(target) => make_link(&target, &to).with_context(write_context)?,
@@ -135,7 +135,7 @@ async fn pull_tree(
     for (directory, mode) in directories.into_iter().rev() {
         fs::set_permissions(&directory, PermissionsExt::from_mode(mode & 0o777)).context("cannot set permissions")?;
     }
-    Ok(skipped)
+    Ok(skipped_count)
 }
 
 /// Creates a symlink. It may replace another symlink, but nothing else.
@@ -146,7 +146,8 @@ fn make_link(target: &[u8], path: &Path) -> io::Result<()> {
     symlink(OsStr::from_bytes(target), path)
 }
 
-/// Creates a directory, or accepts an existing one, but not a symlink to one: it may come from the guest, copied just now.
+/// Creates a directory, or accepts an existing one. A symlink to a directory is refused: this pull may have copied it
+/// from the guest.
 fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_dir() => {
@@ -154,7 +155,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
             let mode = fs::metadata(path)?.permissions().mode();
             if mode & 0o200 == 0 { fs::set_permissions(path, PermissionsExt::from_mode(mode | 0o200)) } else { Ok(()) }
         }
-        created => created,
+        result => result,
     }
 }
 
@@ -162,19 +163,19 @@ async fn pull_file(context: &Context, from: &RemotePath, content: Download, to: 
     let (bar, on_progress) = progress::transfer_bar(&from.to_string());
     let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
     let copy = async {
-        let old = to.symlink_metadata().ok();
-        if old.as_ref().is_some_and(|old| !old.is_file()) {
+        let old_metadata = to.symlink_metadata().ok();
+        if old_metadata.as_ref().is_some_and(|old_metadata| !old_metadata.is_file()) {
             // Write directly to a device or pipe. Refuse a symlink, because it may come from the guest.
-            let out = tokio::fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_NOFOLLOW).open(to).await?;
-            return explain_backup_error(from, content.write_to(out, on_progress).await);
+            let writer = tokio::fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_NOFOLLOW).open(to).await?;
+            return explain_backup_error(from, content.write_to(writer, on_progress).await);
         }
-        let mut out = LocalFile::create_beside(to)?;
-        explain_backup_error(from, content.write_to(&mut out, on_progress).await)?;
-        Ok(out.persist(to, mode, old.as_ref())?)
+        let mut writer = LocalFile::create_beside(to)?;
+        explain_backup_error(from, content.write_to(&mut writer, on_progress).await)?;
+        Ok(writer.persist(to, mode, old_metadata.as_ref())?)
     };
-    let copied = copy.await;
+    let copy_result = copy.await;
     bar.finish_and_clear();
-    copied
+    copy_result
 }
 
 #[cfg(test)]
