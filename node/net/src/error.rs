@@ -1,4 +1,4 @@
-//! Errors of host networking. Each text names the bridge and the step.
+//! Errors of host networking. Most messages name the bridge or interface, and the step that failed.
 
 use std::{io, path::PathBuf};
 
@@ -23,7 +23,7 @@ pub enum Error {
         /// What is not applied, and why.
         mistake: String,
     },
-    /// Another interface on the host has that name.
+    /// An interface that Basalt does not manage has the requested name.
     #[error("interface {name} exists and is not ours; it was not changed")]
     Foreign { name: IfName },
     /// The interface does not exist.
@@ -41,7 +41,7 @@ pub enum Error {
     #[error("bridge {bridge}: cannot {step}")]
     Command {
         bridge: IfName,
-        /// What it was run for.
+        /// The step that the program was run for.
         step: &'static str,
         /// How it failed.
         source: ExecError,
@@ -52,7 +52,7 @@ pub enum Error {
         /// How nft failed.
         source: ExecError,
     },
-    /// The tables that outlast a flush of the ruleset could not be loaded or removed.
+    /// The guard tables, which survive a flush of the nftables ruleset, could not be loaded or removed.
     #[error(
         "cannot load or remove the firewall tables basalt__guard; check that `nft --interactive` works, that the kernel \
          is Linux 5.12 or later, and that no other program has created tables of that name"

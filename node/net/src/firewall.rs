@@ -1,4 +1,5 @@
-//! The nftables rules of a bridge: one table each. `acl` has the rules that users write.
+//! The nftables rules of a bridge (NAT, forwards, input and forwarding filters), in one table per bridge. The module
+//! `acl` generates the rules for users' access control lists.
 
 pub(crate) mod acl;
 
@@ -24,17 +25,21 @@ fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
 
 /// Returns the chains of the bridge's table, which may be none.
 fn chains(spec: &BridgeSpec) -> Vec<String> {
-    let forwards = forward::rules(spec);
-    let nat = |order| {
-        source_nat_rules(spec).into_iter().filter(|(own, _)| *own == order).map(|(_, rule)| rule).collect::<Vec<_>>()
+    let forward_rules = forward::rules(spec);
+    let nat_rules = |order| {
+        source_nat_rules(spec)
+            .into_iter()
+            .filter(|(rule_order, _)| *rule_order == order)
+            .map(|(_, rule)| rule)
+            .collect::<Vec<_>>()
     };
-    let default_order_rules = [forward::hairpin_rules(spec), nat(NatOrder::LoadOrder)].concat();
+    let default_order_rules = [forward::hairpin_rules(spec), nat_rules(NatOrder::LoadOrder)].concat();
     let chains = [
-        base_chain("inward", "nat hook prerouting priority dstnat", &forwards),
-        base_chain("inward_own", "nat hook output priority -100", &forwards),
-        base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat(NatOrder::Before)),
+        base_chain("inward", "nat hook prerouting priority dstnat", &forward_rules),
+        base_chain("inward_own", "nat hook output priority -100", &forward_rules),
+        base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat_rules(NatOrder::Before)),
         base_chain("nat", "nat hook postrouting priority srcnat", &default_order_rules),
-        base_chain("nat_last", "nat hook postrouting priority srcnat + 5", &nat(NatOrder::After)),
+        base_chain("nat_last", "nat hook postrouting priority srcnat + 5", &nat_rules(NatOrder::After)),
         base_chain("input", "filter hook input priority filter", &input_rules(spec)),
         base_chain("forward", "filter hook forward priority filter", &forwarding_rules(spec)),
     ];
@@ -43,17 +48,17 @@ fn chains(spec: &BridgeSpec) -> Vec<String> {
 
 fn source_nat_rules(spec: &BridgeSpec) -> Vec<(NatOrder, String)> {
     let bridge = &spec.name;
-    let translated4 = if spec.ipv4_nat { spec.ipv4 } else { None };
-    let ipv4 = translated4.map(|net| {
+    let nat_subnet4 = if spec.ipv4_nat { spec.ipv4 } else { None };
+    let ipv4 = nat_subnet4.map(|net| {
         let net = net.trunc();
-        let source = source_nat_statement(spec.ipv4_nat_address);
-        (spec.ipv4_nat_order, format!("ip saddr {net} ip daddr != {net} oifname != \"{bridge}\" {source}"))
+        let statement = source_nat_statement(spec.ipv4_nat_address);
+        (spec.ipv4_nat_order, format!("ip saddr {net} ip daddr != {net} oifname != \"{bridge}\" {statement}"))
     });
-    let translated6 = if spec.ipv6_nat { spec.ipv6 } else { None };
-    let ipv6 = translated6.map(|net| {
+    let nat_subnet6 = if spec.ipv6_nat { spec.ipv6 } else { None };
+    let ipv6 = nat_subnet6.map(|net| {
         let net = net.trunc();
-        let source = source_nat_statement(spec.ipv6_nat_address);
-        (spec.ipv6_nat_order, format!("ip6 saddr {net} ip6 daddr != {net} oifname != \"{bridge}\" {source}"))
+        let statement = source_nat_statement(spec.ipv6_nat_address);
+        (spec.ipv6_nat_order, format!("ip6 saddr {net} ip6 daddr != {net} oifname != \"{bridge}\" {statement}"))
     });
     ipv4.into_iter().chain(ipv6).collect()
 }
@@ -64,16 +69,16 @@ fn source_nat_statement(address: Option<impl std::fmt::Display>) -> String {
 }
 
 fn input_rules(spec: &BridgeSpec) -> Vec<String> {
-    let from = format!("iifname \"{}\"", spec.name);
+    let from_bridge = format!("iifname \"{}\"", spec.name);
     let mut rules = Vec::new();
     if spec.ipv4.is_some() && spec.ipv4_firewall {
-        rules.push(format!("{from} meta nfproto ipv4 udp dport {{ 53, 67 }} accept"));
-        rules.push(format!("{from} meta nfproto ipv4 tcp dport 53 accept"));
+        rules.push(format!("{from_bridge} meta nfproto ipv4 udp dport {{ 53, 67 }} accept"));
+        rules.push(format!("{from_bridge} meta nfproto ipv4 tcp dport 53 accept"));
     }
     if spec.ipv6.is_some() && spec.ipv6_firewall {
-        rules.push(format!("{from} meta nfproto ipv6 udp dport {{ 53, 547 }} accept"));
-        rules.push(format!("{from} meta nfproto ipv6 tcp dport 53 accept"));
-        rules.push(format!("{from} meta l4proto ipv6-icmp accept"));
+        rules.push(format!("{from_bridge} meta nfproto ipv6 udp dport {{ 53, 547 }} accept"));
+        rules.push(format!("{from_bridge} meta nfproto ipv6 tcp dport 53 accept"));
+        rules.push(format!("{from_bridge} meta l4proto ipv6-icmp accept"));
     }
     rules
 }
@@ -84,24 +89,24 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
         ("ipv6", spec.ipv6.is_some(), spec.ipv6_routing, spec.ipv6_firewall),
     ];
     let mut rules = Vec::new();
-    // NAT gives guests a member's address, which the tunnels of other members trust. This rule needs no list of members,
-    // so it also holds while that list is old or missing.
+    // NAT gives guests a member's address, which the VXLAN tunnels of other members trust, so guests must not reach the
+    // tunnel port. This rule needs no list of members, so it also holds while that list is outdated or missing.
     if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
         rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {PORT} drop", spec.name));
     }
-    for (family, has_address, routing, firewall) in families {
+    for (family, has_address, has_routing, has_firewall) in families {
         let bridge = &spec.name;
-        let rule = |side: &str, other: &str| match (has_address, routing, firewall) {
+        let forwarding_rule = |side: &str, other_side: &str| match (has_address, has_routing, has_firewall) {
             (false, _, _) | (true, true, false) => None,
             (true, true, true) => Some(format!("{side} \"{bridge}\" meta nfproto {family} accept")),
             // The host may forward for other reasons, so disabled routing needs a rule. Traffic between two ports of
-            // the bridge is not routed, though br_netfilter shows it here.
+            // the bridge is not routed, although br_netfilter passes it through this chain.
             (true, false, _) => {
-                Some(format!("{side} \"{bridge}\" {other} != \"{bridge}\" meta nfproto {family} reject"))
+                Some(format!("{side} \"{bridge}\" {other_side} != \"{bridge}\" meta nfproto {family} reject"))
             }
         };
-        rules.extend(rule("iifname", "oifname"));
-        rules.extend(rule("oifname", "iifname"));
+        rules.extend(forwarding_rule("iifname", "oifname"));
+        rules.extend(forwarding_rule("oifname", "iifname"));
     }
     rules
 }

@@ -42,14 +42,16 @@ pub(crate) fn rule_with_condition(forward: &Forward, condition: &str) -> String 
     format!("{family} daddr {} {condition}{ports}dnat {family} to {target}", forward.listen)
 }
 
-/// Source NAT for guests that are forwarded to a neighbour: the reply must come from the address they contacted.
+/// Source NAT for connections that a forward sends from one guest to another on the same bridge: the reply must come
+/// from the address that the client contacted.
 pub(crate) fn hairpin_rules(spec: &BridgeSpec) -> Vec<String> {
-    let any = |v4: bool| spec.forwards.iter().any(|f| f.listen.is_ipv4() == v4);
-    let rule = |family: &str, net: String| {
+    let has_forwards = |is_ipv4: bool| spec.forwards.iter().any(|f| f.listen.is_ipv4() == is_ipv4);
+    let format_rule = |family: &str, net: String| {
         format!("ct status dnat {family} saddr {net} {family} daddr {net} oifname \"{}\" masquerade", spec.name)
     };
-    let ipv4 = if any(true) { spec.ipv4.map(|net| rule("ip", net.trunc().to_string())) } else { None };
-    let ipv6 = if any(false) { spec.ipv6.map(|net| rule("ip6", net.trunc().to_string())) } else { None };
+    let ipv4 = if has_forwards(true) { spec.ipv4.map(|net| format_rule("ip", net.trunc().to_string())) } else { None };
+    let ipv6 =
+        if has_forwards(false) { spec.ipv6.map(|net| format_rule("ip6", net.trunc().to_string())) } else { None };
     ipv4.into_iter().chain(ipv6).collect()
 }
 

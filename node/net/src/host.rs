@@ -1,9 +1,10 @@
 //! Configures the host's network for the agent: bridges, their ports and their DHCP leases.
 //!
-//! `ensure_bridge` works in this order: state directory (which marks the bridge as ours), link, sysctls, addresses,
-//! firewall, dnsmasq, external interfaces, tunnels, routes, the tunnel to other members. `remove_bridge`: dnsmasq, firewall, external interfaces,
-//! tunnels, link, state directory. Changes are made one at a time. ACLs and the rules of interfaces
-//! take long to load, so they have locks of their own.
+//! `ensure_bridge` works in this order: state directory (which marks the bridge as Basalt's), link, sysctls, addresses,
+//! firewall, dnsmasq, external interfaces, the user's tunnels, routes, and the span (the VXLAN tunnel that joins the
+//! bridge to the same bridge on other members). `remove_bridge` works in this order: dnsmasq, span, firewall, external
+//! interfaces, the user's tunnels, link, state directory. Changes are made one at a time. ACLs and the rules of
+//! interfaces take long to load, so they have locks of their own.
 
 mod acls;
 mod announce;
@@ -51,11 +52,12 @@ pub struct Blockage {
     pub is_caused_by_firewall: bool,
 }
 
-/// Handle for the host's network configuration; see the module head.
+/// The handle through which the agent configures the host's network.
 #[derive(Debug)]
 pub struct Host {
     runner: Arc<dyn CommandRunner>,
     state_dir: PathBuf,
+    /// The interface alias that marks the bridges of this agent.
     alias: String,
     bridge_changes: Mutex<()>,
     acl_changes: Mutex<()>,
@@ -67,7 +69,7 @@ impl Host {
     /// `state_dir` must be used by nothing else; it gets one directory per bridge. Other users should be able to reach
     /// it (mode `x` on all parent directories), or dnsmasq has to run as root.
     pub fn new(runner: Arc<dyn CommandRunner>, state_dir: PathBuf) -> Self {
-        // dnsmasq does not stay in our working directory.
+        // The path must be absolute, because dnsmasq changes its working directory.
         let state_dir = std::path::absolute(&state_dir).unwrap_or(state_dir);
         let alias = alias(&state_dir);
         Self {
@@ -93,19 +95,23 @@ impl Host {
             self.release_span(&state, &spec.name).await?;
         }
         let link = self.ensure_link(&state, spec).await?;
-        let filtered = self.filter_bridged(&spec.name).await;
+        let filter_result = self.filter_bridged(&spec.name).await;
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
-        let lines = dnsmasq::store_user_lines(&*self.runner, &state, spec).await;
+        let lines_result = dnsmasq::store_user_lines(&*self.runner, &state, spec).await;
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await?;
-        let ports = external::ensure(&state, &link, spec).await;
-        let tunnels = tunnels::ensure(&state, &link, spec).await;
-        let routes = routes::ensure(&state, &link, spec).await;
+        let ports_result = external::ensure(&state, &link, spec).await;
+        let tunnels_result = tunnels::ensure(&state, &link, spec).await;
+        let routes_result = routes::ensure(&state, &link, spec).await;
         self.ensure_span(&state, &link, spec).await;
-        filtered.and(lines).and(ports).and(tunnels).and(routes).map_err(|error| match error {
-            Error::Partial { .. } => error,
-            other => Error::Partial { bridge: spec.name.clone(), mistake: basalt_runtime::chain(&other) },
+        filter_result.and(lines_result).and(ports_result).and(tunnels_result).and(routes_result).map_err(|error| {
+            match error {
+                Error::Partial { .. } => error,
+                other_error => {
+                    Error::Partial { bridge: spec.name.clone(), mistake: basalt_runtime::chain(&other_error) }
+                }
+            }
         })
     }
 
@@ -124,7 +130,8 @@ impl Host {
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await
     }
 
-    /// Has dnsmasq check the user's lines in a specification, and changes nothing. Returns its reason if it rejects them.
+    /// Lets dnsmasq check the `raw.dnsmasq` lines of a specification, and changes nothing. Returns dnsmasq's reason if
+    /// it rejects them.
     pub async fn check_dnsmasq(&self, spec: &BridgeSpec) -> Result<Option<String>, Error> {
         let _lock = self.bridge_changes.lock().await;
         dnsmasq::check_user_lines(&*self.runner, &StateDirectory::for_checks(&self.state_dir), spec).await
@@ -164,17 +171,17 @@ impl Host {
     pub async fn list_bridges(&self) -> Result<Vec<IfName>, Error> {
         let mut names: BTreeSet<IfName> = state::list_bridges(&self.state_dir)?.into_iter().collect();
         let links = self.list_links().await?;
-        let ours = links.iter().filter(|link| link.alias.as_deref() == Some(&self.alias));
-        names.extend(ours.filter_map(|link| IfName::new(link.name.as_str()).ok()));
+        let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(&self.alias));
+        names.extend(managed_links.filter_map(|link| IfName::new(link.name.as_str()).ok()));
         Ok(names.into_iter().collect())
     }
 
     /// Attaches an existing interface (a tap, or the host's end of a veth pair) to a bridge, and brings it up.
     pub async fn ensure_port(&self, bridge: &IfName, port: &IfName, mtu: Option<u32>) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
-        let missing = |name: &IfName| Error::NotFound { name: name.clone() };
-        let master = find_link(bridge).await?.ok_or_else(|| missing(bridge))?;
-        let link = find_link(port).await?.ok_or_else(|| missing(port))?;
+        let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
+        let master = find_link(bridge).await?.ok_or_else(|| not_found_error(bridge))?;
+        let link = find_link(port).await?.ok_or_else(|| not_found_error(port))?;
         let change = LinkChange {
             mtu: mtu.filter(|mtu| *mtu != link.mtu),
             master: (link.master != Some(master.index)).then_some(master.index),
@@ -194,10 +201,10 @@ impl Host {
         ports::ensure(&*self.runner, &StateDirectory::for_ports(&self.state_dir), ports).await
     }
 
-    /// Applies these translations, and removes all others.
-    pub async fn ensure_translations(&self, all: &[Translation]) -> Result<(), Error> {
+    /// Applies these NAT translations of proxy devices, and removes all others.
+    pub async fn ensure_translations(&self, translations: &[Translation]) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
-        proxy_nat::ensure(&*self.runner, &StateDirectory::for_proxies(&self.state_dir), all).await
+        proxy_nat::ensure(&*self.runner, &StateDirectory::for_proxies(&self.state_dir), translations).await
     }
 
     /// Returns a predicate that tests whether a translation was in the last applied set, even by an earlier process.
@@ -207,13 +214,13 @@ impl Host {
 
     /// Creates a veth pair with both ends on this host, and brings both up. [`Host::remove_port`] of one end removes
     /// it.
-    pub async fn ensure_veth_pair(&self, one: &IfName, other: &IfName) -> Result<(), Error> {
+    pub async fn ensure_veth_pair(&self, first_end: &IfName, second_end: &IfName) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
-        if find_link(one).await?.is_none() {
-            info!(%one, %other, "creating a veth pair");
-            netlink::create_veth_pair(one, other).await.map_err(netlink_error(one, "create it"))?;
+        if find_link(first_end).await?.is_none() {
+            info!(one = %first_end, other = %second_end, "creating a veth pair");
+            netlink::create_veth_pair(first_end, second_end).await.map_err(netlink_error(first_end, "create it"))?;
         }
-        for name in [one, other] {
+        for name in [first_end, second_end] {
             let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
             if !link.is_kind("veth") {
                 return Err(Error::Foreign { name: name.clone() });
@@ -223,7 +230,7 @@ impl Host {
         Ok(())
     }
 
-    /// Brings an existing interface up, ours or not.
+    /// Brings an existing interface up, even if Basalt does not manage it.
     pub async fn ensure_up(&self, name: &IfName) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
         let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
@@ -250,7 +257,7 @@ impl Host {
         Ok(links.into_iter().filter(|link| link.master == index).collect())
     }
 
-    /// All interfaces of the host, ours or not.
+    /// All interfaces of the host, including those that Basalt does not manage.
     pub async fn list_links(&self) -> Result<Vec<Link>, Error> {
         netlink::links().await.map_err(|source| Error::Netlink {
             name: "all".to_owned(),
@@ -270,17 +277,17 @@ impl Host {
         &self,
         bridges: Vec<BridgeSpec>,
     ) -> Result<BTreeMap<IfName, Blockage>, ExecError> {
-        let mut found = BTreeMap::new();
+        let mut blockages = BTreeMap::new();
         for (bridge, text) in foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await? {
-            found.insert(bridge, Blockage { text, is_caused_by_firewall: true });
+            blockages.insert(bridge, Blockage { text, is_caused_by_firewall: true });
         }
         for (bridge, problem) in self.spans.problems() {
-            found
+            blockages
                 .entry(bridge)
-                .and_modify(|other| other.text = format!("{}; {problem}", other.text))
+                .and_modify(|blockage| blockage.text = format!("{}; {problem}", blockage.text))
                 .or_insert(Blockage { text: problem, is_caused_by_firewall: false });
         }
-        Ok(found)
+        Ok(blockages)
     }
 
     fn owns_bridge(&self, state: &StateDirectory, link: &Link) -> bool {
@@ -289,16 +296,16 @@ impl Host {
 
     async fn ensure_link(&self, state: &StateDirectory, spec: &BridgeSpec) -> Result<Link, Error> {
         let name = &spec.name;
-        let found = find_link(name).await?;
-        if let Some(link) = &found
+        let existing_link = find_link(name).await?;
+        if let Some(link) = &existing_link
             && !self.owns_bridge(state, link)
         {
             return Err(Error::Foreign { name: name.clone() });
         }
-        // First, because a bridge without an alias is ours only if the directory exists.
+        // This comes first, because a bridge without an alias counts as Basalt's only if the directory exists.
         state.create()?;
         let mac = hardware_address(state, spec)?;
-        let link = match found {
+        let link = match existing_link {
             Some(link) => link,
             None => {
                 info!(bridge = %name, "creating");
@@ -335,12 +342,13 @@ async fn bring_up(name: &IfName, link: &Link) -> Result<(), Error> {
 
 /// Makes the addresses of the bridge match the specification. Link-local addresses are left to the kernel.
 async fn ensure_addresses(link: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let mut wanted: Vec<IpNet> = spec.ipv4.map(IpNet::V4).into_iter().chain(spec.ipv6.map(IpNet::V6)).collect();
+    let mut missing_addresses: Vec<IpNet> =
+        spec.ipv4.map(IpNet::V4).into_iter().chain(spec.ipv6.map(IpNet::V6)).collect();
     for address in link.addresses.iter().filter(|address| address.scope != Scope::Link) {
-        let same = |net: &IpNet| net.addr() == address.ip && net.prefix_len() == address.prefix;
-        match wanted.iter().position(same) {
-            Some(at) => {
-                wanted.swap_remove(at);
+        let is_same_address = |net: &IpNet| net.addr() == address.ip && net.prefix_len() == address.prefix;
+        match missing_addresses.iter().position(is_same_address) {
+            Some(index) => {
+                missing_addresses.swap_remove(index);
             }
             // Removed before others are added: the kernel removes the secondary addresses of a subnet with its primary.
             None => netlink::remove_address(link.index, *address)
@@ -348,30 +356,30 @@ async fn ensure_addresses(link: &Link, spec: &BridgeSpec) -> Result<(), Error> {
                 .map_err(netlink_error(&spec.name, "remove an address"))?,
         }
     }
-    for net in wanted {
-        let added = netlink::add_address(link.index, net).await;
-        added.map_err(netlink_error(&spec.name, "add an address"))?;
+    for net in missing_addresses {
+        let result = netlink::add_address(link.index, net).await;
+        result.map_err(netlink_error(&spec.name, "add an address"))?;
     }
     Ok(())
 }
 
-/// The configured address, or a random one that is kept once it has been chosen. Without a fixed address it would
-/// change with the bridge's ports, and guests would lose their gateway for a while.
+/// The bridge's MAC address: the configured one, or a random one that is stored once it has been chosen. Without a
+/// fixed address, the MAC would change with the bridge's ports, and guests would lose their gateway for a while.
 fn hardware_address(state: &StateDirectory, spec: &BridgeSpec) -> Result<HwAddr, Error> {
     if let Some(mac) = spec.mac {
         return Ok(mac);
     }
-    if let Some(kept) = state.read(MAC_FILE)?.and_then(|text| text.trim().parse().ok()) {
-        return Ok(kept);
+    if let Some(stored_mac) = state.read(MAC_FILE)?.and_then(|text| text.trim().parse().ok()) {
+        return Ok(stored_mac);
     }
-    let random = Path::new("/proc/sys/kernel/random/uuid");
-    let random_mac = fs::read_to_string(random).and_then(|uuid| {
+    let uuid_file = Path::new("/proc/sys/kernel/random/uuid");
+    let random_mac = fs::read_to_string(uuid_file).and_then(|uuid| {
         let digits: String = uuid.chars().filter(char::is_ascii_hexdigit).take(6).collect();
         let number = u32::from_str_radix(&digits, 16).map_err(io::Error::other)?;
         let [_, a, b, c] = number.to_be_bytes();
         Ok(HwAddr([0x00, 0x16, 0x3e, a, b, c]))
     });
-    let mac = random_mac.map_err(|source| Error::File { step: "read", path: random.to_owned(), source })?;
+    let mac = random_mac.map_err(|source| Error::File { step: "read", path: uuid_file.to_owned(), source })?;
     state.write(MAC_FILE, &mac.to_string())?;
     Ok(mac)
 }
@@ -384,12 +392,13 @@ fn netlink_error(name: &IfName, step: &'static str) -> impl Fn(io::Error) -> Err
     move |source| Error::Netlink { name: name.to_string(), step, source }
 }
 
-/// Identifies the agent by its state directory. A path that is too long is cut at the front: its end is more specific.
+/// The interface alias that identifies the agent by its state directory. A path that is too long is cut at the front,
+/// because its end is more specific.
 fn alias(state_dir: &Path) -> String {
     let path = state_dir.to_string_lossy();
     let prefix = "basalt:";
-    let from = path.ceil_char_boundary(path.len().saturating_sub(ALIAS_MAX - prefix.len()));
-    format!("{prefix}{}", &path[from..])
+    let start = path.ceil_char_boundary(path.len().saturating_sub(ALIAS_MAX - prefix.len()));
+    format!("{prefix}{}", &path[start..])
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Access control lists of a bridge: filter the traffic of its guests, with each other, the host and everything else.
+//! Generates the nftables chains for the access control lists of a bridge, which filter the traffic of its guests with
+//! each other, the host and everything else.
 //!
 //! ```text
 //! guest -> host                 inet input      accept the host's own services, then egress
@@ -9,8 +10,9 @@
 //! multicast to a guest          bridge forward  the ingress rules, without connection tracking
 //! ```
 //!
-//! Each policy has one set of chains, however many interfaces share it. Interfaces with a policy of their own are
-//! matched by their addresses, which [`crate::PortRules`] enforce. A host filters only for its own guests.
+//! A policy is a list of rules with the default verdicts. Each policy has one set of chains, however many interfaces
+//! share it. Interfaces with a policy of their own are matched by their addresses, which [`crate::PortRules`] enforce.
+//! A host filters only for its own guests.
 //!
 //! Each chain accepts replies to allowed traffic, then applies the drop, reject and allow rules, in this order, then
 //! the default. Packets in a connection's original direction are checked against the rules one by one, so that a change
@@ -54,21 +56,23 @@ pub(crate) fn chains(acls: &BridgeAcls) -> [Vec<String>; 2] {
     [packet_chains(acls, &policies), frame_chains(acls, &policies)]
 }
 
-/// The distinct policies of a bridge. The position of each is in the names of its chains; the network's is the first.
+/// The distinct policies of a bridge. A policy's index appears in the names of its chains; the network's policy is the
+/// first.
 struct Policies<'a>(Vec<&'a Arc<AclPolicy>>);
 
 impl<'a> Policies<'a> {
     fn new(acls: &'a BridgeAcls) -> Self {
-        let mut distinct = Vec::new();
+        let mut distinct_policies = Vec::new();
         for policy in acls.network.iter().chain(acls.interfaces.iter().map(|nic| &nic.policy)) {
-            if !distinct.contains(&policy) {
-                distinct.push(policy);
+            if !distinct_policies.contains(&policy) {
+                distinct_policies.push(policy);
             }
         }
-        Policies(distinct)
+        Policies(distinct_policies)
     }
 
-    /// The verdict that continues in the chain of this kind for an interface.
+    /// The verdict that continues in the chain of this kind (`ingress`, `egress` or `multicast`) of an interface's
+    /// policy.
     fn goto_verdict(&self, kind: &str, nic: &NicAcl) -> String {
         let position = self.0.iter().take_while(|policy| ***policy != nic.policy).count();
         format!("goto {kind}_{position}")
@@ -91,8 +95,8 @@ fn set_mark(bit: u32) -> String {
     format!("meta mark set meta mark or {bit:#010x}")
 }
 
-/// Returns a rule that looks up `field` in a verdict map; `None` without entries. Duplicate keys are merged, because
-/// nft rejects them.
+/// Returns a rule that looks up `field` in a verdict map of (key, verdict) entries; `None` without entries. Duplicate
+/// keys are merged, because nft rejects them.
 fn verdict_map(field: &str, entries: impl Iterator<Item = (String, String)>) -> Option<String> {
     let entries: BTreeMap<String, String> = entries.collect();
     if entries.is_empty() {
@@ -101,19 +105,20 @@ fn verdict_map(field: &str, entries: impl Iterator<Item = (String, String)>) -> 
     Some(format!("{field} vmap {}", set(entries.iter().map(|(key, verdict)| format!("{key} : {verdict}")))))
 }
 
+/// The chains of the `inet` table, which filter IP packets.
 fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let bridge = &acls.bridge;
-    // The same reply as from a closed port of the target.
-    let refuse =
+    // A rejection sends the same reply as a closed port of the target.
+    let reject_rules =
         [format!("{} drop", has_mark(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
-    let mut chains = vec![chain("refuse", &refuse)];
+    let mut chains = vec![chain("refuse", &reject_rules)];
     for (position, policy) in policies.0.iter().enumerate() {
         chains.push(chain(&format!("ingress_{position}"), &rules(policy, Direction::Ingress, &policy.ingress_default)));
         chains.push(chain(&format!("egress_{position}"), &rules(policy, Direction::Egress, &policy.egress_default)));
     }
     chains.push(chain("by_sender", &egress_dispatch_rules(acls, policies)));
     chains.push(chain("by_address", &ingress_dispatch_rules(acls, policies)));
-    let input = [
+    let input_rules = [
         format!("iifname != \"{bridge}\" accept"),
         "udp dport { 53, 67, 547 } accept".into(),
         "tcp dport 53 accept".into(),
@@ -121,15 +126,15 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
         "icmpv6 type 133 accept".into(),
         "goto by_sender".into(),
     ];
-    let output = [
+    let output_rules = [
         format!("oifname != \"{bridge}\" accept"),
         "udp sport { 53, 67, 547 } accept".into(),
         "tcp sport 53 accept".into(),
         "icmpv6 type { 130, 134, 135, 136, 143 } accept".into(),
         "goto by_address".into(),
     ];
-    chains.extend(base_chain("input", "filter hook input priority filter", &input));
-    chains.extend(base_chain("output", "filter hook output priority filter", &output));
+    chains.extend(base_chain("input", "filter hook input priority filter", &input_rules));
+    chains.extend(base_chain("output", "filter hook output priority filter", &output_rules));
     // A packet must pass the lists of its sender and those of its receiver, and `accept` ends a base chain.
     chains.extend(base_chain("sent", "filter hook forward priority filter", &sent_chain_rules(acls)));
     chains.extend(base_chain(
@@ -140,21 +145,25 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     chains
 }
 
-/// Chooses the egress rules.
+/// The rules that jump to the egress chain of the sender's policy.
 fn egress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
-    let own = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic));
-    let own = verdict_map("ether saddr", own.map(|nic| (nic.mac.to_string(), policies.goto_verdict("egress", nic))));
-    own.into_iter().chain(acls.network.as_ref().map(|_| "goto egress_0".to_owned())).collect()
+    let nics_with_own_policy = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic));
+    let dispatch_rule = verdict_map(
+        "ether saddr",
+        nics_with_own_policy.map(|nic| (nic.mac.to_string(), policies.goto_verdict("egress", nic))),
+    );
+    dispatch_rule.into_iter().chain(acls.network.as_ref().map(|_| "goto egress_0".to_owned())).collect()
 }
 
-/// Chooses the ingress rules for a packet that has no Ethernet header yet.
+/// The rules that jump to the ingress chain of the receiver's policy, by IP address: the packet has no Ethernet header
+/// yet.
 fn ingress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
-    let own: Vec<&NicAcl> = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic)).collect();
+    let nics_with_own_policy: Vec<&NicAcl> = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic)).collect();
     let mut rules = Vec::new();
     for (field, is_ipv4) in [("ip daddr", true), ("ip6 daddr", false)] {
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
-        for nic in &own {
+        for nic in &nics_with_own_policy {
             let verdict = policies.goto_verdict("ingress", nic);
             for address in nic.addresses.iter().filter(|address| address.is_ipv4() == is_ipv4) {
                 addresses.push((address.to_string(), verdict.clone()));
@@ -196,55 +205,58 @@ fn received_chain_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<Strin
     rules
 }
 
-/// br_netfilter passes frames through the `inet` family at priority -1 of the forward hook.
+/// The chains of the `bridge` table, which mark and filter Ethernet frames. br_netfilter passes frames through the
+/// `inet` family at priority -1 of the forward hook, between setting and clearing the marks.
 fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
-    let port = |nic: &NicAcl| format!("\"{}\"", nic.port);
+    let quoted_port = |nic: &NicAcl| format!("\"{}\"", nic.port);
     let mut chains = Vec::new();
-    let mut marks = vec![set_mark(BRIDGED)];
+    let mut mark_rules = vec![set_mark(BRIDGED)];
     if !acls.interfaces.is_empty() {
-        let ports = set(acls.interfaces.iter().map(port));
+        let ports = set(acls.interfaces.iter().map(quoted_port));
         for side in ["iifname", "oifname"] {
             // br_netfilter ignores frames with a VLAN tag, and guests accept the tag 0 without being set up for it.
-            marks.push(format!("{side} {ports} ether type {{ 8021q, 8021ad }} drop"));
+            mark_rules.push(format!("{side} {ports} ether type {{ 8021q, 8021ad }} drop"));
         }
-        marks.push(format!("iifname {ports} {}", set_mark(FROM_GUEST)));
-        marks.push(format!("{MULTICAST} goto multicast"));
-        marks.push(format!("oifname {ports} {}", set_mark(TO_GUEST)));
+        mark_rules.push(format!("iifname {ports} {}", set_mark(FROM_GUEST)));
+        mark_rules.push(format!("{MULTICAST} goto multicast"));
+        mark_rules.push(format!("oifname {ports} {}", set_mark(TO_GUEST)));
         for (position, policy) in policies.0.iter().enumerate() {
             chains.push(chain(&format!("multicast_{position}"), &multicast_rules(policy)));
         }
-        let mut multicast = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY_RULE.into()];
-        multicast.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
-        let receivers = acls.interfaces.iter().map(|nic| (port(nic), policies.goto_verdict("multicast", nic)));
-        multicast.extend(verdict_map("oifname", receivers));
-        chains.push(chain("multicast", &multicast));
+        let mut dispatch_rules = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY_RULE.into()];
+        dispatch_rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
+        let receivers = acls.interfaces.iter().map(|nic| (quoted_port(nic), policies.goto_verdict("multicast", nic)));
+        dispatch_rules.extend(verdict_map("oifname", receivers));
+        chains.push(chain("multicast", &dispatch_rules));
     }
-    let (own, shared): (Vec<&NicAcl>, Vec<&NicAcl>) = acls.interfaces.iter().partition(|nic| has_own_policy(acls, nic));
-    if !own.is_empty() && !shared.is_empty() {
+    let (nics_with_own_policy, nics_with_network_policy): (Vec<&NicAcl>, Vec<&NicAcl>) =
+        acls.interfaces.iter().partition(|nic| has_own_policy(acls, nic));
+    if !nics_with_own_policy.is_empty() && !nics_with_network_policy.is_empty() {
         // Interfaces without ACLs of their own have no address filter, and could impersonate one with other rules.
-        let macs = set(own.iter().map(|nic| nic.mac));
-        let forged = format!("iifname {} ether saddr {macs} drop", set(shared.into_iter().map(port)));
-        chains.extend(base_chain("forged", "filter hook prerouting priority -300", &[forged]));
+        let macs = set(nics_with_own_policy.iter().map(|nic| nic.mac));
+        let drop_forged_rule =
+            format!("iifname {} ether saddr {macs} drop", set(nics_with_network_policy.into_iter().map(quoted_port)));
+        chains.extend(base_chain("forged", "filter hook prerouting priority -300", &[drop_forged_rule]));
     }
-    let others = !(BRIDGED | FROM_GUEST | TO_GUEST | MAYBE_FLOODED);
-    let unmark = format!("meta mark set meta mark and {others:#010x}");
-    chains.extend(base_chain("set_marks", "filter hook forward priority -100", &marks));
-    chains.extend(base_chain("clear_marks", "filter hook forward priority 100", &[unmark]));
+    let other_bits = !(BRIDGED | FROM_GUEST | TO_GUEST | MAYBE_FLOODED);
+    let clear_marks_rule = format!("meta mark set meta mark and {other_bits:#010x}");
+    chains.extend(base_chain("set_marks", "filter hook forward priority -100", &mark_rules));
+    chains.extend(base_chain("clear_marks", "filter hook forward priority 100", &[clear_marks_rule]));
     chains
 }
 
 /// The rules of one direction, in the order in which they apply.
 fn rules_in_order(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
-    let mut sorted: Vec<&AclRule> = policy.rules.iter().filter(|rule| rule.direction == direction).collect();
-    sorted.sort_by_key(|rule| match rule.verdict.action {
+    let mut sorted_rules: Vec<&AclRule> = policy.rules.iter().filter(|rule| rule.direction == direction).collect();
+    sorted_rules.sort_by_key(|rule| match rule.verdict.action {
         Action::Drop => 0,
         Action::Reject => 1,
         Action::Allow | Action::AllowStateless => 2,
     });
-    sorted
+    sorted_rules
 }
 
-fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<String> {
+fn rules(policy: &AclPolicy, direction: Direction, default_verdict: &Verdict) -> Vec<String> {
     let mut lines = vec![
         format!("ct state related ct mark and {ALLOWED_MARK} != 0 accept"),
         format!("ct state established ct direction reply ct mark and {ALLOWED_MARK} != 0 accept"),
@@ -254,13 +266,13 @@ fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<Str
             lines.extend(verdict_statements(&condition, &rule.verdict));
         }
     }
-    lines.extend(verdict_statements("", default));
+    lines.extend(verdict_statements("", default_verdict));
     lines
 }
 
 /// The ingress rules for broadcast and multicast. Such packets are never replies, never rejected and never TCP.
 fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
-    let statement = |verdict: &Verdict| match verdict.action {
+    let statement_for = |verdict: &Verdict| match verdict.action {
         Action::Allow | Action::AllowStateless => "accept",
         Action::Drop | Action::Reject => "drop",
     };
@@ -268,11 +280,11 @@ fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
     for rule in rules_in_order(policy, Direction::Ingress) {
         if !matches!(rule.terms.protocol, Protocol::Tcp(..)) {
             lines.extend(
-                match_expressions(&rule.terms).into_iter().map(|condition| condition + statement(&rule.verdict)),
+                match_expressions(&rule.terms).into_iter().map(|condition| condition + statement_for(&rule.verdict)),
             );
         }
     }
-    lines.push(statement(&policy.ingress_default).to_owned());
+    lines.push(statement_for(&policy.ingress_default).to_owned());
     lines
 }
 
@@ -280,8 +292,8 @@ fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
 fn verdict_statements(condition: &str, verdict: &Verdict) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(prefix) = &verdict.log_prefix {
-        let plain: String = prefix.chars().filter(|c| c.is_ascii_graphic() && *c != '"').take(100).collect();
-        lines.push(format!("{condition}{LOG_RATE_LIMIT} log prefix \"{plain}: \" level info"));
+        let safe_prefix: String = prefix.chars().filter(|c| c.is_ascii_graphic() && *c != '"').take(100).collect();
+        lines.push(format!("{condition}{LOG_RATE_LIMIT} log prefix \"{safe_prefix}: \" level info"));
     }
     lines.push(match verdict.action {
         Action::Allow => format!("{condition}ct mark set ct mark or {ALLOWED_MARK} accept"),
@@ -295,7 +307,7 @@ fn verdict_statements(condition: &str, verdict: &Verdict) -> Vec<String> {
 /// The match of a rule in nft syntax: one for each address family, or one for both.
 fn match_expressions(terms: &ParsedRule) -> Vec<String> {
     let protocol = protocol_expression(&terms.protocol);
-    let (v4, v6) = match terms.protocol {
+    let (applies_to_ipv4, applies_to_ipv6) = match terms.protocol {
         Protocol::Icmp4(..) => (true, false),
         Protocol::Icmp6(..) => (false, true),
         Protocol::Any | Protocol::Tcp(..) | Protocol::Udp(..) => (true, true),
@@ -303,56 +315,56 @@ fn match_expressions(terms: &ParsedRule) -> Vec<String> {
     if terms.sources.is_empty() && terms.destinations.is_empty() {
         return vec![protocol];
     }
-    let families = [("ip", true, v4), ("ip6", false, v6)].into_iter().filter(|(.., applies)| *applies);
-    let family = |(word, v4, _): (&str, bool, bool)| {
+    let families = [("ip", applies_to_ipv4), ("ip6", applies_to_ipv6)].into_iter().filter(|(_, applies)| *applies);
+    let match_family = |family: &str| {
+        let is_ipv4 = family == "ip";
         let mut text = String::new();
         for (side, subjects) in [("saddr", &terms.sources), ("daddr", &terms.destinations)] {
             if subjects.is_empty() {
                 continue;
             }
             let ranges = merge_address_ranges(
-                subjects.iter().filter_map(address_range).filter(|(first, _)| first.is_ipv4() == v4),
+                subjects.iter().filter_map(address_range).filter(|(first, _)| first.is_ipv4() == is_ipv4),
             );
             if ranges.is_empty() {
                 return None;
             }
-            text.push_str(&format!("{word} {side} {} ", any_of(&ranges)));
+            text.push_str(&format!("{family} {side} {} ", any_of(&ranges)));
         }
         Some(text + &protocol)
     };
-    families.filter_map(family).collect()
+    families.filter_map(|(family, _)| match_family(family)).collect()
 }
 
 fn protocol_expression(protocol: &Protocol) -> String {
-    let icmp = |number: &str, word: &str, kind: Option<u8>, code: Option<u8>| match (kind, code) {
-        (None, _) => format!("meta l4proto {number} "),
-        (Some(kind), None) => format!("{word} type {kind} "),
-        (Some(kind), Some(code)) => format!("{word} type {kind} {word} code {code} "),
+    let match_icmp = |l4_protocol: &str, header: &str, kind: Option<u8>, code: Option<u8>| match (kind, code) {
+        (None, _) => format!("meta l4proto {l4_protocol} "),
+        (Some(kind), None) => format!("{header} type {kind} "),
+        (Some(kind), Some(code)) => format!("{header} type {kind} {header} code {code} "),
     };
-    let ports = |word: &str, from: &[(u16, u16)], to: &[(u16, u16)]| {
-        let side = |side: &str, ports: &[(u16, u16)]| match merge_ranges(ports.to_vec(), |port| port.checked_add(1)) {
-            none if none.is_empty() => String::new(),
-            all => format!("{word} {side} {} ", any_of(&all)),
+    let match_ports = |transport: &str, source_ports: &[(u16, u16)], destination_ports: &[(u16, u16)]| {
+        let match_side = |side: &str, ports: &[(u16, u16)]| {
+            let ranges = merge_ranges(ports.to_vec(), |port| port.checked_add(1));
+            if ranges.is_empty() { String::new() } else { format!("{transport} {side} {} ", any_of(&ranges)) }
         };
-        match side("sport", from) + &side("dport", to) {
-            none if none.is_empty() => format!("meta l4proto {word} "),
-            both => both,
-        }
+        let expression = match_side("sport", source_ports) + &match_side("dport", destination_ports);
+        if expression.is_empty() { format!("meta l4proto {transport} ") } else { expression }
     };
     match protocol {
         Protocol::Any => String::new(),
-        Protocol::Icmp4(kind, code) => icmp("icmp", "icmp", *kind, *code),
-        Protocol::Icmp6(kind, code) => icmp("ipv6-icmp", "icmpv6", *kind, *code),
-        Protocol::Tcp(from, to) => ports("tcp", from, to),
-        Protocol::Udp(from, to) => ports("udp", from, to),
+        Protocol::Icmp4(kind, code) => match_icmp("icmp", "icmp", *kind, *code),
+        Protocol::Icmp6(kind, code) => match_icmp("ipv6-icmp", "icmpv6", *kind, *code),
+        Protocol::Tcp(source_ports, destination_ports) => match_ports("tcp", source_ports, destination_ports),
+        Protocol::Udp(source_ports, destination_ports) => match_ports("udp", source_ports, destination_ports),
     }
 }
 
-/// A single value needs no set, which takes time to load, to list and to look up.
+/// Formats the values as an nft set. A single value is written without a set, because sets take time to load, to list
+/// and to look up.
 fn any_of(values: &[String]) -> String {
     match values {
-        [only] => only.clone(),
-        several => set(several),
+        [only_value] => only_value.clone(),
+        several_values => set(several_values),
     }
 }
 
@@ -372,20 +384,21 @@ fn merge_address_ranges(ranges: impl Iterator<Item = (IpAddr, IpAddr)>) -> Vec<S
     })
 }
 
-/// Ranges as nft requires them: merged so that they neither overlap nor touch.
+/// Formats inclusive ranges as nft requires them: merged so that they neither overlap nor touch. `next` returns the
+/// successor of a value.
 fn merge_ranges<T: Ord + Copy + ToString>(mut ranges: Vec<(T, T)>, next: impl Fn(T) -> Option<T>) -> Vec<String> {
     ranges.sort_unstable();
-    let mut disjoint: Vec<(T, T)> = Vec::new();
+    let mut disjoint_ranges: Vec<(T, T)> = Vec::new();
     for (first, last) in ranges {
-        match disjoint.last_mut() {
+        match disjoint_ranges.last_mut() {
             Some((_, end)) if next(*end).is_none_or(|next| first <= next) => *end = last.max(*end),
-            Some(_) | None => disjoint.push((first, last)),
+            Some(_) | None => disjoint_ranges.push((first, last)),
         }
     }
-    let text = |(first, last): (T, T)| {
+    let format_range = |(first, last): (T, T)| {
         if first == last { first.to_string() } else { format!("{}-{}", first.to_string(), last.to_string()) }
     };
-    disjoint.into_iter().map(text).collect()
+    disjoint_ranges.into_iter().map(format_range).collect()
 }
 
 #[cfg(test)]

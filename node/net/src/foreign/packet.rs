@@ -1,4 +1,4 @@
-//! One packet, and whether the conditions of rules in nft's JSON format (libnftables-json(5)) apply to it.
+//! Evaluates firewall rules in nft's JSON format (libnftables-json(5)) for one sample packet.
 
 use std::net::IpAddr;
 
@@ -50,7 +50,7 @@ impl Packet<'_> {
     /// Returns what the rule does with the packet, and whether it is certain that the rule applies: some conditions
     /// cannot be read. `None` if it does not apply, or decides nothing.
     pub(super) fn verdict<'r>(&self, rule: &'r [Value]) -> Option<(Verdict<'r>, bool)> {
-        let mut certain = true;
+        let mut is_certain = true;
         for statement in rule {
             let Some((name, content)) = statement.as_object().and_then(|statement| statement.iter().next()) else {
                 continue;
@@ -60,13 +60,13 @@ impl Packet<'_> {
                     Some(false) => return None,
                     Some(true) => continue,
                     None => {
-                        certain = false;
+                        is_certain = false;
                         continue;
                     }
                 },
                 "vmap" => {
-                    let (verdict, known) = self.map_verdict(content)?;
-                    return Some((verdict, certain && known));
+                    let (verdict, is_key_certain) = self.map_verdict(content)?;
+                    return Some((verdict, is_certain && is_key_certain));
                 }
                 // For an iptables extension, nft lists only the name.
                 "xt" if content["type"] == "target" => match content["name"].as_str() {
@@ -76,7 +76,7 @@ impl Packet<'_> {
                 },
                 "xt" if content["name"] == "comment" => continue,
                 "xt" | "limit" | "quota" | "ct count" | "meter" => {
-                    certain = false;
+                    is_certain = false;
                     continue;
                 }
                 // What a program decides about queued packets is unknown.
@@ -88,7 +88,7 @@ impl Packet<'_> {
                 // Counters, logs, marks.
                 _ => continue,
             };
-            return Some((verdict, certain));
+            return Some((verdict, is_certain));
         }
         None
     }
@@ -99,25 +99,25 @@ impl Packet<'_> {
         if matches!(field, Field::Absent) {
             return Some(false);
         }
-        let fits = field.matches_any(&condition["right"])?;
+        let is_match = field.matches_any(&condition["right"])?;
         match condition["op"].as_str()? {
-            "==" | "in" => Some(fits),
-            "!=" => Some(!fits),
+            "==" | "in" => Some(is_match),
+            "!=" => Some(!is_match),
             _ => None,
         }
     }
 
     /// Returns the verdict for the packet in a map, and whether it is certain.
     fn map_verdict<'r>(&self, map: &'r Value) -> Option<(Verdict<'r>, bool)> {
-        let unknown = Some((Verdict::Accept, false));
+        let uncertain_verdict = Some((Verdict::Accept, false));
         let (Some(field), Some(pairs)) = (self.field(&map["key"]), map["data"]["set"].as_array()) else {
-            return unknown;
+            return uncertain_verdict;
         };
         for (value, verdict) in pairs.iter().filter_map(|pair| pair.as_array()?.split_first()) {
             match field.matches_any(value) {
                 Some(true) => return self.verdict(verdict),
                 Some(false) => {}
-                None => return unknown,
+                None => return uncertain_verdict,
             }
         }
         None
@@ -163,16 +163,20 @@ impl Field<'_> {
     /// Whether the field matches one of `values`; `None` if they are not understood, or match only part of a subnet.
     fn matches_any(&self, values: &Value) -> Option<bool> {
         let values = values.get("set").unwrap_or(values);
-        if let Some(all) = values.as_array() {
-            let fits: Vec<Option<bool>> = all.iter().map(|value| self.matches_any(value)).collect();
-            return if fits.contains(&Some(true)) { Some(true) } else { (!fits.contains(&None)).then_some(false) };
+        if let Some(alternatives) = values.as_array() {
+            let results: Vec<Option<bool>> = alternatives.iter().map(|value| self.matches_any(value)).collect();
+            return if results.contains(&Some(true)) {
+                Some(true)
+            } else {
+                (!results.contains(&None)).then_some(false)
+            };
         }
         match self {
             Field::Absent => Some(false),
             Field::Text(text) => {
                 // `@name` is a named set.
-                let wanted = values.as_str().filter(|wanted| !wanted.starts_with('@'))?;
-                Some(wanted.strip_suffix('*').map_or(wanted == *text, |start| text.starts_with(start)))
+                let pattern = values.as_str().filter(|pattern| !pattern.starts_with('@'))?;
+                Some(pattern.strip_suffix('*').map_or(pattern == *text, |name_prefix| text.starts_with(name_prefix)))
             }
             Field::Port(port) => {
                 let (first, last) = match values["range"].as_array() {
@@ -181,7 +185,7 @@ impl Field<'_> {
                 };
                 Some((first..=last).contains(&u64::from(*port)))
             }
-            Field::Net(own) => {
+            Field::Net(field_subnet) => {
                 let prefix = &values["prefix"];
                 let net = match values.as_str() {
                     Some(text) => IpNet::from(text.parse::<IpAddr>().ok()?),
@@ -190,7 +194,11 @@ impl Field<'_> {
                         IpNet::new(prefix["addr"].as_str()?.parse().ok()?, length).ok()?
                     }
                 };
-                if own.contains(&net) && *own != net { None } else { Some(net.contains(own)) }
+                if field_subnet.contains(&net) && *field_subnet != net {
+                    None
+                } else {
+                    Some(net.contains(field_subnet))
+                }
             }
         }
     }

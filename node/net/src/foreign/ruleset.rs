@@ -47,9 +47,9 @@ impl Ruleset {
                 let table = format!("{family} {table}");
                 if let Some(hook) = chain["hook"].as_str() {
                     let hook = hook.to_owned();
-                    let drops = chain["policy"] == "drop";
+                    let has_drop_policy = chain["policy"] == "drop";
                     let chain = name.to_owned();
-                    self.base_chains.push(BaseChain { table: table.clone(), chain, hook, has_drop_policy: drops });
+                    self.base_chains.push(BaseChain { table: table.clone(), chain, hook, has_drop_policy });
                 }
                 self.tables.entry(table).or_default().entry(name.to_owned()).or_default();
             }
@@ -64,12 +64,13 @@ impl Ruleset {
     /// Returns the tables that drop a packet for certain.
     pub(super) fn dropping_tables(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
         let hook = if packet.output_interface.is_some() { "forward" } else { "input" };
-        let ipv4 = packet.is_ipv4;
+        let is_ipv4 = packet.is_ipv4;
         let handles_family = move |table: &str| {
-            if ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
+            if is_ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
         };
-        let attached = self.base_chains.iter().filter(move |base| base.hook == hook && handles_family(&base.table));
-        attached.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())
+        let hooked_chains =
+            self.base_chains.iter().filter(move |base| base.hook == hook && handles_family(&base.table));
+        hooked_chains.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())
     }
 
     /// Whether the table has a chain whose name starts with `prefix`.
@@ -91,22 +92,23 @@ impl Ruleset {
 /// Returns the tables of other programs that filter input or forwarded packets, by family and name. The value says
 /// whether all such chains have iptables' names, `INPUT` and `FORWARD`.
 pub(super) fn filtering_tables(chains: &Value) -> BTreeMap<(&str, &str), bool> {
-    let mut found = BTreeMap::new();
+    let mut tables = BTreeMap::new();
     for chain in objects(chains).map(|object| &object["chain"]) {
         let (Some(table), Some(hook)) = (family_and_table(chain), chain["hook"].as_str()) else { continue };
         if chain["type"] == "filter" && ["input", "forward"].contains(&hook) {
             let has_iptables_names = chain["name"] == hook.to_uppercase();
-            *found.entry(table).or_insert(true) &= has_iptables_names;
+            *tables.entry(table).or_insert(true) &= has_iptables_names;
         }
     }
-    found
+    tables
 }
 
 fn objects(listing: &Value) -> impl Iterator<Item = &Value> {
     listing["nftables"].as_array().into_iter().flatten()
 }
 
-/// Returns the family and the table of a chain or a rule; `None` for ours, and for those that see no routed packets.
+/// Returns the family and the table of a chain or a rule; `None` for Basalt's tables, and for those that see no routed
+/// packets.
 fn family_and_table(object: &Value) -> Option<(&str, &str)> {
     let family = object["family"].as_str()?;
     let table = object["table"].as_str()?;
@@ -117,23 +119,23 @@ fn family_and_table(object: &Value) -> Option<(&str, &str)> {
 /// considered.
 fn trace_packet(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome {
     let Some(depth) = depth.checked_sub(1) else { return Outcome::Undecided };
-    let mut best = Outcome::Dropped;
+    let mut best_outcome = Outcome::Dropped;
     for rule in chains.get(chain).into_iter().flatten() {
-        let Some((verdict, certain)) = packet.verdict(rule) else { continue };
+        let Some((verdict, is_certain)) = packet.verdict(rule) else { continue };
         let outcome = match verdict {
             Verdict::Accept => Outcome::Accepted,
             Verdict::Drop => Outcome::Dropped,
             Verdict::Return => Outcome::Undecided,
-            Verdict::Goto(other) => trace_packet(chains, other, packet, depth),
-            Verdict::Jump(other) => match trace_packet(chains, other, packet, depth) {
+            Verdict::Goto(target_chain) => trace_packet(chains, target_chain, packet, depth),
+            Verdict::Jump(target_chain) => match trace_packet(chains, target_chain, packet, depth) {
                 Outcome::Undecided => continue,
-                decided @ (Outcome::Dropped | Outcome::Accepted) => decided,
+                final_outcome @ (Outcome::Dropped | Outcome::Accepted) => final_outcome,
             },
         };
-        best = best.max(outcome);
-        if certain || best == Outcome::Accepted {
-            return best;
+        best_outcome = best_outcome.max(outcome);
+        if is_certain || best_outcome == Outcome::Accepted {
+            return best_outcome;
         }
     }
-    best.max(Outcome::Undecided)
+    best_outcome.max(Outcome::Undecided)
 }

@@ -1,15 +1,17 @@
-//! Reads what `iptables-save` prints, as nft would list it. nft itself lists many conditions of iptables only by name.
+//! Converts the output of `iptables-save` to nft's JSON format. nft's own listing is not enough, because it shows many
+//! conditions of iptables rules only by name.
 
 use serde_json::{Value, json};
 
-/// Returns the rules in nft's JSON format. `family` is `ip` or `ip6`, or the program for rules that nft does not know.
-pub(super) fn to_nft_listing(family: &str, saved: &str) -> Value {
+/// Returns the rules in nft's JSON format. `family` is `ip` or `ip6`, or the program's name for legacy iptables rules,
+/// which nft cannot see.
+pub(super) fn to_nft_listing(family: &str, save_output: &str) -> Value {
     let protocol = if family.starts_with("ip6") { "ip6" } else { "ip" };
     let mut table = "";
     let mut objects = Vec::new();
-    for line in saved.lines() {
-        let plain = without_quoted_text(line);
-        let words: Vec<&str> = plain.split_whitespace().collect();
+    for line in save_output.lines() {
+        let unquoted_line = without_quoted_text(line);
+        let words: Vec<&str> = unquoted_line.split_whitespace().collect();
         if let Some(name) = line.strip_prefix('*') {
             table = name;
         } else if let Some(chain) = words.first().and_then(|word| word.strip_prefix(':')) {
@@ -37,9 +39,9 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
     let payload = |protocol: &str, field: &str| json!({"payload": {"protocol": protocol, "field": field}});
     let mut statements = Vec::new();
     let mut words = options.iter().copied();
-    let mut negated = false;
+    let mut is_negated = false;
     while let Some(option) = words.next() {
-        let op = if std::mem::replace(&mut negated, option == "!") { "!=" } else { "==" };
+        let op = if std::mem::replace(&mut is_negated, option == "!") { "!=" } else { "==" };
         let (left, right) = match option {
             "-i" => (meta("iifname"), interface_pattern(words.next())),
             "-o" => (meta("oifname"), interface_pattern(words.next())),
@@ -60,10 +62,10 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
                 words.next();
                 continue;
             }
-            other => {
+            unknown_word => {
                 // Anything else is the value of an option.
-                if other.starts_with('-') {
-                    statements.push(json!({"xt": {"type": "match", "name": other}}));
+                if unknown_word.starts_with('-') {
+                    statements.push(json!({"xt": {"type": "match", "name": unknown_word}}));
                 }
                 continue;
             }
@@ -97,9 +99,9 @@ fn parse_prefix(word: Option<&str>) -> Value {
 
 /// Reads a list such as `22,80:90`.
 fn parse_ports(word: Option<&str>) -> Value {
-    let range = |part: &str| {
+    let parse_range = |part: &str| {
         let (first, last) = part.split_once(':').unwrap_or((part, part));
         json!({"range": [first.parse::<u16>().ok(), last.parse::<u16>().ok()]})
     };
-    word.unwrap_or_default().split(',').map(range).collect::<Vec<_>>().into()
+    word.unwrap_or_default().split(',').map(parse_range).collect::<Vec<_>>().into()
 }

@@ -1,7 +1,7 @@
 //! Loads the access lists of bridges.
 //!
-//! They can have thousands of rules. So they have tables and a lock of their own, and a guest without lists never waits
-//! for them.
+//! Access lists can have thousands of rules, so they have nftables tables and a lock of their own, and a guest without
+//! lists never waits for them to load.
 
 use basalt_runtime::Invocation;
 
@@ -57,10 +57,10 @@ impl Host {
     /// Passes the traffic between the ports of a bridge through the rules for routed traffic.
     pub(super) async fn enable_br_netfilter(&self, bridge: &IfName) -> Result<(), Error> {
         if !sysctl::can_filter_bridged() {
-            let loaded = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
+            let modprobe_result = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
             let mistake =
                 "ACLs and restricted projects need the kernel module br_netfilter: install and load it".to_owned();
-            loaded.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
+            modprobe_result.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
             sysctl::exempt_other_bridges(bridge);
         }
         netlink::filter_bridged(bridge).await.map_err(netlink_error(bridge, "filter the traffic between its ports"))
