@@ -47,17 +47,17 @@ pub(crate) async fn until<T>(
     let mut view = tasks.view();
     let mut stale_since: Option<Instant> = None;
     loop {
-        if let Some(answer) = check(&view) {
-            return answer;
+        if let Some(result) = check(&view) {
+            return result;
         }
         tokio::select! {
-            next = tasks.cluster.changed_since(view.version) => view = next,
+            new_view = tasks.cluster.changed_since(view.version) => view = new_view,
             () = tokio::time::sleep(QUORUM_POLL_INTERVAL) => {
                 let is_stale = tasks.cluster.raft_status().stale;
-                let since = stale_since.get_or_insert_with(Instant::now);
+                let stale_start = stale_since.get_or_insert_with(Instant::now);
                 match is_stale {
                     false => stale_since = None,
-                    true if since.elapsed() > QUORUM_TIMEOUT => {
+                    true if stale_start.elapsed() > QUORUM_TIMEOUT => {
                         return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
                     }
                     true => {}
@@ -77,8 +77,9 @@ pub fn owner_offline_error(view: &StateView, id: impl Into<VolumeId>) -> Option<
 
 /// Like [`owner_offline_error`], for a request that is stored and will therefore be executed later.
 fn deferred_request_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
-    owner_offline_error(view, id)
-        .map(|offline| Error::Unavailable(format!("{offline}; the request will run when the member is back online")))
+    owner_offline_error(view, id).map(|offline_error| {
+        Error::Unavailable(format!("{offline_error}; the request will run when the member is back online"))
+    })
 }
 
 /// Waits until a new instance exists and, if requested, runs. Deletes the instance if it cannot be created.
@@ -87,13 +88,13 @@ fn deferred_request_error(view: &StateView, id: impl Into<VolumeId>) -> Option<E
 /// The instance could not be created, or could not be started; in the latter case it is kept.
 pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &OperationHandle) -> Result<(), Error> {
     handle.set_progress(PROGRESS_KEY, "Looking for a member");
-    let finished = until(tasks, |view| {
+    let creation = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
         creation_result(view, instance, handle)
     });
-    match with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), finished).await {
+    match with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), creation).await {
         Ok(Creation::Complete) => Ok(()),
         Ok(Creation::NotStarted(why)) => Err(Error::Refused(why)),
         Err(error) => {
@@ -114,8 +115,8 @@ enum Creation {
 }
 
 fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHandle) -> Option<Result<Creation, Error>> {
-    if let Placement::Unplaced { refused } = &instance.placement {
-        return match refused {
+    if let Placement::Unplaced { refused: refusal } = &instance.placement {
+        return match refusal {
             Some(why) => Some(Err(Error::Refused(why.clone()))),
             None => {
                 handle.set_progress(PROGRESS_KEY, "Looking for a member");
@@ -123,8 +124,8 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
             }
         };
     }
-    if let Some(offline) = owner_offline_error(view, instance.id) {
-        return Some(Err(offline));
+    if let Some(offline_error) = owner_offline_error(view, instance.id) {
+        return Some(Err(offline_error));
     }
     let Some(report) = instance.current_report() else {
         let owner = instance.placement.owner().and_then(|(node, _)| view.members.get(&node));
@@ -132,10 +133,12 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
         handle.set_progress(PROGRESS_KEY, format!("Creating the root file system on {owner}"));
         return None;
     };
-    let why = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
+    let reason_text = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
-        Phase::Failed if !report.made => Some(Err(Error::Refused(format!("Failed creating instance: {}", why())))),
-        Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", why())))),
+        Phase::Failed if !report.made => {
+            Some(Err(Error::Refused(format!("Failed creating instance: {}", reason_text()))))
+        }
+        Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", reason_text())))),
         Phase::Running | Phase::Frozen => Some(Ok(Creation::Complete)),
         Phase::Stopped if !instance.is_settled() => {
             handle.set_progress(PROGRESS_KEY, "Starting");
@@ -151,18 +154,18 @@ fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHand
 /// Deletes the remains of a failed creation, so that the name is free again.
 async fn delete_failed_instance(tasks: &TaskContext, id: InstanceId) {
     remove_delete_protection(tasks, id).await;
-    let delete = InstanceCommand::SetRun {
+    let command = InstanceCommand::SetRun {
         id,
         intent: Intent::Deleted,
         restart: false,
         stop: StopMode { force: true, timeout_secs: None },
         at: clock::now(),
     };
-    match tasks.propose(Command::Instance(delete)).await {
+    match tasks.propose(Command::Instance(command)).await {
         Ok(_) => {
-            let gone = until(tasks, |view| (!view.instances.contains_key(&id)).then_some(Ok(())));
+            let removal = until(tasks, |view| (!view.instances.contains_key(&id)).then_some(Ok(())));
             // The deletion is recorded, so the instance is removed even if this times out.
-            let _ = tokio::time::timeout(CLEANUP_TIMEOUT, gone).await;
+            let _ = tokio::time::timeout(CLEANUP_TIMEOUT, removal).await;
         }
         Err(Error::NotFound(_)) => {}
         Err(error) => tracing::warn!(instance = %id, %error, "cannot clean up after a failed instance creation"),
@@ -181,7 +184,7 @@ async fn remove_delete_protection(tasks: &TaskContext, id: InstanceId) {
     }
 }
 
-/// Waits until the owner has settled request number `request`.
+/// Waits until the owner reports the result of the state change request with the number `request`.
 ///
 /// # Errors
 /// The owner refused the request, could not execute it, or is offline.
@@ -196,8 +199,8 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
                 }
             });
         };
-        if let Some(offline) = deferred_request_error(view, instance.id) {
-            return Some(Err(offline));
+        if let Some(offline_error) = deferred_request_error(view, instance.id) {
+            return Some(Err(offline_error));
         }
         let report = instance.current_report().filter(|r| r.request >= request)?;
         Some(match (report.phase == desired_phase, &report.reason) {
@@ -219,8 +222,8 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
 pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
-        if let Some(offline) = deferred_request_error(view, instance.id) {
-            return Some(Err(offline));
+        if let Some(offline_error) = deferred_request_error(view, instance.id) {
+            return Some(Err(offline_error));
         }
         let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
         report.reason_text().map(|why| Err(Error::Refused(why)))
@@ -228,7 +231,7 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
     .await
 }
 
-/// Waits until an order to evacuate or restore a member has been executed.
+/// Waits until an order to evacuate or restore a member has been executed. An order is identified by its time, `at`.
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.
@@ -243,7 +246,7 @@ pub async fn order_executed(
             return Some(Err(Error::Refused("the member was removed meanwhile".into())));
         };
         match member.order {
-            Some(other) if other.at != order.at => {
+            Some(current_order) if current_order.at != order.at => {
                 return Some(Err(Error::Refused("replaced by a later evacuation or restore".into())));
             }
             Some(_) => {}

@@ -18,7 +18,7 @@ use crate::volume_resource::url;
 use crate::{snapshot, wait};
 
 pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
-    let (source, snapshot_ref) = find_source(&call, pool, &body.source)?;
+    let (source, source_snapshot) = find_source(&call, pool, &body.source)?;
     fail_if_some(wait::owner_offline_error(&call.view, source.id))?;
     let content = source.content.as_str();
     if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
@@ -29,7 +29,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
         let project = call.project()?;
         let target = find::by_name(&call.view, &pool.name, &project, &body.name, call.target()).cloned();
         match target {
-            Ok(target) => return refresh(call, target, source, snapshot_ref, &body.source).await,
+            Ok(target) => return refresh(call, target, source, source_snapshot, &body.source).await,
             // The first refresh is a copy.
             Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),
@@ -37,9 +37,9 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     }
     let config = config::for_copy(&call.view, &source, body.config)?;
     let volume = record::new_volume(&call, &pool.name, &body.name, source.content, Origin::Empty, config)?;
-    let with_snapshots = snapshot_ref.is_none() && !body.source.volume_only;
+    let with_snapshots = source_snapshot.is_none() && !body.source.volume_only;
     let snapshots = if with_snapshots { copied_snapshots(&call.view, &source, volume.id) } else { Vec::new() };
-    let (copy, snapshots) = plan_copy(source.id, snapshot_ref, snapshots);
+    let (copy, snapshots) = plan_copy(source.id, source_snapshot, snapshots);
     let is_resized = volume.size() != source.size();
     let description = if body.description.is_empty() { source.description } else { body.description };
     // Without a target, the copy is on the same member as its source.
@@ -52,8 +52,8 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
-    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
-    call.propose(Command::Volume(create)).await?;
+    let command = VolumeCommand::Create { volume: Box::new(volume), snapshots };
+    call.propose(Command::Volume(command)).await?;
     let operation = call.continue_in_operation(copy_operation_spec(&call), |call, handle| async move {
         wait::volume::created_or_abandon(&call.tasks, id, &handle).await?;
         call.publish_event("storage-volume-created", url, Some(&project));
@@ -69,26 +69,28 @@ fn copy_operation_spec(call: &Call) -> OperationSpec {
 }
 
 /// Returns the volume to copy, as it was when the snapshot was taken if one is named.
-fn find_source(call: &Call, pool: &Pool, requested: &Source) -> Result<(CustomVolume, Option<SnapshotId>), Error> {
-    let pool = if requested.pool.is_empty() { pool.name.clone() } else { call.find_pool(&requested.pool)?.name };
-    let project = if requested.project.is_empty() { call.project()? } else { call.project_named(&requested.project)? };
-    let (name, snapshot_ref) = match requested.name.split_once('/') {
-        Some((name, snapshot_ref)) => (name, Some(snapshot_ref)),
-        None => (requested.name.as_str(), None),
+fn find_source(call: &Call, pool: &Pool, request_source: &Source) -> Result<(CustomVolume, Option<SnapshotId>), Error> {
+    let pool =
+        if request_source.pool.is_empty() { pool.name.clone() } else { call.find_pool(&request_source.pool)?.name };
+    let project =
+        if request_source.project.is_empty() { call.project()? } else { call.project_named(&request_source.project)? };
+    let (name, snapshot_name) = match request_source.name.split_once('/') {
+        Some((name, snapshot_name)) => (name, Some(snapshot_name)),
+        None => (request_source.name.as_str(), None),
     };
     if name.is_empty() {
         return Err(Error::invalid("source.name", "does not specify a storage volume"));
     }
-    let member = Some(requested.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
+    let member = Some(request_source.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let volume = find::by_name(&call.view, &pool, &project, name, member).map_err(|error| match error {
         Error::Invalid { why, .. } => Error::invalid("source.location", why),
         other => other,
     })?;
-    match snapshot_ref {
+    match snapshot_name {
         None => Ok((volume.clone(), None)),
-        Some(snapshot_ref) => {
-            let snapshot_ref = snapshot::find_of_custom(&call.view, volume, snapshot_ref)?;
-            Ok((CustomVolume { config: snapshot_ref.spec.config, ..volume.clone() }, Some(snapshot_ref.id)))
+        Some(snapshot_name) => {
+            let source_snapshot = snapshot::find_of_custom(&call.view, volume, snapshot_name)?;
+            Ok((CustomVolume { config: source_snapshot.spec.config, ..volume.clone() }, Some(source_snapshot.id)))
         }
     }
 }
@@ -99,23 +101,24 @@ pub(crate) fn copied_snapshots(
     source: &CustomVolume,
     copy_id: VolumeId,
 ) -> Vec<(SnapshotId, Snapshot<VolumeSpec>)> {
-    let copy = |snapshot: &Snapshot<VolumeSpec>| {
+    let copy_snapshot = |snapshot: &Snapshot<VolumeSpec>| {
         let id = SnapshotId(uuid::Uuid::now_v7());
         (snapshot.id, Snapshot { id, volume: copy_id, stage: Stage::Receiving, ..snapshot.clone() })
     };
-    state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy).collect()
+    state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy_snapshot).collect()
 }
 
-/// Returns what to copy, and the records of the snapshots that come along.
+/// Returns the description of the copy for its owner, and the records of the copied snapshots. `snapshots` pairs each
+/// record with the id that the snapshot has in the source.
 pub(crate) fn plan_copy(
     source: VolumeId,
-    snapshot_ref: Option<SnapshotId>,
+    source_snapshot: Option<SnapshotId>,
     snapshots: Vec<(SnapshotId, Snapshot<VolumeSpec>)>,
 ) -> (CopyOf, Vec<Snapshot<VolumeSpec>>) {
-    let ids = snapshots.iter().map(|(old, new)| (*old, new.id)).collect();
+    let id_pairs = snapshots.iter().map(|(source_id, record)| (*source_id, record.id)).collect();
     (
-        CopyOf { source, point: snapshot_ref, snapshots: ids, moves: false },
-        snapshots.into_iter().map(|(_, new)| new).collect(),
+        CopyOf { source, point: source_snapshot, snapshots: id_pairs, moves: false },
+        snapshots.into_iter().map(|(_, record)| record).collect(),
     )
 }
 
@@ -125,28 +128,33 @@ async fn refresh(
     call: Call,
     target: CustomVolume,
     source: CustomVolume,
-    snapshot_ref: Option<SnapshotId>,
-    requested: &Source,
+    source_snapshot: Option<SnapshotId>,
+    request_source: &Source,
 ) -> Outcome {
     if source.id == target.id {
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
     }
     fail_if_some(wait::owner_offline_error(&call.view, target.id))?;
-    let SnapshotDifferences { missing, obsolete } = if snapshot_ref.is_none() && !requested.volume_only {
-        let source_snapshots = call.view.snapshots_of_any(source.id);
-        compare_with_source(source_snapshots, call.view.snapshots_of_any(target.id), requested.refresh_exclude_older)
-    } else {
-        SnapshotDifferences::default()
-    };
+    let SnapshotDifferences { missing: missing_snapshots, obsolete } =
+        if source_snapshot.is_none() && !request_source.volume_only {
+            let source_snapshots = call.view.snapshots_of_any(source.id);
+            compare_with_source(
+                source_snapshots,
+                call.view.snapshots_of_any(target.id),
+                request_source.refresh_exclude_older,
+            )
+        } else {
+            SnapshotDifferences::default()
+        };
     let mut snapshots = copied_snapshots(&call.view, &source, target.id);
-    snapshots.retain(|(id, _)| missing.contains(id));
-    let (copy, snapshots) = plan_copy(source.id, snapshot_ref, snapshots);
-    let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots, obsolete };
-    let job = super::refresh::begin(&call, &target, &source.config, begin).await?;
+    snapshots.retain(|(id, _)| missing_snapshots.contains(id));
+    let (copy, snapshots) = plan_copy(source.id, source_snapshot, snapshots);
+    let command = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots, obsolete };
+    let job_number = super::refresh::begin(&call, &target, &source.config, command).await?;
     call.continue_in_operation(copy_operation_spec(&call), |call, handle| async move {
         handle.set_progress("refresh_progress", format!("Refreshing {}", target.name));
-        let ended = wait::job::ended(&call.tasks, target.id, job);
-        wait::with_transfer_progress(&call.tasks, &handle, "refresh_progress", target.id, ended).await?;
+        let job_end = wait::job::ended(&call.tasks, target.id, job_number);
+        wait::with_transfer_progress(&call.tasks, &handle, "refresh_progress", target.id, job_end).await?;
         call.publish_event("storage-volume-updated", url(&target), Some(&target.project));
         Ok(Map::new())
     })

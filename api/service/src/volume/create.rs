@@ -1,4 +1,4 @@
-//! Creates volumes: an empty one at once, a copy in an operation.
+//! Creates volumes. The request for an empty volume returns when the volume exists; a copy is made in an operation.
 
 use basalt_model::Command;
 use basalt_model::command::VolumeCommand;
@@ -45,11 +45,11 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
         }
         other => return Err(Error::invalid("content_type", format!("{other:?} is neither filesystem nor block"))),
     };
-    let has_own_size = SIZE.text(&body.config).is_some_and(|size| !size.is_empty());
+    let has_explicit_size = SIZE.text(&body.config).is_some_and(|size| !size.is_empty());
     let config = config::for_new_volume(&call.view, pool, content, body.config)?;
     let volume = new_volume(&call, &pool.name, &body.name, content, Origin::Empty, config)?;
     let mut volume = CustomVolume { description: body.description, ..volume };
-    if !has_own_size && edit::has_unenforced_size(&call, &volume) {
+    if !has_explicit_size && edit::has_unenforced_size(&call, &volume) {
         // The pool cannot limit files here, so its default size applies only to block volumes.
         volume.config.remove(SIZE.name());
     }
@@ -63,8 +63,8 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
-    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
-    call.propose(Command::Volume(create)).await?;
+    let command = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
+    call.propose(Command::Volume(command)).await?;
     let tasks = call.tasks.clone();
     run_to_completion(&call, async move { wait::volume::created_or_abandon(&tasks, id, None).await }).await?;
     call.publish_event("storage-volume-created", url, Some(&project));

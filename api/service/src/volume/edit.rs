@@ -49,45 +49,47 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
     }
     call.require_right(Need::Edit, &volume.project)?;
     call.check_etag(|| compute_etag(&volume))?;
-    let given = body.config.unwrap_or_default();
-    let given = if is_put { given } else { spec::config_after_patch(&volume.config, given) };
+    let requested_config = body.config.unwrap_or_default();
+    let requested_config =
+        if is_put { requested_config } else { spec::config_after_patch(&volume.config, requested_config) };
     let default_description = || if is_put { String::new() } else { volume.description.clone() };
-    let mut changed = CustomVolume {
-        config: config::for_update(&call.view, given, &volume.config)?,
+    let mut new_volume = CustomVolume {
+        config: config::for_update(&call.view, requested_config, &volume.config)?,
         description: body.description.unwrap_or_else(default_description),
         ..volume.clone()
     };
-    let size_warning = keep_disk_size(&volume, &mut changed);
-    let is_resized = changed.size() != volume.size();
-    let starts_counting_snapshots = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&changed.config);
+    let size_warning = keep_disk_size(&volume, &mut new_volume);
+    let is_resized = new_volume.size() != volume.size();
+    let starts_counting_snapshots = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&new_volume.config);
     if is_resized {
-        check_size_enforced(&call, &changed)?;
+        check_size_enforced(&call, &new_volume)?;
     }
     if is_resized || starts_counting_snapshots {
-        check_content_fits(&call, &changed).await?;
+        check_content_fits(&call, &new_volume).await?;
     }
-    check_reservation(&call, &volume, &changed).await?;
+    check_reservation(&call, &volume, &new_volume).await?;
     let update = VolumeCommand::Update {
         id: volume.id,
         expect: call.expected_generation(volume.generation),
-        description: changed.description,
-        config: changed.config,
+        description: new_volume.description,
+        config: new_volume.config,
     };
     call.propose(Command::Volume(update)).await?;
     call.publish_event("storage-volume-updated", url(&volume), Some(&volume.project));
     outcome::with_warnings(outcome::done(), size_warning)
 }
 
-/// Keeps the size of a disk whose `size` is unset, and returns a warning. It would grow to the default, and never shrink again.
-fn keep_disk_size(current: &CustomVolume, updated: &mut CustomVolume) -> Option<String> {
-    let is_unset = SIZE.of(&updated.config).is_none_or(|size| size == 0);
-    let would_grow = current.content == Content::Block && is_unset && updated.size() > current.size();
+/// If a request unsets the `size` of a block volume, keeps the current size and returns a warning. Otherwise the volume
+/// would grow to the default size, and could not shrink again.
+fn keep_disk_size(current_volume: &CustomVolume, new_volume: &mut CustomVolume) -> Option<String> {
+    let is_unset = SIZE.of(&new_volume.config).is_none_or(|size| size == 0);
+    let would_grow = current_volume.content == Content::Block && is_unset && new_volume.size() > current_volume.size();
     if !would_grow {
         return None;
     }
-    let size = SIZE.text(&current.config)?;
-    updated.config.insert(SIZE.to_string(), size.to_owned());
-    Some(format!("storage volume {} keeps its size of {size}: a disk always has one", current.name))
+    let size = SIZE.text(&current_volume.config)?;
+    new_volume.config.insert(SIZE.to_string(), size.to_owned());
+    Some(format!("storage volume {} keeps its size of {size}: a disk always has one", current_volume.name))
 }
 
 /// Whether a file system volume on this member has a size that its pool cannot enforce.
@@ -118,18 +120,18 @@ pub(crate) fn unenforced_size_warning(call: &Call, volume: &CustomVolume) -> Opt
 }
 
 /// Refuses a limit that the files of a volume exceed already.
-async fn check_content_fits(call: &Call, updated: &CustomVolume) -> Result<(), Error> {
+async fn check_content_fits(call: &Call, new_volume: &CustomVolume) -> Result<(), Error> {
     let volumes = &call.ports.volumes;
-    if updated.content != Content::Files || updated.owner != call.local_member_id() {
+    if new_volume.content != Content::Files || new_volume.owner != call.local_member_id() {
         return Ok(());
     }
-    let Some(size) = updated.size() else {
+    let Some(size) = new_volume.size() else {
         return Ok(());
     };
-    if !volumes.can_limit_files(&updated.pool) {
+    if !volumes.can_limit_files(&new_volume.pool) {
         return Ok(());
     }
-    match volumes.usage(updated.id).await? {
+    match volumes.usage(new_volume.id).await? {
         Some(usage) if usage.used > size => {
             let why = format!("is less than the {} bytes that the volume already contains", usage.used);
             Err(Error::invalid("config.size", why))
@@ -139,18 +141,21 @@ async fn check_content_fits(call: &Call, updated: &CustomVolume) -> Result<(), E
 }
 
 /// Refuses to reserve more space than the pool has.
-async fn check_reservation(call: &Call, current: &CustomVolume, updated: &CustomVolume) -> Result<(), Error> {
-    let reserved =
+async fn check_reservation(call: &Call, current_volume: &CustomVolume, new_volume: &CustomVolume) -> Result<(), Error> {
+    let reserved_bytes =
         |volume: &CustomVolume| if ZFS_RESERVE_SPACE.of(&volume.config) { volume.size().unwrap_or(0) } else { 0 };
-    let can_reserve = call.view.pools.get(&updated.pool).is_some_and(|pool| pool.kind.can_reserve_space());
-    if !can_reserve || updated.owner != call.local_member_id() || reserved(updated) <= reserved(current) {
+    let can_reserve = call.view.pools.get(&new_volume.pool).is_some_and(|pool| pool.kind.can_reserve_space());
+    if !can_reserve
+        || new_volume.owner != call.local_member_id()
+        || reserved_bytes(new_volume) <= reserved_bytes(current_volume)
+    {
         return Ok(());
     }
-    let used = call.ports.volumes.usage(updated.id).await?.map_or(0, |usage| usage.used);
-    let missing = reserved(updated).saturating_sub(reserved(current).max(used));
-    match call.ports.telemetry.pool_space().get(updated.pool.as_str()) {
-        Some((free, _)) if missing > *free => {
-            let why = format!("needs {missing} more bytes, and pool {} has {free} left", updated.pool);
+    let used_bytes = call.ports.volumes.usage(new_volume.id).await?.map_or(0, |usage| usage.used);
+    let missing_bytes = reserved_bytes(new_volume).saturating_sub(reserved_bytes(current_volume).max(used_bytes));
+    match call.ports.telemetry.pool_space().get(new_volume.pool.as_str()) {
+        Some((free_bytes, _)) if missing_bytes > *free_bytes => {
+            let why = format!("needs {missing_bytes} more bytes, and pool {} has {free_bytes} left", new_volume.pool);
             Err(Error::invalid(format!("config.{ZFS_RESERVE_SPACE}"), why))
         }
         Some(_) | None => Ok(()),
@@ -159,24 +164,24 @@ async fn check_reservation(call: &Call, current: &CustomVolume, updated: &Custom
 
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
 async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
-    let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
-    let restored = snapshot::find_of_custom(&call.view, volume, short)?;
+    let snapshot_name = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
+    let restored_snapshot = snapshot::find_of_custom(&call.view, volume, snapshot_name)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
-    let begin = VolumeCommand::Begin {
+    let command = VolumeCommand::Begin {
         id: volume.id,
-        work: Work::Restore(restored.id),
+        work: Work::Restore(restored_snapshot.id),
         snapshots: Vec::new(),
         obsolete: Vec::new(),
     };
-    let job = begin_job(call, volume, begin).await?;
-    wait::job::ended(&call.tasks, volume.id, job).await?;
+    let job_number = begin_job(call, volume, command).await?;
+    wait::job::ended(&call.tasks, volume.id, job_number).await?;
     call.publish_event("storage-volume-restored", url(volume), Some(&volume.project));
     outcome::done()
 }
 
-/// Proposes work on the content of a volume, and returns its number.
-pub(crate) async fn begin_job(call: &Call, volume: &CustomVolume, begin: VolumeCommand) -> Result<u64, Error> {
-    call.propose(Command::Volume(begin)).await?;
+/// Proposes a job (a restore or a refresh) on the content of a volume, and returns the job's number.
+pub(crate) async fn begin_job(call: &Call, volume: &CustomVolume, command: VolumeCommand) -> Result<u64, Error> {
+    call.propose(Command::Volume(command)).await?;
     // The proposal is already applied here. The job may have ended by now, and another one may have begun.
     Ok(call.latest_view().volumes.get(&volume.id).map_or(0, |volume| volume.job.number))
 }
@@ -202,7 +207,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
 /// refuses attached volumes.
 async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let has_vms =
-        call.view.undeleted_instances_on(volume.owner).any(|one| one.spec.kind == instance::Kind::VirtualMachine);
+        call.view.undeleted_instances_on(volume.owner).any(|guest| guest.spec.kind == instance::Kind::VirtualMachine);
     if !has_vms || call.view.instances_using(volume).next().is_some() {
         return Ok(());
     }
@@ -214,44 +219,44 @@ async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error>
 /// know which projects the caller may see.
 fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
     let Error::Refused(why) = &error else { return error };
-    let name = |url: &String| {
-        let named = url.replace("/1.0/instances/", "instance ").replace("/1.0/profiles/", "profile ");
-        named.replace("?project=", " of project ")
+    let describe_user = |url: &String| {
+        let description = url.replace("/1.0/instances/", "instance ").replace("/1.0/profiles/", "profile ");
+        description.replace("?project=", " of project ")
     };
-    let users: Vec<String> = call.visible_urls(call.latest_view().volume_users(id)).iter().map(name).collect();
+    let users: Vec<String> = call.visible_urls(call.latest_view().volume_users(id)).iter().map(describe_user).collect();
     if users.is_empty() { error } else { Error::Refused(format!("{why}: detach it from {}", users.join(", "))) }
 }
 
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
 pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let view = call.latest_view();
-    let deleted = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
-    let deleted: Vec<VolumeId> = deleted.map(|volume| volume.id).collect();
-    let gone = async {
-        for id in deleted {
+    let deleted_volumes = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
+    let deleted_volumes: Vec<VolumeId> = deleted_volumes.map(|volume| volume.id).collect();
+    let all_removals = async {
+        for id in deleted_volumes {
             // If the volume remains, the pool's deletion is refused with the reason.
             let _ = wait::volume::gone(&call.tasks, id).await;
         }
     };
-    let _ = timeout(REMOVAL_TIMEOUT, gone).await;
+    let _ = timeout(REMOVAL_TIMEOUT, all_removals).await;
 }
 
 /// Removes an unpacked image from a member's part of the pool. The image itself stays.
 async fn delete_image(call: Call, params: &VolumeParams) -> Outcome {
     let pool = call.find_pool(&params.pool_name)?;
     call.forward_to_target()?;
-    let missing = || Error::NotFound(format!("Storage volume {:?}", params.volume));
-    let fingerprint = Fingerprint::new(params.volume.as_str()).map_err(|_| missing())?;
+    let not_found_error = || Error::NotFound(format!("Storage volume {:?}", params.volume));
+    let fingerprint = Fingerprint::new(params.volume.as_str()).map_err(|_| not_found_error())?;
     let project = call.image_project()?;
     if !call.may_change_images_of(&project) {
         return Err(Error::Forbidden("not allowed to modify images of this project".into()));
     }
     if !call.view.images.contains_key(&call.view.image_key(&project, &fingerprint)) {
-        return Err(missing());
+        return Err(not_found_error());
     }
     let volumes = &call.ports.volumes;
     if !volumes.unpacked_images(&pool.name).await.contains(&fingerprint) {
-        return Err(missing());
+        return Err(not_found_error());
     }
     volumes.remove_image(&pool.name, &fingerprint).await?;
     outcome::done()

@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::wait::owner_offline_error;
 
-/// Returns the volume that the path names, which a user has made.
+/// Returns the custom volume that the request path names.
 ///
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
@@ -51,21 +51,22 @@ pub(crate) fn by_name<'a>(
     name: &str,
     member: Option<&str>,
 ) -> Result<&'a CustomVolume, Error> {
-    let missing = || Error::NotFound(format!("Storage volume {name:?}"));
-    let parsed_name = VolumeName::new(name).map_err(|_| missing())?;
-    let owner = |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
-    let all = view.volumes_named(pool, project, &parsed_name);
+    let not_found_error = || Error::NotFound(format!("Storage volume {name:?}"));
+    let parsed_name = VolumeName::new(name).map_err(|_| not_found_error())?;
+    let owner_name_of =
+        |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
+    let volumes_with_name = view.volumes_named(pool, project, &parsed_name);
     let member = if view.is_shared_pool(pool) { None } else { member };
-    let mut matches: Vec<&CustomVolume> =
-        all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
-    if matches.iter().any(|volume| !volume.is_move_target()) {
-        matches.retain(|volume| !volume.is_move_target());
+    let mut matching_volumes: Vec<&CustomVolume> =
+        volumes_with_name.filter(|volume| member.is_none_or(|member| owner_name_of(volume) == member)).collect();
+    if matching_volumes.iter().any(|volume| !volume.is_move_target()) {
+        matching_volumes.retain(|volume| !volume.is_move_target());
     }
-    match matches.len() {
-        0 => Err(missing()),
-        1 => Ok(matches[0]),
+    match matching_volumes.len() {
+        0 => Err(not_found_error()),
+        1 => Ok(matching_volumes[0]),
         _ => {
-            let members: Vec<&str> = matches.iter().map(|volume| owner(volume)).collect();
+            let members: Vec<&str> = matching_volumes.iter().map(|volume| owner_name_of(volume)).collect();
             let why = format!("is missing: members {} each have a storage volume {name:?}", members.join(", "));
             Err(Error::invalid("target", why))
         }
@@ -108,11 +109,11 @@ pub async fn for_file_access(call: &mut Call, params: &VolumeParams) -> Result<C
 /// # Errors
 /// Its owner is offline.
 pub fn check_local(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
-    let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
+    let remote_volume_error = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
     if volume.owner == call.local_member_id() {
         Ok(())
     } else {
-        Err(owner_offline_error(&call.view, volume.id).map_or_else(away, Error::from))
+        Err(owner_offline_error(&call.view, volume.id).map_or_else(remote_volume_error, Error::from))
     }
 }
 
@@ -124,10 +125,10 @@ pub fn instance_of_root(call: &Call, params: &VolumeParams, kind: instance::Kind
     let pool = call.find_pool(&params.pool_name)?;
     let project = call.project()?;
     let parsed_name = InstanceName::new(params.volume.as_str()).ok();
-    let found = parsed_name.and_then(|name| call.view.instance(&project, &name));
+    let named_instance = parsed_name.and_then(|name| call.view.instance(&project, &name));
     let is_in_pool =
         |i: &&Instance| i.spec.kind == kind && call.view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
-    found.filter(is_in_pool).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
+    named_instance.filter(is_in_pool).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
 }
 
 #[cfg(test)]

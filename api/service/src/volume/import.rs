@@ -1,5 +1,5 @@
-//! Imports a volume from a backup file of Basalt, LXD or Incus. As for instances, nothing in it is trusted, and what this
-//! cluster does not know is left out.
+//! Imports a volume from a backup file of Basalt, LXD or Incus. Nothing in the file is trusted, and settings that this
+//! cluster does not accept are omitted.
 
 use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
@@ -53,8 +53,10 @@ pub(crate) fn plan_restore(
 
 /// Refuses a name that a volume has on any member. Devices could mean either of the two.
 fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
-    let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
-    let member = view.members.get(&other.owner).map_or("another member", |member| member.name.as_str());
+    let Some(existing_volume) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else {
+        return Ok(());
+    };
+    let member = view.members.get(&existing_volume.owner).map_or("another member", |member| member.name.as_str());
     Err(Error::Conflict(format!(
         "Storage volume {:?} already exists on {member}: specify a new name, or rename or delete that volume \
          first",
@@ -65,47 +67,47 @@ fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error>
 /// Returns the records of the volume and its snapshots, and what was left out.
 pub(crate) fn build_records(call: &Call, pool: &Pool, name: &str, index: &Index) -> Result<Records, Error> {
     index.check_size_limits().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
-    let saved = if index.config.container.is_none() { index.config.volume.as_ref() } else { None };
-    let Some(saved) = saved else {
+    let saved_volume = if index.config.container.is_none() { index.config.volume.as_ref() } else { None };
+    let Some(saved_volume) = saved_volume else {
         let why = "Backup file is missing required information: it contains an instance, not a storage volume. Import it \
              with `basalt import FILE`";
         return Err(Error::Refused(why.into()));
     };
-    let content = match saved.content_type.as_str() {
+    let content = match saved_volume.content_type.as_str() {
         "" | "filesystem" => Content::Files,
         "block" => Content::Block,
         "iso" => Content::Iso,
         other => return Err(Error::invalid("content_type", format!("{other:?} is not one of filesystem, block, iso"))),
     };
-    let mut left_out = Vec::new();
-    let mut accepted = accepted_keys(&call.view, &saved.config, &mut left_out);
+    let mut omitted_settings = Vec::new();
+    let mut accepted_config = accepted_keys(&call.view, &saved_volume.config, &mut omitted_settings);
     if content == Content::Block {
         // The default of the pool may be smaller than that of the other server.
-        accepted.entry(volume::SIZE.to_string()).or_insert_with(|| DEFAULT_DISK_SIZE.to_string());
+        accepted_config.entry(volume::SIZE.to_string()).or_insert_with(|| DEFAULT_DISK_SIZE.to_string());
     }
-    let old_name = if saved.name.is_empty() { &index.name } else { &saved.name };
+    let old_name = if saved_volume.name.is_empty() { &index.name } else { &saved_volume.name };
     let name = if name.is_empty() { old_name.as_str() } else { name };
-    let config = config::for_new_volume(&call.view, pool, content, accepted)?;
-    let base = record::new_volume(call, &pool.name, name, content, Origin::External, config)?;
-    let volume = CustomVolume { description: saved.description.clone(), ..base };
+    let config = config::for_new_volume(&call.view, pool, content, accepted_config)?;
+    let new_record = record::new_volume(call, &pool.name, name, content, Origin::External, config)?;
+    let volume = CustomVolume { description: saved_volume.description.clone(), ..new_record };
     let now = clock::now();
     let mut snapshots = Vec::new();
-    for old in &index.snapshots {
-        let saved_snapshot = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
+    for saved_name in &index.snapshots {
+        let saved_snapshot = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *saved_name);
         let created_at = saved_snapshot.map_or(now, |saved_snapshot| parse_time_or_never(&saved_snapshot.created_at));
         let expires_at = saved_snapshot.and_then(|saved_snapshot| saved_snapshot.expires_at.as_deref());
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: volume.id,
-            name: sanitize_snapshot_name(old)?,
+            name: sanitize_snapshot_name(saved_name)?,
             spec: VolumeSpec {
                 description: saved_snapshot
                     .map(|saved_snapshot| saved_snapshot.description.clone())
                     .unwrap_or_default(),
                 config: accepted_keys(
                     &call.view,
-                    saved_snapshot.map_or(&saved.config, |saved_snapshot| &saved_snapshot.config),
-                    &mut left_out,
+                    saved_snapshot.map_or(&saved_volume.config, |saved_snapshot| &saved_snapshot.config),
+                    &mut omitted_settings,
                 ),
             },
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
@@ -114,17 +116,22 @@ pub(crate) fn build_records(call: &Call, pool: &Pool, name: &str, index: &Index)
             size: 0,
         });
     }
-    Ok((volume, snapshots, omission_warnings(left_out)))
+    Ok((volume, snapshots, omission_warnings(omitted_settings)))
 }
 
-/// Keeps the keys that all members accept.
-fn accepted_keys(view: &StateView, foreign: &basalt_types::Map, left_out: &mut Vec<String>) -> basalt_types::Map {
-    let mut config = foreign.clone();
+/// Returns the keys of `saved_config` that all members accept, and adds the reason for each other key to
+/// `omitted_settings`.
+fn accepted_keys(
+    view: &StateView,
+    saved_config: &basalt_types::Map,
+    omitted_settings: &mut Vec<String>,
+) -> basalt_types::Map {
+    let mut config = saved_config.clone();
     config.retain(|key, value| !value.is_empty() && keys::instance::VOLATILE.wildcard_part(key).is_none());
     config.retain(|key, value| {
         let error = spec::check_config(view, volume::TABLE, &[(key.clone(), value.clone())].into()).err();
         let is_accepted = error.is_none();
-        left_out.extend(error.map(|why| why.to_string()));
+        omitted_settings.extend(error.map(|why| why.to_string()));
         is_accepted
     });
     config

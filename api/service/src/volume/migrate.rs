@@ -28,9 +28,11 @@ pub(crate) async fn send(
 
 /// Receives a volume from another server, or refreshes an earlier copy.
 pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome {
-    let old = if body.source.refresh { find_earlier_copy(&call, pool, &body.name)? } else { None };
-    if let Some(old) = old.as_ref().filter(|old| old.owner != call.local_member_id()) {
-        return Err(Error::Elsewhere(old.owner));
+    let earlier_copy = if body.source.refresh { find_earlier_copy(&call, pool, &body.name)? } else { None };
+    if let Some(earlier_copy) =
+        earlier_copy.as_ref().filter(|earlier_copy| earlier_copy.owner != call.local_member_id())
+    {
+        return Err(Error::Elsewhere(earlier_copy.owner));
     }
     let source = &mut body.source;
     let sender = Target {
@@ -39,7 +41,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
         secrets: std::mem::take(&mut source.secrets),
     };
     let mode = Mode::parse(&call, &source.mode, sender)?;
-    let request = ReceiveRequest::from_post(old, pool, body)?;
+    let request = ReceiveRequest::from_post(earlier_copy, pool, body)?;
     receive::receive(call, mode, request).await
 }
 

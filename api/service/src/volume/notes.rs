@@ -1,5 +1,6 @@
-//! The description and user keys of a root volume. It has no record of its own, so its instance stores them in a volatile
-//! key: they survive moves, restores and changes of the instance, and a copy starts without them.
+//! Reads and changes the description and the `user.*` keys of a root volume. A root volume has no record of its own, so
+//! its instance stores them in a volatile key. They survive moves, restores and changes of the instance, and are not
+//! copied with it.
 
 use basalt_model::Command;
 use basalt_model::access::Need;
@@ -20,8 +21,8 @@ const MAX_BYTES: usize = 64 << 10;
 
 /// Returns the description and the configuration of the root volume of an instance.
 pub fn read(instance: &Instance) -> (String, Map) {
-    let stored = VOLATILE_VOLUME_NOTES.text(&instance.spec.config);
-    stored.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    let json_text = VOLATILE_VOLUME_NOTES.text(&instance.spec.config);
+    json_text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 /// Returns the ETag of the root volume of an instance.
@@ -46,10 +47,10 @@ pub(super) async fn update(mut call: Call, instance: &Instance, body: Put, is_pu
     if text.len() > MAX_BYTES {
         return Err(Error::invalid("config", format!("must be at most {MAX_BYTES} bytes, with the description")));
     }
-    let unplaced = || Error::Refused("the instance is not on a member yet".into());
-    let (_, epoch) = instance.placement.owner().ok_or_else(unplaced)?;
-    let set = [(VOLATILE_VOLUME_NOTES.to_string(), (!is_empty).then_some(text))].into();
-    call.propose(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set })).await?;
+    let no_owner_error = || Error::Refused("the instance is not on a member yet".into());
+    let (_, epoch) = instance.placement.owner().ok_or_else(no_owner_error)?;
+    let changed_keys = [(VOLATILE_VOLUME_NOTES.to_string(), (!is_empty).then_some(text))].into();
+    call.propose(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set: changed_keys })).await?;
     call.publish_instance_event("instance-updated", instance);
     outcome::done()
 }

@@ -7,8 +7,8 @@ use basalt_model::{NodeId, restriction};
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the owner of a new volume, unless it is this member: the one in `target=`, or else another one if the
-/// project may not use this one.
+/// Returns the member that is to own a new volume, or `None` if that is this member. The owner is the member in
+/// `target=`, or else this member if the project may use it, or else any online member that the project may use.
 ///
 /// # Errors
 /// The project may not use the member in `target=`, or none that is online.
@@ -25,10 +25,11 @@ pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
     if may_use_member(call, call.local_member_id()) {
         return Ok(None);
     }
-    let mut others =
+    let mut candidates =
         call.view.members.keys().copied().filter(|node| call.view.is_online(*node) && may_use_member(call, *node));
-    let nobody = || Error::Refused(format!("{RESTRICTED_CLUSTER_GROUPS}: no member of these groups is online"));
-    others.next().map(Some).ok_or_else(nobody)
+    let no_member_error =
+        || Error::Refused(format!("{RESTRICTED_CLUSTER_GROUPS}: no member of these groups is online"));
+    candidates.next().map(Some).ok_or_else(no_member_error)
 }
 
 /// Checks that the caller may choose this member. As for instances, callers with full access may choose any.
@@ -44,7 +45,9 @@ pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
     let key = &RESTRICTED_CLUSTER_TARGET;
     // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
     let has_instance = view.undeleted_instances_on(owner).any(|instance| instance.project == project);
-    if !has_instance && view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
+    if !has_instance
+        && view.projects.get(&project).is_some_and(|project_record| restriction::blocks(project_record, key))
+    {
         let why = "the project may not choose this member: omit the target, or name the member of one of its instances";
         return Err(Error::restricted(key.name(), why));
     }

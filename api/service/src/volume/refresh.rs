@@ -1,4 +1,4 @@
-//! What a refresh changes about a copy besides its content: it gets exactly the snapshots of its source, and grows with it.
+//! Starts the refresh of a volume's copy, and first enlarges the copy if its source has grown.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::instance::Config;
@@ -16,36 +16,36 @@ pub(crate) async fn begin(
     call: &Call,
     copy: &CustomVolume,
     source_config: &Config,
-    begin: VolumeCommand,
+    refresh_command: VolumeCommand,
 ) -> Result<u64, Error> {
-    if let Some(grow) = grow_command(copy, source_config) {
-        let mut grown = ClusterState::clone(&call.view);
-        match grown.apply(&grow) {
+    if let Some(resize_command) = grow_command(copy, source_config) {
+        let mut trial_state = ClusterState::clone(&call.view);
+        match trial_state.apply(&resize_command) {
             Ok(()) => {
                 // A refresh that is refused must not change the size.
-                grown.apply(&Command::Volume(begin.clone()))?;
-                call.propose(grow).await?;
+                trial_state.apply(&Command::Volume(refresh_command.clone()))?;
+                call.propose(resize_command).await?;
             }
-            // The files may fit nevertheless, as where a quota keeps the copy smaller than its source.
+            // The files may still fit, for example if a project quota keeps the copy smaller than its source.
             Err(_) if copy.content == Content::Files => {}
             Err(refusal) => return Err(refusal.into()),
         }
     }
-    edit::begin_job(call, copy, begin).await
+    edit::begin_job(call, copy, refresh_command).await
 }
 
 /// Returns the command that gives a copy the size of its source, if that is larger.
 fn grow_command(copy: &CustomVolume, source_config: &Config) -> Option<Command> {
-    let mut grown = copy.clone();
+    let mut resized_copy = copy.clone();
     // Another server can send any text.
     match SIZE.of(source_config).and(SIZE.text(source_config)) {
-        Some(size) => grown.config.insert(SIZE.to_string(), size.to_owned()),
-        None => grown.config.remove(SIZE.name()),
+        Some(size) => resized_copy.config.insert(SIZE.to_string(), size.to_owned()),
+        None => resized_copy.config.remove(SIZE.name()),
     };
-    let limit = |volume: &CustomVolume| volume.size().unwrap_or(u64::MAX);
-    if copy.content == Content::Iso || limit(&grown) <= limit(copy) {
+    let size_limit_of = |volume: &CustomVolume| volume.size().unwrap_or(u64::MAX);
+    if copy.content == Content::Iso || size_limit_of(&resized_copy) <= size_limit_of(copy) {
         return None;
     }
-    let CustomVolume { id, generation, description, config, .. } = grown;
+    let CustomVolume { id, generation, description, config, .. } = resized_copy;
     Some(Command::Volume(VolumeCommand::Update { id, expect: Some(generation), description, config }))
 }

@@ -1,4 +1,5 @@
-//! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices follow a move.
+//! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices that refer to
+//! a moved volume are updated.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{CopyOf, CustomVolume, JobRecord, Origin, Stage, Volume};
@@ -41,17 +42,22 @@ pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
     if stays_shared || (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
         return rename(&call, volume, name).await;
     }
-    let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };
-    let may_ignore_size = call.view.pools.get(&moved.pool).is_some_and(|pool| !pool.kind.enforces_file_system_size());
-    if may_ignore_size && moved.pool != volume.pool && moved.size().is_some() && call.view.is_online(owner) {
+    let moved_volume = CustomVolume { owner, pool, project, name, ..volume.clone() };
+    let may_ignore_size =
+        call.view.pools.get(&moved_volume.pool).is_some_and(|pool| !pool.kind.enforces_file_system_size());
+    if may_ignore_size
+        && moved_volume.pool != volume.pool
+        && moved_volume.size().is_some()
+        && call.view.is_online(owner)
+    {
         // Only that member knows whether its file system has quotas.
         call.forward_unless_local(owner)?;
-        edit::check_size_enforced(&call, &moved)?;
+        edit::check_size_enforced(&call, &moved_volume)?;
     }
-    relocate(call, volume, moved).await
+    relocate(call, volume, moved_volume).await
 }
 
-/// Returns where the volume is, if the request says so.
+/// Returns the member that has the volume, if the request names it.
 fn source_location(body: &Change) -> Option<&str> {
     body.source.as_ref().map(|source| source.location.as_str()).filter(|location| !location.is_empty())
 }
@@ -78,26 +84,26 @@ async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome 
     outcome::created(&url)
 }
 
-/// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as in LXD and Incus.
-/// Nobody can write to the volume meanwhile.
-async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outcome {
+/// Moves a volume by making a copy that replaces the volume once it is complete. All snapshots are copied too, as in
+/// LXD and Incus. The volume cannot be written to during the move.
+async fn relocate(call: Call, volume: CustomVolume, moved_volume: CustomVolume) -> Outcome {
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
     let (copy, snapshots) = copy::plan_copy(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
-    let moved = CustomVolume {
+    let moved_volume = CustomVolume {
         id,
         epoch: Epoch(1),
         origin: Origin::Copy(Box::new(CopyOf { moves: true, ..copy })),
         generation: Generation(1),
         stage: Stage::Pending,
         job: JobRecord::default(),
-        ..moved
+        ..moved_volume
     };
-    let url = url(&moved);
-    let project = moved.project.clone();
-    let new = operation_spec(&call, "Moving storage volume", Volume::custom(&call.view, &moved));
-    call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;
-    call.continue_in_operation(new, |call, handle| async move {
+    let url = url(&moved_volume);
+    let project = moved_volume.project.clone();
+    let spec = operation_spec(&call, "Moving storage volume", Volume::custom(&call.view, &moved_volume));
+    call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved_volume), snapshots })).await?;
+    call.continue_in_operation(spec, |call, handle| async move {
         wait::volume::created_or_abandon(&call.tasks, id, &handle).await?;
         call.publish_event("storage-volume-renamed", url, Some(&project));
         Ok(Map::new())

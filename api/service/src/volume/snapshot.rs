@@ -39,14 +39,14 @@ pub fn root_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
 pub async fn get(call: Call, params: VolumeParams, name: String) -> ObjectResult<wire::Snapshot> {
     if let Kind::Root(kind) = params.kind()? {
         let instance = find::instance_of_root(&call, &params, kind)?;
-        let valid = SnapshotName::new(name.as_str()).ok();
-        let found = valid.and_then(|name| call.view.snapshot_named(instance.id, &name));
-        let found = found.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?}")))?;
-        return outcome::without_etag(root_to_wire(found));
+        let parsed_name = SnapshotName::new(name.as_str()).ok();
+        let record = parsed_name.and_then(|name| call.view.snapshot_named(instance.id, &name));
+        let record = record.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?}")))?;
+        return outcome::without_etag(root_to_wire(record));
     }
     let volume = find::custom(&call, &params)?;
-    let found = snapshot::find_of_custom(&call.view, &volume, &name)?;
-    outcome::with_etag(to_wire(&volume, &found), &compute_etag(&found))
+    let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
+    outcome::with_etag(to_wire(&volume, &record), &compute_etag(&record))
 }
 
 /// Returns the ETag, which covers the fields that `PUT` may change.
@@ -56,14 +56,15 @@ fn compute_etag(snapshot: &Snapshot<VolumeSpec>) -> String {
 
 pub async fn create(call: Call, params: VolumeParams, body: wire::SnapshotPost) -> Outcome {
     let volume = find::custom(&call, &params)?;
-    let command = |NewSnapshot { id, name, created_at: at, expires_at }| {
+    let build_command = |NewSnapshot { id, name, created_at, expires_at }| {
         let spec = VolumeSpec { description: body.description.clone(), config: volume.config.clone() };
         let volume = volume.id;
         let stage = Stage::Pending;
-        let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
+        let snapshot = Snapshot { id, volume, name, created_at, expires_at, stage, size: 0, spec };
         Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
     };
-    snapshot::create(&call, Volume::custom(&call.view, &volume), &body.name, body.expires_at.as_deref(), command).await
+    snapshot::create(&call, Volume::custom(&call.view, &volume), &body.name, body.expires_at.as_deref(), build_command)
+        .await
 }
 
 pub async fn put(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
@@ -76,19 +77,19 @@ pub async fn put(call: Call, params: VolumeParams, name: String, body: wire::Sna
 
 pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
     let volume = find::custom(&call, &params)?;
-    let found = snapshot::find_of_custom(&call.view, &volume, &name)?;
-    call.check_etag(|| compute_etag(&found))?;
+    let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
+    call.check_etag(|| compute_etag(&record))?;
     let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
     let update = VolumeCommand::UpdateSnapshot {
         volume: volume.id,
-        id: found.id,
-        name: found.name.clone(),
-        description: body.description.unwrap_or(found.spec.description),
-        expires_at: expires_at.transpose()?.unwrap_or(found.expires_at),
+        id: record.id,
+        name: record.name.clone(),
+        description: body.description.unwrap_or(record.spec.description),
+        expires_at: expires_at.transpose()?.unwrap_or(record.expires_at),
     };
     call.propose(Command::Volume(update)).await?;
-    let updated = snapshot::prepare_event(&call, Volume::custom(&call.view, &volume), "snapshot-updated", &found.name);
-    call.tasks.events.publish_lifecycle(updated);
+    let event = snapshot::prepare_event(&call, Volume::custom(&call.view, &volume), "snapshot-updated", &record.name);
+    call.tasks.events.publish_lifecycle(event);
     outcome::done()
 }
 

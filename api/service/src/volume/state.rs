@@ -56,11 +56,17 @@ fn find_measured_volume(call: &Call, params: &VolumeParams) -> Result<Option<Mea
         }
         Kind::Root(kind) => {
             let instance = find::instance_of_root(call, params, kind)?;
-            let root = call.view.root_disk(&instance.project, &instance.spec);
-            let root = root.ok_or_else(|| Error::NotFound("Storage volume".into()))?;
+            let root_disk = call.view.root_disk(&instance.project, &instance.spec);
+            let root_disk = root_disk.ok_or_else(|| Error::NotFound("Storage volume".into()))?;
             let owner = instance.placement.owner().map(|(node, _)| node);
             let is_file_system = kind == basalt_model::instance::Kind::Container;
-            Some(MeasuredVolume { id: instance.id.into(), owner, pool: root.pool, size: root.size, is_file_system })
+            Some(MeasuredVolume {
+                id: instance.id.into(),
+                owner,
+                pool: root_disk.pool,
+                size: root_disk.size,
+                is_file_system,
+            })
         }
         Kind::Image => None,
     })

@@ -21,7 +21,8 @@ use crate::wait;
 /// Number of received bytes after which the project's quota is checked again.
 const QUOTA_CHECK_BYTES: u64 = 64 << 20;
 
-/// Creates a volume from an ISO image of the `announced_length` length, which is 0 if it is unknown.
+/// Creates a volume from an uploaded ISO image. `announced_length` is its length in bytes according to the client, or 0
+/// if unknown.
 pub async fn create_from_iso<E>(
     call: Call,
     pool: &Pool,
@@ -38,10 +39,10 @@ pub async fn create_from_iso<E>(
     let url = url(&volume);
     let project = volume.project.clone();
     let spec = operation_spec(&call, "Creating storage volume", Volume::custom(&call.view, &volume));
-    let create = create_command(volume);
+    let command = create_command(volume);
     // Continue even if the client disconnects, so that the record is not left without its content.
     run_to_completion(&call.clone(), async move {
-        call.propose(create).await?;
+        call.propose(command).await?;
         call.continue_in_operation(spec, |call, handle| async move {
             wait::volume::delivered_or_abandon(&call.tasks, id, content.deliver(), &handle).await?;
             call.publish_event("storage-volume-created", url, Some(&project));
@@ -64,18 +65,18 @@ async fn receive<E>(
     mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     upload: &mut dyn VolumeUpload,
 ) -> Result<(), Error> {
-    let mut length = 0u64;
-    let mut next_check_at = 0u64;
+    let mut received_bytes = 0u64;
+    let mut next_check_length = 0u64;
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|_| Error::invalid("body", "ended early"))?;
-        length += chunk.len() as u64;
-        if length > next_check_at {
-            let mut sized = volume.clone();
-            sized.config.insert(SIZE.to_string(), length.max(announced_length).to_string());
-            ClusterState::clone(&call.latest_view()).apply(&create_command(sized))?;
-            next_check_at = length + QUOTA_CHECK_BYTES;
+        received_bytes += chunk.len() as u64;
+        if received_bytes > next_check_length {
+            let mut volume_with_size = volume.clone();
+            volume_with_size.config.insert(SIZE.to_string(), received_bytes.max(announced_length).to_string());
+            ClusterState::clone(&call.latest_view()).apply(&create_command(volume_with_size))?;
+            next_check_length = received_bytes + QUOTA_CHECK_BYTES;
         }
         upload.write(chunk).await?;
     }
-    if length == 0 { Err(Error::invalid("body", "is empty")) } else { Ok(()) }
+    if received_bytes == 0 { Err(Error::invalid("body", "is empty")) } else { Ok(()) }
 }

@@ -31,6 +31,7 @@ pub(crate) struct ReceiveRequest {
     volume: wire::Volume,
     /// Whether to omit the snapshots.
     omits_snapshots: bool,
+    /// Whether a refresh skips snapshots that are older than the newest one that both sides have.
     exclude_older: bool,
 }
 
@@ -41,21 +42,21 @@ pub(crate) struct Record {
     job: Option<u64>,
 }
 
-/// Snapshots that are missing here.
+/// The snapshots to receive from the other server, and the local ones to delete.
 #[derive(Default)]
 struct ChosenSnapshots {
     /// Their names on the other server, oldest first.
     names: Vec<String>,
-    /// Names and times that they get here.
+    /// Their provisional local records, which supply the names and creation times.
     records: Vec<Snapshot<VolumeSpec>>,
     /// Local snapshots that the other server does not have.
     obsolete: Vec<SnapshotId>,
 }
 
 impl ReceiveRequest {
-    pub(crate) fn from_post(old: Option<CustomVolume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
-        let content = match (&old, body.content_type.as_str()) {
-            (Some(old), _) => old.content,
+    pub(crate) fn from_post(earlier_copy: Option<CustomVolume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
+        let content = match (&earlier_copy, body.content_type.as_str()) {
+            (Some(earlier_copy), _) => earlier_copy.content,
             (None, "" | "filesystem") => Content::Files,
             (None, "block") => Content::Block,
             (None, "iso") => Content::Iso,
@@ -73,23 +74,29 @@ impl ReceiveRequest {
         };
         let omits_snapshots = body.source.volume_only;
         let exclude_older = body.source.refresh_exclude_older;
-        Ok(ReceiveRequest { earlier_copy: old, content, pool: pool.clone(), volume, omits_snapshots, exclude_older })
+        Ok(ReceiveRequest { earlier_copy, content, pool: pool.clone(), volume, omits_snapshots, exclude_older })
     }
 
-    /// Returns the snapshots that are missing here, and those that only the copy here has.
-    fn choose_snapshots(&self, call: &Call, offered: Vec<OfferedSnapshot>) -> Result<ChosenSnapshots, Error> {
-        // A sender whose source is a snapshot also offers none, and that must not delete those of the copy.
-        if offered.is_empty() {
+    /// Returns the offered snapshots that are missing locally, and those that only the local copy has.
+    fn choose_snapshots(&self, call: &Call, offered_snapshots: Vec<OfferedSnapshot>) -> Result<ChosenSnapshots, Error> {
+        // A server that sends a single snapshot as the volume offers no snapshots. That must not delete the snapshots
+        // of the copy.
+        if offered_snapshots.is_empty() {
             return Ok(ChosenSnapshots { names: Vec::new(), records: Vec::new(), obsolete: Vec::new() });
         }
-        let local_snapshots = self.earlier_copy.iter().flat_map(|old| call.view.snapshots_of_any(old.id));
-        let (missing, obsolete) = compare_snapshots(offered, local_snapshots, self.exclude_older);
-        let records = missing.iter().map(provisional_snapshot).collect::<Result<_, _>>()?;
-        Ok(ChosenSnapshots { names: missing.into_iter().map(|offered| offered.name).collect(), records, obsolete })
+        let local_snapshots =
+            self.earlier_copy.iter().flat_map(|earlier_copy| call.view.snapshots_of_any(earlier_copy.id));
+        let (missing_snapshots, obsolete) = compare_snapshots(offered_snapshots, local_snapshots, self.exclude_older);
+        let records = missing_snapshots.iter().map(provisional_snapshot).collect::<Result<_, _>>()?;
+        Ok(ChosenSnapshots {
+            names: missing_snapshots.into_iter().map(|offer| offer.name).collect(),
+            records,
+            obsolete,
+        })
     }
 
-    /// Returns the records of the volume and of the snapshots of these names, which `source_config` describes, and what
-    /// was left out.
+    /// Returns the records of the volume and of the snapshots in `names`, as `source_config` describes them, and
+    /// warnings about omitted settings.
     fn build_records(&self, call: &Call, source_config: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = source_config.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
@@ -105,12 +112,12 @@ impl ReceiveRequest {
         };
         let index = Index { snapshots: names, config, ..Index::default() };
         let (volume, mut snapshots, warnings) = import::build_records(call, &self.pool, "", &index)?;
-        let Some(old) = &self.earlier_copy else { return Ok((volume, snapshots, warnings)) };
+        let Some(earlier_copy) = &self.earlier_copy else { return Ok((volume, snapshots, warnings)) };
         for snapshot in &mut snapshots {
-            snapshot.volume = old.id;
+            snapshot.volume = earlier_copy.id;
         }
         // A refreshed copy keeps its own configuration.
-        Ok((old.clone(), snapshots, Vec::new()))
+        Ok((earlier_copy.clone(), snapshots, Vec::new()))
     }
 
     fn to_command(
@@ -120,7 +127,9 @@ impl ReceiveRequest {
         obsolete: Vec<SnapshotId>,
     ) -> VolumeCommand {
         match &self.earlier_copy {
-            Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots, obsolete },
+            Some(earlier_copy) => {
+                VolumeCommand::Begin { id: earlier_copy.id, work: Work::Receive, snapshots, obsolete }
+            }
             None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
         }
     }
@@ -136,7 +145,9 @@ impl receive::ReceiveRequest for ReceiveRequest {
 
     fn operation_spec(&self, call: &Call) -> Result<OperationSpec, Error> {
         match &self.earlier_copy {
-            Some(old) => Ok(operation_spec(call, "Refreshing storage volume", Volume::custom(&call.view, old))),
+            Some(earlier_copy) => {
+                Ok(operation_spec(call, "Refreshing storage volume", Volume::custom(&call.view, earlier_copy)))
+            }
             None => {
                 let (volume, _, _) = self.build_records(call, &Config::default(), Vec::new())?;
                 Ok(operation_spec(call, "Creating storage volume", Volume::custom(&call.view, &volume)))
@@ -156,21 +167,24 @@ impl receive::ReceiveRequest for ReceiveRequest {
     ) -> Result<PendingRecords<Record>, Error> {
         // Clients send the move of a volume as a copy, and then delete the original.
         incoming.mark_as_move();
-        let offered = incoming.snapshots().to_vec();
-        let chosen =
-            if self.omits_snapshots { ChosenSnapshots::default() } else { self.choose_snapshots(call, offered)? };
-        let source_config = incoming.request_snapshots(&chosen.names, self.earlier_copy.is_some()).await?;
-        let (volume, mut snapshots, mut warnings) = self.build_records(call, &source_config, chosen.names)?;
-        for (snapshot, chosen) in snapshots.iter_mut().zip(chosen.records) {
-            snapshot.name = chosen.name;
-            snapshot.created_at = chosen.created_at;
+        let offered_snapshots = incoming.snapshots().to_vec();
+        let selection = if self.omits_snapshots {
+            ChosenSnapshots::default()
+        } else {
+            self.choose_snapshots(call, offered_snapshots)?
+        };
+        let source_config = incoming.request_snapshots(&selection.names, self.earlier_copy.is_some()).await?;
+        let (volume, mut snapshots, mut warnings) = self.build_records(call, &source_config, selection.names)?;
+        for (snapshot, provisional_record) in snapshots.iter_mut().zip(selection.records) {
+            snapshot.name = provisional_record.name;
+            snapshot.created_at = provisional_record.created_at;
         }
-        let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let command = self.to_command(&volume, snapshots, chosen.obsolete);
+        let snapshot_ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let command = self.to_command(&volume, snapshots, selection.obsolete);
         let job = match &self.earlier_copy {
-            Some(old) => {
+            Some(earlier_copy) => {
                 let source_volume = source_config.volume.as_ref().unwrap_or(&self.volume);
-                Some(refresh::begin(call, old, &source_volume.config, command).await?)
+                Some(refresh::begin(call, earlier_copy, &source_volume.config, command).await?)
             }
             None => {
                 warnings.extend(edit::unenforced_size_warning(call, &volume));
@@ -178,7 +192,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 None
             }
         };
-        Ok(PendingRecords { volume: volume.id, record: Record { volume, job }, snapshots: ids, warnings })
+        Ok(PendingRecords { volume: volume.id, record: Record { volume, job }, snapshots: snapshot_ids, warnings })
     }
 
     async fn await_content(
@@ -204,13 +218,17 @@ impl receive::ReceiveRequest for ReceiveRequest {
 }
 
 /// Returns what is known of a snapshot before the other server describes it.
-fn provisional_snapshot(offered: &OfferedSnapshot) -> Result<Snapshot<VolumeSpec>, Error> {
+fn provisional_snapshot(offered_snapshot: &OfferedSnapshot) -> Result<Snapshot<VolumeSpec>, Error> {
     Ok(Snapshot {
         id: SnapshotId(uuid::Uuid::now_v7()),
         volume: VolumeId(uuid::Uuid::nil()),
-        name: sanitize_snapshot_name(&offered.name)?,
+        name: sanitize_snapshot_name(&offered_snapshot.name)?,
         spec: VolumeSpec { description: String::new(), config: Default::default() },
-        created_at: if offered.created_at == Timestamp::NEVER { clock::now() } else { offered.created_at },
+        created_at: if offered_snapshot.created_at == Timestamp::NEVER {
+            clock::now()
+        } else {
+            offered_snapshot.created_at
+        },
         expires_at: Timestamp::NEVER,
         stage: Stage::Receiving,
         size: 0,
