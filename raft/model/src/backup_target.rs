@@ -1,12 +1,12 @@
-//! Backup targets: where scheduled backups are kept, when they are made, and how long they stay.
+//! Backup targets: where scheduled backups are stored, when they are made, and how long they are retained.
 //!
 //! ```text
-//!  leader, user --Begin--> Series { current } + a hidden backup -owner sends that--> End --> Series { last, newest }
-//!                                                                  '--> the target: what can be restored
+//!  leader, user --Begin--> Series { current } + a hidden backup --owner uploads--> End --> Series { last, newest }
+//!                                                                   '--> the target, which lists its own backups
 //! ```
-//! A target's contents are known from the target alone, so that they can be restored after the cluster is lost. This
-//! records only work in progress. **Never here:** the backup encryption key, and the credentials for a store. The
-//! operator keeps them in files on the members.
+//! The contents of a target can be read from the target alone, so that they can be restored after the cluster is lost.
+//! The cluster state records only progress and results. **Never stored here:** the backup encryption key and the
+//! credentials for an object store. The operator keeps them in files on the members.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,22 +57,25 @@ pub struct BackupTarget {
     pub verified: Option<Verified>,
 }
 
-/// Result of a restore into a throw-away instance or volume.
+/// Result of a trial restore, which restores a backup into a temporary instance or volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
+    /// End time of the trial restore.
     pub at: Timestamp,
     /// Human-readable name of the instance or volume that was restored.
     pub what: String,
+    /// The error message, if the trial restore failed.
     pub failed: Option<String>,
 }
 
 /// The backups of one volume in one target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Series {
-    /// Names the series in the target: the id of the volume, or of the one that it was moved from.
+    /// Identifies the series in the target: the id of the volume, or of the volume that it was moved from.
     pub id: VolumeId,
     /// Snapshot id of the backup in progress.
     pub current: Option<SnapshotId>,
+    /// The last finished attempt.
     pub last: Option<Run>,
     /// Time of the last successful backup.
     pub newest: Timestamp,
@@ -118,7 +121,7 @@ impl Series {
 /// State of a series as found in the target. Only the target shows which backups are damaged or were deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// [`Series::newest`] when the target was read. A later backup supersedes this.
+    /// The value of [`Series::newest`] when the target was read. A later backup makes this record outdated.
     pub newest: Timestamp,
     /// Time of the newest backup that is not known to be damaged.
     pub last_good: Option<Timestamp>,
@@ -132,6 +135,7 @@ pub struct Run {
     pub id: SnapshotId,
     /// End time of the attempt.
     pub at: Timestamp,
+    /// The error message, if the attempt failed.
     pub failed: Option<String>,
 }
 
@@ -146,7 +150,7 @@ pub struct Retention {
 }
 
 impl BackupTarget {
-    /// Whether its directory was on a member that has been removed.
+    /// Whether the target's directory was on a member that has been removed.
     pub fn has_lost_owner(&self, state: &ClusterState) -> bool {
         self.owner.is_some_and(|owner| !state.members.contains_key(&owner))
     }
@@ -169,31 +173,31 @@ impl BackupTarget {
 
 /// Validates a target by the rules of this feature level. An error names the key that is invalid or missing.
 pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey> {
-    if let Err(wrong) = tables::validate(keys::TABLE, &backup_target.config, level)
-        && let Some(first) = wrong.into_iter().next()
+    if let Err(errors) = tables::validate(keys::TABLE, &backup_target.config, level)
+        && let Some(first_error) = errors.into_iter().next()
     {
-        return Err(first);
+        return Err(first_error);
     }
-    let wrong = |key: &str, why: &str| InvalidKey { key: key.to_owned(), why: why.to_owned() };
+    let key_error = |key: &str, why: &str| InvalidKey { key: key.to_owned(), why: why.to_owned() };
     let path = keys::PATH.of(&backup_target.config);
     let check_present = |key: &tables::OptionalKey<String>| match key.of(&backup_target.config) {
-        None => Err(wrong(key.name(), "is missing: an S3 target needs it")),
+        None => Err(key_error(key.name(), "is missing: an S3 target needs it")),
         Some(_) => Ok(()),
     };
     match backup_target.kind {
-        BackupTargetKind::Dir if backup_target.owner.is_none() => Err(wrong(keys::PATH.name(), "is on no member")),
+        BackupTargetKind::Dir if backup_target.owner.is_none() => Err(key_error(keys::PATH.name(), "is on no member")),
         BackupTargetKind::Dir => match path {
-            None => Err(wrong(keys::PATH.name(), "is missing: the directory for the backups")),
+            None => Err(key_error(keys::PATH.name(), "is missing: the directory for the backups")),
             Some(path) if !path.starts_with('/') || path.split('/').any(|part| part == "..") => {
-                Err(wrong(keys::PATH.name(), "is not an absolute path without .."))
+                Err(key_error(keys::PATH.name(), "is not an absolute path without .."))
             }
             Some(_) => match backup_target.config.keys().find(|key| keys::is_s3_key(key)) {
-                Some(key) => Err(wrong(key, "is for S3 targets only")),
+                Some(key) => Err(key_error(key, "is for S3 targets only")),
                 None => Ok(()),
             },
         },
         BackupTargetKind::S3 if path.is_some() => {
-            Err(wrong(keys::PATH.name(), "is for directories only: use a prefix"))
+            Err(key_error(keys::PATH.name(), "is for directories only: use a prefix"))
         }
         BackupTargetKind::S3 => [&keys::S3_ENDPOINT, &keys::S3_BUCKET].into_iter().try_for_each(check_present),
     }
@@ -205,14 +209,14 @@ impl ClusterState {
         let volume = volume.into();
         self.series
             .iter()
-            .filter(move |((of, _), _)| *of == volume)
+            .filter(move |((series_volume, _), _)| *series_volume == volume)
             .map(|((_, backup_target), series)| (backup_target, series))
     }
 
-    /// Whether a backup is in transit to a target. Users do not see it among their own.
+    /// Whether a backup is being sent to a target. Such a backup is hidden from users.
     pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
-        let own = (backup.volume, backup.id);
-        let (volume, id) = self.group_root(own).unwrap_or(own);
+        let key = (backup.volume, backup.id);
+        let (volume, id) = self.group_root(key).unwrap_or(key);
         self.series_of(volume).any(|(_, series)| series.current == Some(id))
     }
 
@@ -220,26 +224,26 @@ impl ClusterState {
     pub fn backup_sources(&self, node: NodeId, target: &BackupTargetName) -> Vec<VolumeId> {
         let key = &tables::instance::BACKUPS_TARGET;
         let target = Some(target.as_str());
-        let instances = self.instances_on_or_moving_to(node).filter(|found| {
-            let is_here = found.placement.owner().is_some_and(|(owner, _)| owner == node);
-            is_here && self.config_value(&found.project, &found.spec, key.name()) == target
+        let instances = self.instances_on_or_moving_to(node).filter(|instance| {
+            let is_on_node = instance.placement.owner().is_some_and(|(owner, _)| owner == node);
+            is_on_node && self.config_value(&instance.project, &instance.spec, key.name()) == target
         });
-        let volumes = self.volumes.values().filter(|found| found.owner == node && key.text(&found.config) == target);
-        instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id)).collect()
+        let volumes = self.volumes.values().filter(|volume| volume.owner == node && key.text(&volume.config) == target);
+        instances.map(|instance| VolumeId::from(instance.id)).chain(volumes.map(|volume| volume.id)).collect()
     }
 
     /// Returns how many damaged backups of existing instances and volumes were last found in a target.
     pub fn count_damaged_backups(&self, target: &BackupTargetName) -> usize {
-        let series = self.series.iter().filter(|((_, of), _)| of == target);
+        let series = self.series.iter().filter(|((_, target_name), _)| target_name == target);
         series.filter_map(|(_, series)| series.contents).map(|contents| contents.damaged).sum()
     }
 
     /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.
     pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
-        let series = self.series.iter().filter(|((_, of), _)| *of == target.name);
+        let series = self.series.iter().filter(|((_, target_name), _)| *target_name == target.name);
         let trials = series.filter_map(|(_, series)| series.trial.as_ref());
-        let earlier = trials.filter(|trial| Some(*trial) != target.verified.as_ref());
-        target.verified.iter().chain(earlier).filter(|trial| trial.failed.is_some()).collect()
+        let earlier_trials = trials.filter(|trial| Some(*trial) != target.verified.as_ref());
+        target.verified.iter().chain(earlier_trials).filter(|trial| trial.failed.is_some()).collect()
     }
 
     /// Returns the URLs of the instances, profiles and volumes that name a target in their own configuration.
@@ -247,9 +251,11 @@ impl ClusterState {
         let names_target =
             |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
         let instances = self.instances.values().filter(|instance| names_target(&instance.spec.config));
-        let instances = instances.map(|one| format!("/1.0/instances/{}{}", one.name, one.project.query_suffix()));
+        let instances =
+            instances.map(|instance| format!("/1.0/instances/{}{}", instance.name, instance.project.query_suffix()));
         let profiles = self.profiles.values().filter(|profile| names_target(&profile.config));
-        let profiles = profiles.map(|one| format!("/1.0/profiles/{}{}", one.name, one.project.query_suffix()));
+        let profiles =
+            profiles.map(|profile| format!("/1.0/profiles/{}{}", profile.name, profile.project.query_suffix()));
         let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names_target(&volume.config));
         instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()
     }

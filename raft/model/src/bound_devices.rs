@@ -16,8 +16,8 @@ impl ClusterState {
             // An engine ignores devices that it does not support.
             let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
-            let is_everywhere = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
-            is_used && !is_everywhere && device.references().iter().any(Reference::is_local)
+            let is_on_managed_network = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
+            is_used && !is_on_managed_network && device.references().iter().any(Reference::is_local)
         };
         self.parsed_devices(project, spec)
             .into_iter()

@@ -1,8 +1,8 @@
 //! Replacement of the cluster's CA, and of the key and the certificate of every member.
 //!
 //! Each member passes through the [`Stage`]s, and enters a stage only after all members have reported the previous one.
-//! So any two members trust each other at every moment, however long one of them is down in between. The last report
-//! replaces the old CA and certificates in the state with the new ones.
+//! Any two members therefore trust each other at all times, however long one of them is down during the rotation. The
+//! last report replaces the old CA and certificates in the state with the new ones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,12 +43,14 @@ pub struct Progress {
     pub stage: Stage,
     /// Fingerprint of the member's new certificate.
     pub fingerprint: Fingerprint,
+    /// The member's new certificate, as PEM.
     pub certificate: String,
 }
 
 /// A rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
+    /// The new CA.
     pub authority: Authority,
     pub members: BTreeMap<NodeId, Progress>,
 }

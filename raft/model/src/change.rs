@@ -9,8 +9,8 @@ use crate::level::LEVEL_10;
 use crate::rejected::Outcome;
 use crate::{ClusterState, ProjectName, VolumeId};
 
-/// A command for one kind of object. Few methods have defaults, so that a new kind does not compile until it defines
-/// the others.
+/// A command for one kind of object. Few methods have defaults, so that the compiler forces a new kind to define the
+/// rest.
 pub(crate) trait Change {
     /// Applies the command. Checks everything before it changes anything, so a refused command leaves the state
     /// unchanged.
@@ -84,8 +84,8 @@ impl<C> ProjectObject<C> {
     }
 
     pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> ProjectObject<D> {
-        let ProjectObject { section, object_type: what, collection, name, removal } = self;
-        ProjectObject { section, object_type: what, collection, name, removal: removal.map(wrap) }
+        let ProjectObject { section, object_type, collection, name, removal } = self;
+        ProjectObject { section, object_type, collection, name, removal: removal.map(wrap) }
     }
 }
 

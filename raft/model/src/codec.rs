@@ -1,7 +1,7 @@
 //! The encoding of commands, snapshots and messages between members: MessagePack, with the names of fields and variants.
 //!
-//! `rmp_serde` writes it, and our own reader reads it. The reader of `rmp_serde` is generated again for each field type,
-//! which made it the largest part of the program.
+//! Encoding uses `rmp_serde`, but decoding uses the `reader` module. The reader of `rmp_serde` is instantiated for each
+//! field type, and would be the largest part of the binary.
 
 mod reader;
 

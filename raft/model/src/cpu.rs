@@ -34,19 +34,22 @@ impl CpuModel {
         Some(CpuModel { vendor: vendor.to_owned(), address_bits: bits.parse().ok()?, features })
     }
 
-    /// Explains why a VM that runs with this CPU cannot continue on `host`.
+    /// Explains why a VM that runs with this CPU cannot continue on a member whose CPU is `host`; `None` if it can.
     pub fn incompatibility_with(&self, host: &Self) -> Option<String> {
         if self.vendor != host.vendor {
             return Some(format!("its processor is made by {}, not by {}", host.vendor, self.vendor));
         }
         if self.address_bits > host.address_bits {
-            let needed = self.address_bits;
-            let has = host.address_bits;
-            return Some(format!("its processor has a physical address width of {has} bits, not of {needed}"));
+            let needed_bits = self.address_bits;
+            let host_bits = host.address_bits;
+            return Some(format!(
+                "its processor has a physical address width of {host_bits} bits, not of {needed_bits}"
+            ));
         }
-        let missing: Vec<&str> =
+        let missing_features: Vec<&str> =
             self.features.difference(&host.features).take(MAX_LISTED_FEATURES).map(String::as_str).collect();
-        (!missing.is_empty()).then(|| format!("its processor does not support {}", missing.join(", ")))
+        (!missing_features.is_empty())
+            .then(|| format!("its processor does not support {}", missing_features.join(", ")))
     }
 
     pub(crate) fn intersect(mut self, other: &Self) -> Self {

@@ -43,17 +43,18 @@ impl ClusterState {
     /// because they may return while the VM is still running.
     fn common_cpu(&self, instance: &Instance, owner: &Member, group: Option<&Group>) -> Option<CpuModel> {
         let owner_cpu = owner.announced.cpu.as_ref()?;
-        let allowed = self.projects.get(&instance.project).and_then(restriction::allowed_groups);
-        let nested = HARDWARE_NESTED.read(self.config_value(&instance.project, &instance.spec, HARDWARE_NESTED.name()));
+        let allowed_groups = self.projects.get(&instance.project).and_then(restriction::allowed_groups);
+        let needs_nesting =
+            HARDWARE_NESTED.read(self.config_value(&instance.project, &instance.spec, HARDWARE_NESTED.name()));
         let is_possible_target = |member: &&Member| {
             group.is_none_or(|group| member.groups.contains(&group.name))
-                && allowed.as_ref().is_none_or(|allowed| !allowed.is_disjoint(&member.groups))
-                && (!nested || member.announced.offer.is_some_and(|offer| offer.nested))
+                && allowed_groups.as_ref().is_none_or(|allowed_groups| !allowed_groups.is_disjoint(&member.groups))
+                && (!needs_nesting || member.announced.offer.is_some_and(|offer| offer.nested))
                 && SCHEDULER_INSTANCE.of(&member.config) != "manual"
         };
-        let others =
+        let target_cpus =
             self.members.values().filter(is_possible_target).filter_map(|member| member.announced.cpu.as_ref());
-        Some(others.filter(|cpu| cpu.vendor == owner_cpu.vendor).fold(owner_cpu.clone(), CpuModel::intersect))
+        Some(target_cpus.filter(|cpu| cpu.vendor == owner_cpu.vendor).fold(owner_cpu.clone(), CpuModel::intersect))
     }
 }
 

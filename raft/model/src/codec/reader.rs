@@ -28,7 +28,7 @@ enum Token<'de> {
 impl Token<'_> {
     fn type_error(self, expected: &str) -> DecodeError {
         // The content of strings is left out of the message, because it may be secret.
-        let found = match self {
+        let unexpected = match self {
             Token::Nil => Unexpected::Unit,
             Token::Bool(value) => Unexpected::Bool(value),
             Token::Unsigned(value) => Unexpected::Unsigned(value),
@@ -39,7 +39,7 @@ impl Token<'_> {
             Token::Array(_) => Unexpected::Seq,
             Token::Map(_) => Unexpected::Map,
         };
-        DecodeError::invalid_type(found, &expected)
+        DecodeError::invalid_type(unexpected, &expected)
     }
 }
 
@@ -66,8 +66,8 @@ impl<'de> Reader<'de> {
     }
 
     fn read_signed(&mut self, width: usize) -> Result<i64> {
-        let unused = 64 - 8 * width;
-        Ok((self.read_unsigned(width)? << unused).cast_signed() >> unused)
+        let unused_bits = 64 - 8 * width;
+        Ok((self.read_unsigned(width)? << unused_bits).cast_signed() >> unused_bits)
     }
 
     fn read_length(&mut self, width: usize) -> Result<usize> {
@@ -80,7 +80,7 @@ impl<'de> Reader<'de> {
     }
 
     fn read_token(&mut self) -> Result<Token<'de>> {
-        let text = |bytes| std::str::from_utf8(bytes).map(Token::Text).map_err(DecodeError::custom);
+        let to_text_token = |bytes| std::str::from_utf8(bytes).map(Token::Text).map_err(DecodeError::custom);
         Ok(match Marker::from_u8(self.take(1)?[0]) {
             Marker::Null => Token::Nil,
             Marker::True => Token::Bool(true),
@@ -97,10 +97,10 @@ impl<'de> Reader<'de> {
             Marker::I64 => Token::Signed(self.read_signed(8)?),
             Marker::F32 => Token::Float(f32::from_bits(self.read_unsigned(4)? as u32).into()),
             Marker::F64 => Token::Float(f64::from_bits(self.read_unsigned(8)?)),
-            Marker::FixStr(length) => text(self.take(length.into())?)?,
-            Marker::Str8 => text(self.read_sized_bytes(1)?)?,
-            Marker::Str16 => text(self.read_sized_bytes(2)?)?,
-            Marker::Str32 => text(self.read_sized_bytes(4)?)?,
+            Marker::FixStr(length) => to_text_token(self.take(length.into())?)?,
+            Marker::Str8 => to_text_token(self.read_sized_bytes(1)?)?,
+            Marker::Str16 => to_text_token(self.read_sized_bytes(2)?)?,
+            Marker::Str32 => to_text_token(self.read_sized_bytes(4)?)?,
             Marker::Bin8 => Token::Bytes(self.read_sized_bytes(1)?),
             Marker::Bin16 => Token::Bytes(self.read_sized_bytes(2)?),
             Marker::Bin32 => Token::Bytes(self.read_sized_bytes(4)?),
@@ -135,12 +135,13 @@ impl<'de> Reader<'de> {
         }
     }
 
-    fn enter(&mut self, left: usize) -> Result<Elements<'_, 'de>> {
+    /// Enters an array or map that has `length` elements or entries.
+    fn enter(&mut self, length: usize) -> Result<Elements<'_, 'de>> {
         if self.depth == MAX_DEPTH {
             return Err(DecodeError::custom("the data is nested too deeply"));
         }
         self.depth += 1;
-        Ok(Elements { reader: self, remaining: left })
+        Ok(Elements { reader: self, remaining: length })
     }
 
     /// Returns the name of an enum variant, and whether content follows. A variant without content is encoded as its
@@ -153,14 +154,15 @@ impl<'de> Reader<'de> {
         }
     }
 
+    /// Skips the next token if it is nil. Returns whether it was.
     fn skip_nil(&mut self) -> bool {
         self.rest.strip_prefix(&[Marker::Null.to_u8()]).map(|rest| self.rest = rest).is_some()
     }
 
     fn skip_value(&mut self) -> Result<()> {
-        let mut left = 1usize;
-        while left > 0 {
-            left = (left - 1).saturating_add(match self.read_token()? {
+        let mut remaining_values = 1usize;
+        while remaining_values > 0 {
+            remaining_values = (remaining_values - 1).saturating_add(match self.read_token()? {
                 Token::Array(length) => length,
                 Token::Map(length) => length.saturating_mul(2),
                 _ => 0,

@@ -1,4 +1,4 @@
-//! Backup targets, and the backups in transit to them.
+//! Commands that change backup targets, and that track the backups that are sent to them.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,7 @@ pub enum BackupTargetCommand {
         volume: VolumeId,
         id: SnapshotId,
         at: Timestamp,
+        /// The error message, if the backup failed.
         failed: Option<String>,
     },
     /// Records the result of a trial restore.

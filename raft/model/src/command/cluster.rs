@@ -13,7 +13,7 @@ use crate::{Generation, NodeId, Timestamp};
 pub enum ClusterCommand {
     /// First command of every cluster: sets its keys, its first member, and the default project and profile.
     Init(Box<Init>),
-    /// Sets (`Some`) and unsets (`None`) cluster-wide keys.
+    /// Sets (`Some`) and unsets (`None`) cluster-wide keys. `expect` is the required generation of the configuration.
     SetConfig { set: BTreeMap<String, Option<String>>, expect: Option<Generation> },
     /// All members have announced `level`; commands up to this level may be proposed from now on.
     RaiseFeatureLevel { level: u32 },
@@ -35,6 +35,8 @@ pub struct Init {
     /// Permanent id of the cluster, used to refuse members of other clusters.
     pub cluster_id: uuid::Uuid,
     pub secrets: Secrets,
+    /// The first member.
     pub member: Member,
+    /// Creation time of the cluster.
     pub at: Timestamp,
 }

@@ -8,7 +8,7 @@ use crate::failover::Round;
 use crate::member::PlannedMembers;
 use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 
-/// All variants need feature level 9.
+/// Commands of failover. All of them need at least feature level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverCommand {
     /// The leader begins a round of failover decisions. Decisions of earlier rounds are refused from now on.
@@ -18,8 +18,8 @@ pub enum FailoverCommand {
         /// value, because leases of the former leader may still be running; a later round can.
         lease_ms: u64,
     },
-    /// Sets whether the owner terminates the guest when its lease ends. Only then may another member take over the
-    /// instance automatically.
+    /// Records in `on` whether the owner terminates the guest when the owner's lease ends. Only if it does may another
+    /// member take over the instance automatically.
     Guard { id: InstanceId, epoch: Epoch, on: bool },
     /// An operator declares that an offline member is powered off.
     Fence {
@@ -35,6 +35,7 @@ pub enum FailoverCommand {
         id: InstanceId,
         /// Epoch of the lost owner.
         epoch: Epoch,
+        /// The member that takes over.
         to: NodeId,
         round: Round,
     },

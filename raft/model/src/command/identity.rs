@@ -27,7 +27,7 @@ pub enum IdentityCommand {
     ReplaceCertificate {
         old: Fingerprint,
         new: Fingerprint,
-        /// PEM.
+        /// The new certificate, as PEM.
         certificate: String,
     },
     /// Level 11: sets an expiry on tokens that have none, such as those that release 0.1.0 created.

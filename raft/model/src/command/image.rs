@@ -18,18 +18,19 @@ pub enum ImageCommand {
         properties: BTreeMap<String, String>,
     },
     Remove(ImageKey),
-    /// Adds a holder to all images with this fingerprint, in any project.
+    /// Records that a member stores the files of all images with this fingerprint, in any project.
     AddHolder {
         fingerprint: Fingerprint,
         node: NodeId,
     },
-    /// Removes a holder from all images with this fingerprint, in any project.
+    /// Records that a member does not store the files of the images with this fingerprint any more.
     DropHolder {
         fingerprint: Fingerprint,
         node: NodeId,
     },
     SetAlias {
         alias: Alias,
+        /// Whether an existing alias of this name is overwritten.
         replace: bool,
     },
     RemoveAlias(AliasKey),
@@ -37,7 +38,7 @@ pub enum ImageCommand {
         name: AliasKey,
         to: AliasName,
     },
-    /// Level 2: replaces `Update`.
+    /// Level 2: changes the editable fields of an image. Supersedes `Update`.
     Edit {
         #[serde(rename = "fingerprint")]
         image: ImageKey,

@@ -15,8 +15,11 @@ use crate::{Epoch, Generation, InstanceId, InstanceName, NodeId, SnapshotId, Tim
 pub struct EvacuationStep {
     /// Evacuation state that the step was planned for; the step is refused if the state has changed since.
     pub expect: Option<Evacuation>,
+    /// Evacuation state after the step.
     pub to: Option<Evacuation>,
+    /// The start or stop request, if any.
     pub run: Option<(Intent, StopMode)>,
+    /// Time of the request.
     pub at: Timestamp,
 }
 
@@ -66,6 +69,7 @@ pub enum InstanceCommand {
     SetVolatile {
         id: InstanceId,
         epoch: Epoch,
+        /// The keys to set (`Some`) or remove (`None`).
         set: BTreeMap<String, Option<String>>,
     },
     /// Restores the instance from a snapshot, including its `spec`. A running guest is stopped as `stop` says, and
@@ -76,8 +80,8 @@ pub enum InstanceCommand {
         spec: Box<Spec>,
         stop: StopMode,
     },
-    /// Moves the instance, renames it, or both. It must be stopped. Without `to` the leader chooses a member by the
-    /// plan's target.
+    /// Moves a stopped instance, renames it, or both. If the target member `to` is `None`, the leader chooses a member
+    /// by the placement target in the plan.
     Move {
         id: InstanceId,
         to: Option<NodeId>,
@@ -108,7 +112,7 @@ pub enum InstanceCommand {
         target_epoch: Epoch,
         reason: Reason,
     },
-    /// Level 2: one step in executing a member's order for one instance.
+    /// Level 2: one step of the evacuation or restore of a member, for one instance.
     #[serde(rename = "Trip")]
     Evacuate {
         id: InstanceId,
@@ -158,14 +162,14 @@ pub enum InstanceCommand {
         /// Snapshots of the instance that are deleted once it has the new content.
         obsolete: Vec<SnapshotId>,
     },
-    /// Level 9: moves a running instance to another member. It is stopped or paused only for the last changes.
+    /// Level 9: moves a running instance to another member. The guest is stopped or paused only for the cutover.
     MoveRunning {
         id: InstanceId,
         to: Option<NodeId>,
         plan: Box<MovePlan>,
         /// Generation that the plan is based on.
         expect: Option<Generation>,
-        /// How long the last changes may take to copy, in milliseconds; `None` for as short as possible.
+        /// Time limit for the cutover, in milliseconds; `None` for as short as possible.
         budget_ms: Option<u64>,
         /// Whether a virtual machine may be shut down and started again if its memory cannot be moved.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -201,7 +205,8 @@ pub enum InstanceCommand {
         instance: Box<Instance>,
         snapshots: Vec<Snapshot>,
     },
-    /// Level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's explanation.
+    /// Level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's explanation in
+    /// `why`.
     Choose {
         id: InstanceId,
         epoch: Epoch,

@@ -10,7 +10,7 @@ use crate::{Fingerprint, GroupName, MemberName, NodeId, Timestamp, TokenId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberCommand {
-    /// Redeems `token` and admits `member`, whose id must be the next value of the counter.
+    /// Redeems `token` and admits `member`, whose id must be the next unused member id.
     Join {
         token: TokenId,
         secret_hash: Fingerprint,
@@ -36,6 +36,7 @@ pub enum MemberCommand {
         id: NodeId,
         name: MemberName,
     },
+    /// Sets whether the member is active or evacuated.
     SetDuty {
         id: NodeId,
         duty: Duty,
@@ -55,7 +56,7 @@ pub enum MemberCommand {
         name: GroupName,
         description: String,
         members: Option<BTreeSet<MemberName>>,
-        /// Level 10. `None` keeps the present keys.
+        /// Level 10. `None` keeps the current configuration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         config: Option<BTreeMap<String, String>>,
     },
@@ -64,7 +65,7 @@ pub enum MemberCommand {
         to: GroupName,
     },
     RemoveGroup(GroupName),
-    /// Level 2: evacuates or restores a member, and sets its duty.
+    /// Level 2: orders the evacuation or restore of a member, and marks the member as evacuated or active.
     Order {
         id: NodeId,
         order: Order,
@@ -72,7 +73,7 @@ pub enum MemberCommand {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         planned: PlannedMembers,
     },
-    /// Level 2: the leader has executed the order given at `at`.
+    /// Level 2: the leader has completed the evacuation or restore that was ordered at the time `at`.
     OrderDone {
         id: NodeId,
         at: Timestamp,

@@ -20,8 +20,8 @@ pub enum NetworkCommand {
         description: String,
         config: BTreeMap<String, String>,
     },
-    /// An update after which a bridge spans the cluster. Interfaces keep their `leased` DHCP addresses, unless these
-    /// are duplicates.
+    /// An update after which a bridge spans the cluster. `leased` lists the current DHCP leases; interfaces keep these
+    /// addresses unless they are duplicates.
     Span {
         name: NetworkKey,
         expect: Option<Generation>,

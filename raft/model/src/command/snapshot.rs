@@ -101,18 +101,22 @@ impl Volume<'_> {
         self,
         id: SnapshotId,
         name: SnapshotName,
-        at: Timestamp,
+        created_at: Timestamp,
         expires_at: Timestamp,
     ) -> Command {
         match self.record {
-            Record::Root(instance) => {
-                Command::Snapshot(SnapshotCommand::Create { instance: instance.id, id, name, at, expires_at })
-            }
+            Record::Root(instance) => Command::Snapshot(SnapshotCommand::Create {
+                instance: instance.id,
+                id,
+                name,
+                at: created_at,
+                expires_at,
+            }),
             Record::Custom(_) => {
                 let volume = self.id;
                 let stage = Stage::Pending;
                 let spec = VolumeSpec::default();
-                let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
+                let snapshot = Snapshot { id, volume, name, created_at, expires_at, stage, size: 0, spec };
                 Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
             }
         }

@@ -7,7 +7,7 @@ use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{CustomVolume, Report, Work};
 use crate::{Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
 
-/// All variants need feature level 9, unless noted.
+/// Commands for custom storage volumes. They need feature level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.
@@ -61,7 +61,8 @@ pub enum VolumeCommand {
         epoch: Epoch,
         report: Report,
     },
-    /// Level 10: makes another member the holder of an unused shared volume that has this epoch.
+    /// Level 10: hands an unused volume in a shared pool over to the member `to`, which becomes its owner. `epoch` must
+    /// be the volume's current epoch.
     Hand {
         id: VolumeId,
         epoch: Epoch,

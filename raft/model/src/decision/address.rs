@@ -20,12 +20,12 @@ const MAX_TRIES: usize = 1 << 16;
 /// is available.
 pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
     let mut commands = router_commands(state);
-    let mut free: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
+    let mut free_addresses: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
     let mut allocations = Vec::new();
     for port in port::all_logical_ports(state) {
-        let choice = choose_port_addresses(state, &port, &mut free);
-        let current = port.address.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
-        if current != Some(choice) && (current.is_some() || choice != (None, None)) {
+        let choice = choose_port_addresses(state, &port, &mut free_addresses);
+        let current_addresses = port.address.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
+        if current_addresses != Some(choice) && (current_addresses.is_some() || choice != (None, None)) {
             let (ipv4, ipv6) = choice;
             let instance = port.instance.id;
             let network = port.network.id();
@@ -41,12 +41,12 @@ pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
 pub fn describe_missing_address(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
     let port = port::logical_ports_of(state, instance).into_iter().find(|p| p.device == device)?;
-    let current = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
-    let shortfall =
+    let current_addresses = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
+    let describe_missing =
         |family: &str| Some(format!("device {device} has no {family} address of network {} yet", port.network.name));
-    match (port.network.subnet4(), port.network.subnet6(), current) {
-        (Some(_), _, (None, _)) => shortfall("IPv4"),
-        (_, Some(_), (_, None)) => shortfall("IPv6"),
+    match (port.network.subnet4(), port.network.subnet6(), current_addresses) {
+        (Some(_), _, (None, _)) => describe_missing("IPv4"),
+        (_, Some(_), (_, None)) => describe_missing("IPv6"),
         _ => None,
     }
 }
@@ -55,62 +55,68 @@ pub fn describe_missing_address(state: &ClusterState, instance: InstanceId, devi
 fn choose_port_addresses<'a>(
     state: &'a ClusterState,
     port: &Port<'a>,
-    free: &mut BTreeMap<NetworkKey, FreeAddresses<'a>>,
+    free_addresses: &mut BTreeMap<NetworkKey, FreeAddresses<'a>>,
 ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let network = port.network;
     let current = port.address.filter(|a| network.has_id(&a.network));
-    let v4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
+    let ipv4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),
         (Some(subnet), None, Some(current)) if subnet::is_usable4(network, subnet, current) => Some(current),
         (Some(subnet), None, _) => {
-            free.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet)).take(state)
+            free_addresses.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet)).take(state)
         }
     };
-    let holder = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
+    let holder_of = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
     let is_this_port = |(id, device): &(InstanceId, String)| *id == port.instance.id && *device == port.device;
-    let v6 = network.subnet6().and_then(|subnet| {
-        let own = port.fixed.1.or_else(|| eui64(subnet, port.mac?))?;
-        holder(own).is_none_or(is_this_port).then_some(own)
+    let ipv6 = network.subnet6().and_then(|subnet| {
+        let candidate = port.fixed.1.or_else(|| eui64(subnet, port.mac?))?;
+        holder_of(candidate).is_none_or(is_this_port).then_some(candidate)
     });
-    (v4, v6)
+    (ipv4, ipv6)
 }
 
 /// Returns commands for routers that have no address on their uplink, or one that is no longer valid.
 fn router_commands(state: &ClusterState) -> Vec<NetworkCommand> {
-    // Addresses chosen in this pass, by uplink.
-    let mut given: BTreeSet<(NetworkKey, IpAddr)> = BTreeSet::new();
+    // Addresses chosen in this call, by uplink.
+    let mut assigned_addresses: BTreeSet<(NetworkKey, IpAddr)> = BTreeSet::new();
     let mut commands = Vec::new();
     for network in state.networks.values().filter(|n| n.kind == NetworkKind::Ovn) {
         let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { continue };
-        let mut chosen = network.router;
-        let free = |ip: IpAddr, given: &BTreeSet<(NetworkKey, IpAddr)>| {
-            check::free_on_uplink(state, uplink, network, ip).is_ok() && !given.contains(&(uplink.id(), ip))
+        let mut router = network.router;
+        let is_free = |ip: IpAddr, assigned_addresses: &BTreeSet<(NetworkKey, IpAddr)>| {
+            check::free_on_uplink(state, uplink, network, ip).is_ok()
+                && !assigned_addresses.contains(&(uplink.id(), ip))
         };
-        if chosen.ipv4.is_none_or(|ip| subnet::check_router_address4(uplink, ip).is_err()) {
-            let all = uplink
+        if router.ipv4.is_none_or(|ip| subnet::check_router_address4(uplink, ip).is_err()) {
+            let candidates = uplink
                 .ranges(&bridge::IPV4_OVN_RANGES)
                 .into_iter()
                 .flat_map(|(a, b)| u32::from(a)..=u32::from(b))
                 .take(MAX_TRIES);
-            let fits = |ip: &Ipv4Addr| subnet::check_router_address4(uplink, *ip).is_ok() && free((*ip).into(), &given);
-            chosen.ipv4 = all.map(Ipv4Addr::from).find(fits);
+            let is_usable = |ip: &Ipv4Addr| {
+                subnet::check_router_address4(uplink, *ip).is_ok() && is_free((*ip).into(), &assigned_addresses)
+            };
+            router.ipv4 = candidates.map(Ipv4Addr::from).find(is_usable);
         }
-        if chosen.ipv6.is_none_or(|ip| subnet::check_router_address6(uplink, ip).is_err()) {
+        if router.ipv6.is_none_or(|ip| subnet::check_router_address6(uplink, ip).is_err()) {
             let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
-            let own = uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
-            let own = if ranges.is_empty() { own } else { None };
-            let all =
+            let eui64_address =
+                uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
+            let eui64_address = if ranges.is_empty() { eui64_address } else { None };
+            let candidates =
                 ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(MAX_TRIES).map(Ipv6Addr::from);
-            let fits = |ip: &Ipv6Addr| subnet::check_router_address6(uplink, *ip).is_ok() && free((*ip).into(), &given);
-            chosen.ipv6 = own.into_iter().chain(all).find(fits);
+            let is_usable = |ip: &Ipv6Addr| {
+                subnet::check_router_address6(uplink, *ip).is_ok() && is_free((*ip).into(), &assigned_addresses)
+            };
+            router.ipv6 = eui64_address.into_iter().chain(candidates).find(is_usable);
         }
-        if chosen != network.router {
-            given.extend(chosen.ipv4.map(|ip| (uplink.id(), ip.into())));
-            given.extend(chosen.ipv6.map(|ip| (uplink.id(), ip.into())));
+        if router != network.router {
+            assigned_addresses.extend(router.ipv4.map(|ip| (uplink.id(), ip.into())));
+            assigned_addresses.extend(router.ipv6.map(|ip| (uplink.id(), ip.into())));
             let network = network.id();
-            let ipv4 = chosen.ipv4;
-            let ipv6 = chosen.ipv6;
+            let ipv4 = router.ipv4;
+            let ipv6 = router.ipv6;
             commands.push(NetworkCommand::AllocateUplink { network, ipv4, ipv6 });
         }
     }
