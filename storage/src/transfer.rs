@@ -1,5 +1,5 @@
-//! The states of volumes as streams, in one format for every driver. [`delta`] writes and applies the changes between
-//! two states, and [`catalog`] lists the files in stored streams.
+//! Streams the states of a volume (its snapshots and its current content), in one format for every driver. [`delta`]
+//! writes and applies the changes between two states, and [`catalog`] lists the files in stored streams.
 //!
 //! ```text
 //!  TreeView --compare (thread)--> blocks --channel--> connection
@@ -12,8 +12,10 @@
 //!
 //! **Invariants.** A stream comes from another member but contains data from a guest, so nothing in it is trusted:
 //! [`block`] detects damage, [`record`] limits every length and name, and [`unpack`] creates entries through
-//! [`crate::confined`], in a new directory that nobody else knows. **Failure.** The build of a bad stream is dropped. A
-//! sender whose receiver has gone fails with its next block, and vice versa.
+//! [`crate::confined`], in a new private directory.
+//!
+//! **Failure.** A volume under construction is dropped if its stream is invalid. A sender whose receiver has
+//! disconnected fails with its next block, and vice versa.
 
 mod block;
 pub mod catalog;
@@ -36,7 +38,7 @@ pub(crate) const STAMPS: [&str; 6] = [
     crate::shift::ID_MAP_FILES[0],
     crate::shift::ID_MAP_FILES[1],
 ];
-/// The file that caches the volume's last description: see [`delta::cache_checksums`].
+/// The file that caches the checksums of the volume's files: see [`delta::cache_checksums`].
 pub(crate) const CHECKSUMS_FILE: &str = "checksums.bin";
 
 /// Whether an extended attribute is sent. Excluded are attributes that are specific to one file system or host, and
@@ -48,12 +50,12 @@ pub fn is_sent_xattr(name: &[u8]) -> bool {
         || [crate::copy::SELINUX_LABEL.as_bytes(), b"security.NTACL", b"security.ima"].contains(&name)
 }
 
-/// Whether every release has sent an extended attribute, and no host adds it by itself.
+/// Whether an extended attribute is one that all releases send, and that no host adds by itself.
 fn is_basic_xattr(name: &[u8]) -> bool {
     crate::image::pack::is_guest_xattr(name) || name.starts_with(b"trusted.overlay.")
 }
 
-/// An error while reading a stream: the stream is at fault, unless the system reports an error.
+/// Classifies an error from reading a stream. The stream is at fault, unless the error comes from a system call.
 fn stream_read_error(error_context: &str, error: io::Error) -> Error {
     match error.raw_os_error() {
         Some(_) => Error::io(error_context, "read stream", error),

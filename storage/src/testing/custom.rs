@@ -1,4 +1,5 @@
-//! Conformance of storage volumes: their owner, their top directory, and ISO images.
+//! Conformance tests for storage volumes (custom volumes): their `Owner` value, the permissions of their top directory,
+//! and ISO images.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -20,32 +21,36 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 async fn top_directories(store: &Store) {
-    let given = InitialPermissions { uid: 7, gid: 8, mode: 0o2750 };
-    for (initial, expect) in [(InitialPermissions::default(), (0, 0, 0o711)), (given, (7, 8, 0o2750))] {
+    let custom_permissions = InitialPermissions { uid: 7, gid: 8, mode: 0o2750 };
+    for (initial, expected) in [(InitialPermissions::default(), (0, 0, 0o711)), (custom_permissions, (7, 8, 0o2750))] {
         let volume = NewVolume { initial, ..NewVolume::custom(id(), Epoch(2), Content::Files, None) };
-        let top = |attached: Result<Attached, Error>| {
-            let found = std::fs::metadata(expect_directory(ok(attached)).path).expect("the root directory exists");
-            (found.uid(), found.gid(), found.mode() & 0o7777)
+        let read_permissions = |attached: Result<Attached, Error>| {
+            let metadata = std::fs::metadata(expect_directory(ok(attached)).path).expect("the root directory exists");
+            (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777)
         };
-        assert_eq!(top(store.volumes.ensure(&volume, Origin::Empty).await), expect);
-        let found = ok(store.volumes.list().await);
-        assert_eq!((found.len(), found[0].owner, found[0].epoch), (1, Owner::Custom, Epoch(2)));
-        // A restore and a refresh keep the owner.
-        let taken = new_snapshot();
-        ok(store.snapshots.take(volume.id, taken).await);
-        assert_eq!(top(store.snapshots.restore(volume.id, taken).await), expect);
-        assert_eq!(top(begin(store, &volume, Some(taken)).await.finish().await), expect);
+        assert_eq!(read_permissions(store.volumes.ensure(&volume, Origin::Empty).await), expected);
+        let volumes = ok(store.volumes.list().await);
+        assert_eq!((volumes.len(), volumes[0].owner, volumes[0].epoch), (1, Owner::Custom, Epoch(2)));
+        // A restore and a refresh keep the permissions, and the volume remains a storage volume.
+        let snapshot_id = new_snapshot();
+        ok(store.snapshots.take(volume.id, snapshot_id).await);
+        assert_eq!(read_permissions(store.snapshots.restore(volume.id, snapshot_id).await), expected);
+        assert_eq!(read_permissions(begin(store, &volume, Some(snapshot_id)).await.finish().await), expected);
         assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").owner, Owner::Custom);
         ok(store.volumes.destroy(volume.id).await);
-        assert_eq!(top(begin(store, &volume, None).await.begin_state(false, None).await), expect, "an empty state");
+        assert_eq!(
+            read_permissions(begin(store, &volume, None).await.begin_state(false, None).await),
+            expected,
+            "an empty state"
+        );
         ok(store.volumes.destroy(volume.id).await);
     }
 }
 
-/// A length that no sector divides.
-const LENGTH: usize = 5_000_123;
+/// A length that is not a multiple of any sector size.
+const ISO_BYTES: usize = 5_000_123;
 
-fn read(attached: Result<Attached, Error>) -> Vec<u8> {
+fn read_iso(attached: Result<Attached, Error>) -> Vec<u8> {
     match ok(attached) {
         Attached::Device { disk, size, .. } => {
             let mut content = std::fs::read(disk).expect("an ISO image can be read");
@@ -63,39 +68,39 @@ fn fill(disk: &Path, content: &[u8]) {
 }
 
 async fn iso_images(store: &Store) {
-    let content = noise(LENGTH + 8)[..LENGTH].to_vec();
-    let new = |size| NewVolume::custom(id(), Epoch(1), Content::Iso, size);
-    let volume = new(None);
-    let taken = new_snapshot();
+    let content = noise(ISO_BYTES + 8)[..ISO_BYTES].to_vec();
+    let new_iso = |size| NewVolume::custom(id(), Epoch(1), Content::Iso, size);
+    let volume = new_iso(None);
+    let snapshot_id = new_snapshot();
     let mut build = begin(store, &volume, None).await;
-    match ok(build.begin_state(false, Some(LENGTH as u64)).await) {
+    match ok(build.begin_state(false, Some(ISO_BYTES as u64)).await) {
         Attached::Device { disk, size, .. } => {
-            assert_eq!(size, LENGTH as u64);
+            assert_eq!(size, ISO_BYTES as u64);
             fill(&disk, &content);
         }
         Attached::Directory(root) => panic!("{root:?} instead of an ISO image"),
     }
-    assert!(read(build.finish().await) == content, "it keeps its exact length");
-    ok(store.volumes.resize(volume.id, Some(LENGTH as u64), Accounting::default()).await);
+    assert!(read_iso(build.finish().await) == content, "it keeps its exact length");
+    ok(store.volumes.resize(volume.id, Some(ISO_BYTES as u64), Accounting::default()).await);
     ok(store.volumes.resize(volume.id, None, Accounting::default()).await);
     assert_eq!(kind(store.volumes.resize(volume.id, Some(1 << 30), Accounting::default()).await), ErrorKind::Invalid);
-    ok(store.snapshots.take(volume.id, taken).await);
-    assert!(read(store.snapshots.restore(volume.id, taken).await) == content);
-    let copy = new(Some(LENGTH as u64));
-    let received = new(None);
+    ok(store.snapshots.take(volume.id, snapshot_id).await);
+    assert!(read_iso(store.snapshots.restore(volume.id, snapshot_id).await) == content);
+    let copy = new_iso(Some(ISO_BYTES as u64));
+    let received_volume = new_iso(None);
     let progress = Progress::new();
-    let selection = Selection::of(Point::Snapshot(taken));
-    assert!(read(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
+    let selection = Selection::of(Point::Snapshot(snapshot_id));
+    assert!(read_iso(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
     let states = ok(send(store, volume.id, &selection).await);
-    assert!(read(receive(store, &received, &states).await) == content);
+    assert!(read_iso(receive(store, &received_volume, &states).await) == content);
     // A copy with another length or content type is refused.
     let disk = NewVolume::custom(id(), Epoch(1), Content::Block, None);
-    for wrong in [new(Some(1 << 20)), disk] {
-        let refused = store.streams.copy(volume.id, &selection, &wrong, &progress).await;
-        assert_eq!(kind(refused), ErrorKind::Invalid);
-        ok(store.volumes.destroy(wrong.id).await);
+    for wrong_target in [new_iso(Some(1 << 20)), disk] {
+        let result = store.streams.copy(volume.id, &selection, &wrong_target, &progress).await;
+        assert_eq!(kind(result), ErrorKind::Invalid);
+        ok(store.volumes.destroy(wrong_target.id).await);
     }
-    for made in [volume, copy, received] {
-        ok(store.volumes.destroy(made.id).await);
+    for created_volume in [volume, copy, received_volume] {
+        ok(store.volumes.destroy(created_volume.id).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Conformance of [`Content::Block`]: disks of virtual machines.
+//! Conformance tests for [`Content::Block`]: disks of virtual machines.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,13 +14,14 @@ use super::{Subject, id, kind, new_container_volume, ok, used};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection};
 
 const GIB: u64 = 1 << 30;
-/// Where tests write: after a long hole.
-const AT: u64 = 48 << 20;
+/// Offset at which the tests write, so that a long hole precedes the data.
+const WRITE_OFFSET: u64 = 48 << 20;
 
 /// An attached disk.
 #[derive(Debug, PartialEq, Eq)]
 struct Disk {
     disk: PathBuf,
+    /// Directory for the VM driver's small files.
     state: PathBuf,
     size: u64,
 }
@@ -33,17 +34,18 @@ impl Disk {
         }
     }
 
-    /// Writes to the disk as a guest would, and to the state as its engine would.
+    /// Writes `text` to the disk as a guest would, and to an NVRAM file as the VM driver would.
     fn write(&self, text: &str) {
         let disk = File::options().write(true).open(&self.disk).expect("a disk can be opened");
-        disk.write_all_at(text.as_bytes(), AT).expect("a disk can be written");
+        disk.write_all_at(text.as_bytes(), WRITE_OFFSET).expect("a disk can be written");
         std::fs::write(self.state.join("nvram"), text).expect("the engine can keep files");
     }
 
+    /// Returns the byte at `WRITE_OFFSET`, followed by the content of the NVRAM file.
     fn read(&self) -> String {
         let mut text = [0; 1];
         let disk = File::open(&self.disk).expect("a disk can be opened");
-        disk.read_exact_at(&mut text, AT).expect("a disk can be read");
+        disk.read_exact_at(&mut text, WRITE_OFFSET).expect("a disk can be read");
         let nvram = std::fs::read_to_string(self.state.join("nvram")).expect("the engine's files exist");
         format!("{}{nvram}", char::from(text[0]))
     }
@@ -73,39 +75,39 @@ async fn sizes(subject: &Subject) {
     assert_eq!(Disk::of(volumes.ensure(&volume, Origin::Empty).await).read(), "aa", "ensure keeps the content");
     ok(volumes.resize(volume.id, Some(11 * GIB), Accounting::default()).await);
     ok(volumes.resize(volume.id, None, Accounting::default()).await);
-    let grown = Disk::of(volumes.open(volume.id).await.map(|found| found.expect("the volume exists")));
-    assert_eq!((grown.size, grown.read().as_str()), (11 * GIB, "aa"));
+    let grown_disk = Disk::of(volumes.open(volume.id).await.map(|attached| attached.expect("the volume exists")));
+    assert_eq!((grown_disk.size, grown_disk.read().as_str()), (11 * GIB, "aa"));
     assert_eq!(
         kind(volumes.resize(volume.id, Some(10 * GIB), Accounting::default()).await),
         ErrorKind::Invalid,
         "no disk shrinks"
     );
     ok(volumes.destroy(volume.id).await);
-    let small = new_disk(Some(64 << 20));
-    assert_eq!(Disk::of(volumes.ensure(&small, Origin::Empty).await).size, 64 << 20);
-    ok(volumes.destroy(small.id).await);
+    let small_volume = new_disk(Some(64 << 20));
+    assert_eq!(Disk::of(volumes.ensure(&small_volume, Origin::Empty).await).size, 64 << 20);
+    ok(volumes.destroy(small_volume.id).await);
 }
 
 async fn restores(subject: &Subject) {
     let store = &subject.store;
     let volume = new_disk(Some(GIB));
-    let taken = [new_snapshot(), new_snapshot()];
+    let snapshot_ids = [new_snapshot(), new_snapshot()];
     let disk = Disk::of(store.volumes.ensure(&volume, Origin::Empty).await);
-    for (snapshot, text) in taken.iter().zip(["a", "b"]) {
+    for (snapshot, text) in snapshot_ids.iter().zip(["a", "b"]) {
         disk.write(text);
         ok(store.snapshots.take(volume.id, *snapshot).await);
     }
     disk.write("c");
     ok(store.volumes.resize(volume.id, Some(2 * GIB), Accounting::default()).await);
-    assert_eq!(ok(store.snapshots.size(volume.id, taken[0]).await), GIB);
-    for (snapshot, expect) in [(taken[1], "bb"), (taken[0], "aa"), (taken[1], "bb")] {
+    assert_eq!(ok(store.snapshots.size(volume.id, snapshot_ids[0]).await), GIB);
+    for (snapshot, expected) in [(snapshot_ids[1], "bb"), (snapshot_ids[0], "aa"), (snapshot_ids[1], "bb")] {
         let disk = Disk::of(store.snapshots.restore(volume.id, snapshot).await);
-        assert_eq!((disk.read().as_str(), disk.size), (expect, GIB), "it is as it was");
+        assert_eq!((disk.read().as_str(), disk.size), (expected, GIB), "it is as it was");
     }
     ok(store.volumes.destroy(volume.id).await);
 }
 
-/// A disk with `a` in a snapshot, and `b` now.
+/// Creates a disk that holds `a` in a snapshot, and `b` in its current content.
 async fn origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
     let store = &subject.store;
     let volume = new_disk(Some(size));
@@ -121,20 +123,20 @@ async fn copies(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let (from, snapshot) = origin(subject, GIB).await;
-    for (size, expect) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
+    for (size, expected_size) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
         let to = new_disk(size);
         let copy =
             Disk::of(store.streams.copy(from.id, &Selection::of(Point::Snapshot(snapshot)), &to, &progress).await);
-        assert_eq!((copy.read().as_str(), copy.size), ("aa", expect));
+        assert_eq!((copy.read().as_str(), copy.size), ("aa", expected_size));
         assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
         ok(store.volumes.destroy(to.id).await);
     }
     // Refused: a copy to a smaller disk, and one to a container.
-    for wrong in [new_disk(Some(GIB / 2)), new_container_volume(id(), Epoch(1), None)] {
-        let refused = store.streams.copy(from.id, &Selection::of(Point::Now), &wrong, &progress).await;
-        assert_eq!(kind(refused), ErrorKind::Invalid);
-        assert!(ok(store.volumes.find(wrong.id).await).is_none_or(|found| !found.complete));
-        ok(store.volumes.destroy(wrong.id).await);
+    for wrong_target in [new_disk(Some(GIB / 2)), new_container_volume(id(), Epoch(1), None)] {
+        let result = store.streams.copy(from.id, &Selection::of(Point::Now), &wrong_target, &progress).await;
+        assert_eq!(kind(result), ErrorKind::Invalid);
+        assert!(ok(store.volumes.find(wrong_target.id).await).is_none_or(|volume| !volume.complete));
+        ok(store.volumes.destroy(wrong_target.id).await);
     }
     ok(store.volumes.destroy(from.id).await);
 }
@@ -145,74 +147,77 @@ async fn transfers(subject: &Subject) {
     let size = if subject.quotas { 64 << 20 } else { 10 * GIB };
     let (from, snapshot) = origin(subject, size).await;
     let to = new_disk(None);
-    let name = new_snapshot();
-    let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, name)] };
+    let new_snapshot_id = new_snapshot();
+    let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
     let states = ok(send(store, from.id, &selection).await);
-    let bytes: usize = states.iter().map(|state| state.stream.len()).sum();
-    assert!(bytes < 1 << 20, "{bytes} bytes: a stream contains no zeros");
-    let wrong = new_container_volume(id(), Epoch(1), None);
-    assert_eq!(kind(receive(store, &wrong, &states).await), ErrorKind::Invalid);
-    ok(store.volumes.destroy(wrong.id).await);
-    let got = Disk::of(receive(store, &to, &states).await);
-    assert_eq!((got.read().as_str(), got.size), ("bb", size));
+    let stream_bytes: usize = states.iter().map(|state| state.stream.len()).sum();
+    assert!(stream_bytes < 1 << 20, "{stream_bytes} bytes: a stream contains no zeros");
+    let wrong_target = new_container_volume(id(), Epoch(1), None);
+    assert_eq!(kind(receive(store, &wrong_target, &states).await), ErrorKind::Invalid);
+    ok(store.volumes.destroy(wrong_target.id).await);
+    let received_disk = Disk::of(receive(store, &to, &states).await);
+    assert_eq!((received_disk.read().as_str(), received_disk.size), ("bb", size));
     assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
-    assert_eq!(Disk::of(store.snapshots.restore(to.id, name).await).read(), "aa");
+    assert_eq!(Disk::of(store.snapshots.restore(to.id, new_snapshot_id).await).read(), "aa");
     ok(store.volumes.destroy(to.id).await);
     ok(store.volumes.destroy(from.id).await);
 }
 
-/// Streams in the pool's native format contain the disk and the engine's files.
+/// Streams in the pool's native format contain the disk and the VM driver's files.
 async fn native_streams(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let Some(native) = &store.native else { return };
-    let (from, first) = origin(subject, 64 << 20).await;
-    let second = new_snapshot();
-    ok(store.snapshots.take(from.id, second).await);
+    let (from, first_snapshot) = origin(subject, 64 << 20).await;
+    let second_snapshot = new_snapshot();
+    ok(store.snapshots.take(from.id, second_snapshot).await);
     let to = new_disk(None);
-    let names = [new_snapshot(), new_snapshot()];
+    let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let mut streams = [Vec::new(), Vec::new()];
-    ok(native.send(from.id, None, first, &mut streams[0], &progress).await);
-    ok(native.send(from.id, Some(first), second, &mut streams[1], &progress).await);
+    ok(native.send(from.id, None, first_snapshot, &mut streams[0], &progress).await);
+    ok(native.send(from.id, Some(first_snapshot), second_snapshot, &mut streams[1], &progress).await);
     let mut build = ok(native.build(&to, None).await);
-    for ((name, guid), stream) in names.into_iter().zip([first, second]).zip(&streams) {
-        ok(build.receive(name, guid.into(), &mut stream.as_slice(), &progress).await);
+    for ((snapshot_id, guid), stream) in
+        new_snapshot_ids.into_iter().zip([first_snapshot, second_snapshot]).zip(&streams)
+    {
+        ok(build.receive(snapshot_id, guid.into(), &mut stream.as_slice(), &progress).await);
     }
     let disk = Disk::of(build.finish().await);
     assert_eq!((disk.read().as_str(), disk.size), ("bb", 64 << 20));
-    assert_eq!(Disk::of(store.snapshots.restore(to.id, names[0]).await).read(), "aa");
+    assert_eq!(Disk::of(store.snapshots.restore(to.id, new_snapshot_ids[0]).await).read(), "aa");
     for id in [from.id, to.id] {
         ok(store.volumes.destroy(id).await);
     }
 }
 
-/// A disk that is built has the size of each state in its snapshot.
+/// When a disk is built one snapshot at a time, each snapshot keeps the size that the disk had for it.
 async fn states(subject: &Subject) {
     let store = &subject.store;
-    let names = [new_snapshot(), new_snapshot()];
-    let to = new_disk(None);
-    let mut build = begin(store, &to, None).await;
-    for (name, text, size) in [(names[0], "a", 128 << 20), (names[1], "b", 64 << 20)] {
+    let new_snapshot_ids = [new_snapshot(), new_snapshot()];
+    let target = new_disk(None);
+    let mut build = begin(store, &target, None).await;
+    for (snapshot_id, text, size) in [(new_snapshot_ids[0], "a", 128 << 20), (new_snapshot_ids[1], "b", 64 << 20)] {
         let disk = Disk::of(build.begin_state(true, Some(size)).await);
         assert_eq!(disk.size, size);
         disk.write(text);
-        ok(build.snapshot(name, name.into()).await);
+        ok(build.snapshot(snapshot_id, snapshot_id.into()).await);
     }
     let disk = Disk::of(build.begin_state(true, None).await);
     assert_eq!((disk.read().as_str(), disk.size), ("bb", 64 << 20), "it is the previous state");
     let disk = Disk::of(build.begin_state(false, Some(256 << 20)).await);
     disk.write("c");
     assert_eq!(Disk::of(build.finish().await).size, 256 << 20);
-    for (name, expect, size) in [(names[0], "aa", 128 << 20), (names[1], "bb", 64 << 20)] {
-        let disk = Disk::of(store.snapshots.restore(to.id, name).await);
-        assert_eq!((disk.read().as_str(), disk.size), (expect, size));
+    for (snapshot_id, expected, size) in [(new_snapshot_ids[0], "aa", 128 << 20), (new_snapshot_ids[1], "bb", 64 << 20)]
+    {
+        let disk = Disk::of(store.snapshots.restore(target.id, snapshot_id).await);
+        assert_eq!((disk.read().as_str(), disk.size), (expected, size));
     }
-    ok(store.volumes.destroy(to.id).await);
-    // The volume has its own size, whatever that of the last state.
-    let larger = new_disk(Some(GIB));
-    let mut build = begin(store, &larger, None).await;
+    ok(store.volumes.destroy(target.id).await);
+    // The finished volume gets its configured size, whatever the size of the last state was.
+    let larger_volume = new_disk(Some(GIB));
+    let mut build = begin(store, &larger_volume, None).await;
     Disk::of(build.begin_state(false, Some(64 << 20)).await).write("a");
     let disk = Disk::of(build.finish().await);
     assert_eq!((disk.read().as_str(), disk.size), ("aa", GIB));
-    ok(store.volumes.destroy(larger.id).await);
+    ok(store.volumes.destroy(larger_volume.id).await);
 }

@@ -1,4 +1,4 @@
-//! Conformance of [`crate::Streams`].
+//! Conformance tests for [`crate::Streams`]: copies of volumes within a pool, and transfers between pools.
 
 use std::path::Path;
 
@@ -9,29 +9,31 @@ use super::transfer::{receive, send, truncated};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
+/// What `read_marker` returns for the current content of a volume from `create_origin`.
 pub(super) const NOW: &str = "now: only-a only-b only-now";
 
-/// A volume with two snapshots, `a` and `b`, and a change after them.
+/// Creates a volume with two snapshots, marked `a` and `b`, and a later change. Returns the ids of the volume and the
+/// snapshots.
 pub(super) async fn origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
     let id = id();
-    let taken = [new_snapshot(), new_snapshot()];
+    let source_snapshots = [new_snapshot(), new_snapshot()];
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
-    for (snapshot, text) in taken.iter().zip(["a", "b"]) {
+    for (snapshot, text) in source_snapshots.iter().zip(["a", "b"]) {
         write(&root, text);
         ok(store.snapshots.take(id, *snapshot).await);
     }
     write(&root, "now");
-    (id, taken)
+    (id, source_snapshots)
 }
 
-fn new(epoch: u64) -> NewVolume {
+fn new_target(epoch: u64) -> NewVolume {
     new_container_volume(id(), Epoch(epoch), None)
 }
 
 pub(super) async fn suite(subject: &Subject) {
     copies(subject).await;
-    with_snapshots(subject).await;
-    copies_outlive(subject).await;
+    copies_with_snapshots(subject).await;
+    copies_outlive_their_source(subject).await;
     refusals(subject).await;
     transfer_between(&subject.store, &subject.store).await;
     broken_streams(subject).await;
@@ -40,24 +42,26 @@ pub(super) async fn suite(subject: &Subject) {
 async fn copies(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, taken) = origin(store).await;
-    for (point, expect) in
-        [(Point::Now, NOW), (Point::Snapshot(taken[0]), "a: only-a"), (Point::Snapshot(taken[1]), "b: only-a only-b")]
-    {
-        let to = new(7);
+    let (from, source_snapshots) = origin(store).await;
+    for (point, expected) in [
+        (Point::Now, NOW),
+        (Point::Snapshot(source_snapshots[0]), "a: only-a"),
+        (Point::Snapshot(source_snapshots[1]), "b: only-a only-b"),
+    ] {
+        let to = new_target(7);
         let root = root_of(streams.copy(from, &Selection::of(point), &to, &Progress::new()).await);
-        assert_eq!(read(&root.path), expect);
+        assert_eq!(read(&root.path), expected);
         write(&root, "changed");
-        // Repeated, even from another origin: a complete volume is kept.
-        let again = root_of(streams.copy(from, &Selection::of(Point::Now), &to, &Progress::new()).await);
-        assert_eq!(again, root);
+        // A repeated copy keeps the complete volume, even if it selects other content.
+        let repeated_root = root_of(streams.copy(from, &Selection::of(Point::Now), &to, &Progress::new()).await);
+        assert_eq!(repeated_root, root);
         assert!(read(&root.path).starts_with("changed"));
-        let found = ok(store.volumes.find(to.id).await).expect("the copy exists");
-        assert_eq!((found.epoch, found.complete), (Epoch(7), true));
+        let volume = ok(store.volumes.find(to.id).await).expect("the copy exists");
+        assert_eq!((volume.epoch, volume.complete), (Epoch(7), true));
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
-        let other = NewVolume { epoch: Epoch(8), ..to };
+        let wrong_epoch_volume = NewVolume { epoch: Epoch(8), ..to };
         assert!(matches!(
-            streams.copy(from, &Selection::of(point), &other, &Progress::new()).await,
+            streams.copy(from, &Selection::of(point), &wrong_epoch_volume, &Progress::new()).await,
             Err(Error::Epoch { found: Epoch(7), wanted: Epoch(8), .. })
         ));
         ok(store.volumes.destroy(to.id).await);
@@ -67,55 +71,61 @@ async fn copies(subject: &Subject) {
     ok(store.volumes.destroy(from).await);
 }
 
-async fn with_snapshots(subject: &Subject) {
+async fn copies_with_snapshots(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, taken) = origin(store).await;
-    let to = new(1);
-    let names = [new_snapshot(), new_snapshot()];
-    let selection = Selection { point: Point::Now, snapshots: taken.into_iter().zip(names).collect() };
+    let (from, source_snapshots) = origin(store).await;
+    let to = new_target(1);
+    let new_snapshot_ids = [new_snapshot(), new_snapshot()];
+    let selection =
+        Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
     let root = root_of(streams.copy(from, &selection, &to, &Progress::new()).await);
     assert_eq!(read(&root.path), NOW);
-    check_snapshots(store, to.id, names).await;
-    // A copy of the copy, which outlives both.
-    let third = new(1);
-    let only = new_snapshot();
-    let selection = Selection { point: Point::Snapshot(names[0]), snapshots: vec![(names[1], only)] };
-    let root = root_of(streams.copy(to.id, &selection, &third, &Progress::new()).await);
+    check_snapshots(store, to.id, new_snapshot_ids).await;
+    // A copy of the copy outlives both the original and the first copy.
+    let second_copy = new_target(1);
+    let only_snapshot = new_snapshot();
+    let selection = Selection {
+        point: Point::Snapshot(new_snapshot_ids[0]),
+        snapshots: vec![(new_snapshot_ids[1], only_snapshot)],
+    };
+    let root = root_of(streams.copy(to.id, &selection, &second_copy, &Progress::new()).await);
     assert_eq!(read(&root.path), "a: only-a");
-    assert_eq!(ok(store.snapshots.list(third.id).await), [only]);
+    assert_eq!(ok(store.snapshots.list(second_copy.id).await), [only_snapshot]);
     ok(store.volumes.destroy(from).await);
     ok(store.volumes.destroy(to.id).await);
-    let root = root_of(store.snapshots.restore(third.id, only).await);
+    let root = root_of(store.snapshots.restore(second_copy.id, only_snapshot).await);
     assert_eq!(read(&root.path), "b: only-a only-b");
-    ok(store.volumes.destroy(third.id).await);
+    ok(store.volumes.destroy(second_copy.id).await);
 }
 
-/// Checks that the snapshots of [`origin`] exist under their new ids.
-pub(super) async fn check_snapshots(store: &Store, id: VolumeId, names: [SnapshotId; 2]) {
-    assert_eq!(ok(store.snapshots.list(id).await), names);
-    let root = root_of(store.snapshots.restore(id, names[0]).await);
+/// Checks that the snapshots made by `create_origin` exist under their new ids.
+pub(super) async fn check_snapshots(store: &Store, id: VolumeId, new_snapshot_ids: [SnapshotId; 2]) {
+    assert_eq!(ok(store.snapshots.list(id).await), new_snapshot_ids);
+    let root = root_of(store.snapshots.restore(id, new_snapshot_ids[0]).await);
     assert_eq!(read(&root.path), "a: only-a");
-    let root = root_of(store.snapshots.restore(id, names[1]).await);
+    let root = root_of(store.snapshots.restore(id, new_snapshot_ids[1]).await);
     assert_eq!(read(&root.path), "b: only-a only-b");
 }
 
-async fn copies_outlive(subject: &Subject) {
+async fn copies_outlive_their_source(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, taken) = origin(store).await;
-    let copies = [new(1), new(1), new(1)];
-    for (to, point) in copies.iter().zip([Point::Now, Point::Snapshot(taken[0]), Point::Snapshot(taken[0])]) {
+    let (from, source_snapshots) = origin(store).await;
+    let copies = [new_target(1), new_target(1), new_target(1)];
+    for (to, point) in
+        copies.iter().zip([Point::Now, Point::Snapshot(source_snapshots[0]), Point::Snapshot(source_snapshots[0])])
+    {
         ok(streams.copy(from, &Selection::of(point), to, &Progress::new()).await);
     }
     // A snapshot that was copied can be removed, and so can its volume.
-    ok(store.snapshots.remove(from, taken[0]).await);
-    assert_eq!(ok(store.snapshots.list(from).await), [taken[1]]);
+    ok(store.snapshots.remove(from, source_snapshots[0]).await);
+    assert_eq!(ok(store.snapshots.list(from).await), [source_snapshots[1]]);
     ok(store.volumes.destroy(from).await);
     assert_eq!(ok(store.volumes.find(from).await), None);
-    for (to, expect) in copies.iter().zip([NOW, "a: only-a", "a: only-a"]) {
+    for (to, expected) in copies.iter().zip([NOW, "a: only-a", "a: only-a"]) {
         let root = ok(open_root(store, to.id).await).expect("the copy exists");
-        assert_eq!(read(&root.path), expect);
+        assert_eq!(read(&root.path), expected);
     }
     // The id of a removed volume can be used again.
     ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
@@ -128,57 +138,63 @@ async fn copies_outlive(subject: &Subject) {
 async fn refusals(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, taken) = origin(store).await;
-    let to = new(1);
-    let none = new_snapshot();
-    let missing = Selection { point: Point::Now, snapshots: vec![(taken[0], new_snapshot()), (none, new_snapshot())] };
-    for (from, selection) in
-        [(id(), Selection::of(Point::Now)), (from, Selection::of(Point::Snapshot(none))), (from, missing)]
-    {
+    let (from, source_snapshots) = origin(store).await;
+    let to = new_target(1);
+    let unknown_snapshot = new_snapshot();
+    let invalid_selection = Selection {
+        point: Point::Now,
+        snapshots: vec![(source_snapshots[0], new_snapshot()), (unknown_snapshot, new_snapshot())],
+    };
+    for (from, selection) in [
+        (id(), Selection::of(Point::Now)),
+        (from, Selection::of(Point::Snapshot(unknown_snapshot))),
+        (from, invalid_selection),
+    ] {
         assert_eq!(kind(streams.copy(from, &selection, &to, &Progress::new()).await), ErrorKind::NotFound);
         assert_eq!(kind(send(store, from, &selection).await), ErrorKind::NotFound);
-        assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete));
+        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.complete));
     }
     ok(make_container_volume(store, to.id, to.epoch, Origin::Empty, None).await);
     assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing is left of a rejected copy");
     ok(store.volumes.destroy(to.id).await);
     if !subject.quotas {
-        let sized = NewVolume { size: Some(1 << 20), ..to };
-        let copied = streams.copy(from, &Selection::of(Point::Now), &sized, &Progress::new()).await;
-        assert_eq!(kind(copied), ErrorKind::Unsupported);
+        let sized_volume = NewVolume { size: Some(1 << 20), ..to };
+        let result = streams.copy(from, &Selection::of(Point::Now), &sized_volume, &Progress::new()).await;
+        assert_eq!(kind(result), ErrorKind::Unsupported);
     }
     ok(store.volumes.destroy(from).await);
 }
 
-/// Sends a volume with its snapshots from one pool to another, of any kinds. Afterwards both are as before.
-pub async fn transfer_between(near: &Store, far: &Store) {
-    let (from, taken) = origin(near).await;
-    let to = new(9);
-    let names = [new_snapshot(), new_snapshot()];
-    let selection = Selection { point: Point::Now, snapshots: taken.into_iter().zip(names).collect() };
-    let states = ok(send(near, from, &selection).await);
-    let root = root_of(receive(far, &to, &states).await);
+/// Sends a volume with its snapshots from one pool to another, with any drivers. Leaves both pools as they were.
+pub async fn transfer_between(source_store: &Store, target_store: &Store) {
+    let (from, source_snapshots) = origin(source_store).await;
+    let to = new_target(9);
+    let new_snapshot_ids = [new_snapshot(), new_snapshot()];
+    let selection =
+        Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
+    let states = ok(send(source_store, from, &selection).await);
+    let root = root_of(receive(target_store, &to, &states).await);
     assert_eq!(read(&root.path), NOW);
-    let found = ok(far.volumes.find(to.id).await).expect("the volume exists");
-    assert_eq!((found.epoch, found.complete), (Epoch(9), true));
-    assert_eq!(root_of(receive(far, &to, &[]).await), root, "a complete volume is kept");
-    check_snapshots(far, to.id, names).await;
-    ok(far.volumes.destroy(to.id).await);
-    ok(near.volumes.destroy(from).await);
+    let volume = ok(target_store.volumes.find(to.id).await).expect("the volume exists");
+    assert_eq!((volume.epoch, volume.complete), (Epoch(9), true));
+    assert_eq!(root_of(receive(target_store, &to, &[]).await), root, "a complete volume is kept");
+    check_snapshots(target_store, to.id, new_snapshot_ids).await;
+    ok(target_store.volumes.destroy(to.id).await);
+    ok(source_store.volumes.destroy(from).await);
 }
 
 async fn broken_streams(subject: &Subject) {
     let store = &subject.store;
-    let (from, taken) = origin(store).await;
-    let selection = Selection { point: Point::Now, snapshots: vec![(taken[0], new_snapshot())] };
+    let (from, source_snapshots) = origin(store).await;
+    let selection = Selection { point: Point::Now, snapshots: vec![(source_snapshots[0], new_snapshot())] };
     let states = ok(send(store, from, &selection).await);
-    let to = new(1);
+    let to = new_target(1);
     for index in 0..states.len() {
         assert_eq!(kind(receive(store, &to, &truncated(&states, index)).await), ErrorKind::Invalid);
-        assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete), "all or nothing");
+        assert!(ok(store.volumes.find(to.id).await).is_none_or(|volume| !volume.complete), "all or nothing");
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
     }
-    // After all these, the intact stream is accepted.
+    // After these failures, the intact stream is accepted.
     let root = root_of(receive(store, &to, &states).await);
     assert_eq!(read(&root.path), NOW);
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);

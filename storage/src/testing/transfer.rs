@@ -1,4 +1,5 @@
-//! A minimal transfer through memory, which uses the ports as the transfers between members do.
+//! A minimal volume transfer through memory, for tests. It uses the storage traits in the same way as transfers between
+//! members.
 
 use std::sync::Arc;
 
@@ -7,19 +8,19 @@ use basalt_model::{SnapshotId, VolumeId};
 use crate::delta::{self, ReceiverContent, State};
 use crate::{Attached, BuildStart, Error, NewVolume, Point, Progress, Selection, Store};
 
-/// One state of a volume, for a receiver that has nothing of it.
+/// The full stream of one state of a volume: a snapshot, or the current content.
 #[derive(Debug, Clone)]
 pub struct SentState {
-    /// The snapshot that the receiver takes of it.
+    /// The id of the snapshot that the receiver takes of this state. `None` for the volume's final content.
     snapshot: Option<SnapshotId>,
-    /// Size of its disk or ISO image.
+    /// Size of the volume's disk or ISO image in bytes.
     disk_size: Option<u64>,
     pub(super) stream: Vec<u8>,
 }
 
 /// Reads the selected snapshots, oldest first, and then the selected point.
 pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Result<Vec<SentState>, Error> {
-    let snapshots = selection.snapshots.iter().map(|(old, new)| (Point::Snapshot(*old), Some(*new)));
+    let snapshots = selection.snapshots.iter().map(|(old_id, new_id)| (Point::Snapshot(*old_id), Some(*new_id)));
     let mut states = Vec::new();
     for (point, snapshot) in snapshots.chain([(selection.point, None)]) {
         let view = Arc::new(store.snapshots.view(from, point).await?);
@@ -39,8 +40,8 @@ pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Res
         BuildStart::New(build) => build,
     };
     for state in states {
-        let into = build.begin_state(false, state.disk_size).await?;
-        delta::receive_changes("test pool", &into, &mut state.stream.as_slice(), &Progress::new()).await?;
+        let target = build.begin_state(false, state.disk_size).await?;
+        delta::receive_changes("test pool", &target, &mut state.stream.as_slice(), &Progress::new()).await?;
         if let Some(snapshot) = state.snapshot {
             build.snapshot(snapshot, snapshot.into()).await?;
         }

@@ -1,5 +1,5 @@
-//! The stream's outer layer: blocks with checksums, so that truncation or a flipped bit is detected before the data is
-//! used.
+//! The outer layer of a volume stream: blocks with checksums, so that truncation or a flipped bit is detected before
+//! the data is used.
 //!
 //! ```text
 //! "basalt" version(2)  then blocks:  length u32 | crc32 u32 | payload      an empty block is the end
@@ -41,16 +41,16 @@ pub(super) fn channel() -> (mpsc::Sender<io::Result<Block>>, mpsc::Receiver<io::
     mpsc::channel(CHANNEL_CAPACITY)
 }
 
-/// Writes the head of the stream, then all blocks from the channel. Without any, it writes nothing at all.
+/// Writes the stream header, then all blocks from the channel. If there are no blocks, nothing is written.
 pub(super) async fn write(
     mut blocks: mpsc::Receiver<io::Result<Block>>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
     progress: &Progress,
 ) -> io::Result<()> {
-    let mut begun = false;
+    let mut has_written_header = false;
     while let Some(block) = blocks.recv().await {
         let block = block?;
-        if !std::mem::replace(&mut begun, true) {
+        if !std::mem::replace(&mut has_written_header, true) {
             out.write_all(MAGIC).await?;
             out.write_all(&VERSION.to_le_bytes()).await?;
         }
@@ -60,15 +60,15 @@ pub(super) async fn write(
     out.flush().await
 }
 
-/// Reads blocks up to the empty one, and no byte more. Never returns: errors are sent through the channel, and the
-/// other end decides when everything is done.
+/// Reads blocks into the channel, up to and including the empty end block. Never returns: errors are sent through the
+/// channel, and the channel's receiver decides when the transfer is complete.
 pub(super) async fn read(
     blocks: mpsc::Sender<io::Result<Block>>,
     input: &mut (dyn AsyncRead + Send + Unpin),
     progress: &Progress,
 ) -> Infallible {
     if let Err(error) = forward(&blocks, input, progress).await {
-        // If nobody receives the error, the other end has failed by itself.
+        // If the send fails, the channel's receiver has already failed with its own error.
         let _ = blocks.send(Err(error)).await;
     }
     std::future::pending().await
@@ -113,21 +113,21 @@ fn check_stream_header(head: &[u8; STREAM_HEADER_BYTES]) -> io::Result<()> {
     }
 }
 
-/// Length of the payload that follows on this header.
+/// Length of the payload that follows this block header.
 fn payload_length(header: &[u8]) -> io::Result<usize> {
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
     let length = usize::try_from(length).ok().filter(|length| *length <= MAX_PAYLOAD_BYTES);
     length.ok_or_else(|| malformed_error("contains a block that is too long"))
 }
 
-/// Returns the offset in the stream of a position from [`Reader::skip`], and the bytes from there to the end of its
-/// block.
+/// Converts a payload position from [`Reader::skip`]. Returns its offset in the stream, and the number of bytes from
+/// there to the end of its block.
 pub(super) fn locate(position: u64) -> (u64, u64) {
-    let number = position / MAX_PAYLOAD_BYTES as u64;
-    let within = position % MAX_PAYLOAD_BYTES as u64;
+    let block_number = position / MAX_PAYLOAD_BYTES as u64;
+    let offset_in_block = position % MAX_PAYLOAD_BYTES as u64;
     (
-        position + STREAM_HEADER_BYTES as u64 + (number + 1) * BLOCK_HEADER_BYTES as u64,
-        MAX_PAYLOAD_BYTES as u64 - within,
+        position + STREAM_HEADER_BYTES as u64 + (block_number + 1) * BLOCK_HEADER_BYTES as u64,
+        MAX_PAYLOAD_BYTES as u64 - offset_in_block,
     )
 }
 
@@ -182,37 +182,43 @@ impl Writer {
     pub(super) fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let space = self.ensure_space()?;
-            let (now, later) = bytes.split_at(space.min(bytes.len()));
-            self.block.extend_from_slice(now);
-            bytes = later;
+            let (head, tail) = bytes.split_at(space.min(bytes.len()));
+            self.block.extend_from_slice(head);
+            bytes = tail;
         }
         Ok(())
     }
 
     /// Appends `length` bytes of a file. If the file has been truncated, pads with zeros, or fails if
     /// `must_be_complete` is set.
-    pub(super) fn put_file(&mut self, file: &File, mut at: u64, length: u64, must_be_complete: bool) -> io::Result<()> {
-        let end = at.saturating_add(length);
-        while at < end {
-            let space = self.ensure_space()?.min(usize::try_from(end - at).unwrap_or(usize::MAX));
+    pub(super) fn put_file(
+        &mut self,
+        file: &File,
+        mut offset: u64,
+        length: u64,
+        must_be_complete: bool,
+    ) -> io::Result<()> {
+        let end = offset.saturating_add(length);
+        while offset < end {
+            let space = self.ensure_space()?.min(usize::try_from(end - offset).unwrap_or(usize::MAX));
             let start = self.block.len();
             append_zeros(&mut self.block, space);
             let mut filled = 0;
             while filled < space {
-                match file.read_at(&mut self.block[start + filled..], at + filled as u64) {
+                match file.read_at(&mut self.block[start + filled..], offset + filled as u64) {
                     Ok(0) if must_be_complete => return Err(io::ErrorKind::UnexpectedEof.into()),
                     Ok(0) => break,
-                    Ok(got) => filled += got,
+                    Ok(bytes_read) => filled += bytes_read,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => return Err(error),
                 }
             }
-            at += space as u64;
+            offset += space as u64;
         }
         Ok(())
     }
 
-    /// Sends the remaining data and the end marker; nothing if all is still held back.
+    /// Sends the remaining data and the end marker. Sends nothing if the output is still held back.
     pub(super) fn end(mut self) -> io::Result<()> {
         if self.is_holding() {
             return Ok(());
@@ -238,8 +244,8 @@ impl Writer {
         block[4..BLOCK_HEADER_BYTES].copy_from_slice(&sum);
         self.block_number += 1;
         match &mut self.held_blocks {
-            Some(held) if held.len() < MAX_HELD_BLOCKS => {
-                held.push(block);
+            Some(held_blocks) if held_blocks.len() < MAX_HELD_BLOCKS => {
+                held_blocks.push(block);
                 Ok(())
             }
             Some(_) | None => {
@@ -261,7 +267,8 @@ pub(super) struct Reader {
     /// Returns the next block.
     read_block: Box<dyn FnMut() -> io::Result<Block> + Send>,
     block: Block,
-    at: usize,
+    /// Offset of the next unread byte in `block`.
+    block_offset: usize,
     block_number: u64,
     /// Bytes of payload in the blocks so far.
     payload_bytes: u64,
@@ -279,7 +286,7 @@ impl Reader {
         Reader {
             read_block: Box::new(blocks),
             block: Vec::new(),
-            at: 0,
+            block_offset: 0,
             block_number: 0,
             payload_bytes: 0,
             ended: false,
@@ -288,8 +295,8 @@ impl Reader {
 
     /// Opens a stream in a file, after verifying that it is complete.
     pub(super) fn open(mut file: File) -> io::Result<Self> {
-        let mut checked = Self::of_file(file.try_clone()?)?;
-        while checked.next_block()? {}
+        let mut verifier = Self::of_file(file.try_clone()?)?;
+        while verifier.next_block()? {}
         file.rewind()?;
         Self::of_file(file)
     }
@@ -334,30 +341,31 @@ impl Reader {
     ) -> Result<(), E> {
         let mut remaining = length;
         while remaining > 0 {
-            if self.at == self.block.len() && !self.next_block()? {
+            if self.block_offset == self.block.len() && !self.next_block()? {
                 return Err(malformed_error("ends too early").into());
             }
-            let part = (self.block.len() - self.at).min(usize::try_from(remaining).unwrap_or(usize::MAX));
-            visit(&self.block[self.at..self.at + part])?;
-            self.at += part;
-            remaining -= part as u64;
+            let part_length =
+                (self.block.len() - self.block_offset).min(usize::try_from(remaining).unwrap_or(usize::MAX));
+            visit(&self.block[self.block_offset..self.block_offset + part_length])?;
+            self.block_offset += part_length;
+            remaining -= part_length as u64;
         }
         Ok(())
     }
 
-    /// Skips at least one byte, and returns the position of the first in the payload of the stream.
+    /// Skips `length` bytes, at least one. Returns the position of the first skipped byte in the stream's payload.
     pub(super) fn skip(&mut self, length: u64) -> io::Result<u64> {
-        let position = self.payload_bytes - (self.block.len() - self.at) as u64;
+        let position = self.payload_bytes - (self.block.len() - self.block_offset) as u64;
         self.for_each_part(length, &mut |_| io::Result::Ok(()))?;
         // `locate` relies on the writer, which fills every block but the last.
-        let is_regular = self.payload_bytes - (self.block.len() - BLOCK_HEADER_BYTES) as u64
+        let are_earlier_blocks_full = self.payload_bytes - (self.block.len() - BLOCK_HEADER_BYTES) as u64
             == (self.block_number - 1) * MAX_PAYLOAD_BYTES as u64;
-        if is_regular { Ok(position) } else { Err(malformed_error("contains a block that is too short")) }
+        if are_earlier_blocks_full { Ok(position) } else { Err(malformed_error("contains a block that is too short")) }
     }
 
-    /// Checks that nothing follows but the end.
+    /// Checks that only the end marker follows.
     pub(super) fn end(mut self) -> io::Result<()> {
-        match self.at == self.block.len() && !self.next_block()? {
+        match self.block_offset == self.block.len() && !self.next_block()? {
             true => Ok(()),
             false => Err(malformed_error("has trailing data")),
         }
@@ -374,7 +382,7 @@ impl Reader {
         }
         self.block_number += 1;
         self.payload_bytes += (block.len() - BLOCK_HEADER_BYTES) as u64;
-        self.at = BLOCK_HEADER_BYTES;
+        self.block_offset = BLOCK_HEADER_BYTES;
         self.block = block;
         self.ended = self.block.len() == BLOCK_HEADER_BYTES;
         Ok(!self.ended)
@@ -389,6 +397,6 @@ fn map_eof(error: io::Error) -> io::Error {
     }
 }
 
-pub(super) fn malformed_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
+pub(super) fn malformed_error(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {reason}"))
 }
