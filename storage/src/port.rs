@@ -118,8 +118,8 @@ pub trait Volumes: Send + Sync + Debug {
     /// Changes the size of a volume.
     ///
     /// - File system: sets or removes the limit for the volume's content, including the part from its image. Returns
-    /// [`Error::Unsupported`] if the pool does not [limit files](Self::can_limit_files), and [`Error::Invalid`] if the
-    /// volume already holds more.
+    ///   [`Error::Unsupported`] if the pool does not [limit files](Self::can_limit_files), and [`Error::Invalid`] if the
+    ///   volume already holds more.
     /// - Disk: grows it, even under a running guest. A smaller size is [`Error::Invalid`], and `None` changes nothing.
     /// - ISO image: any other size is [`Error::Invalid`].
     ///

@@ -205,7 +205,7 @@ async fn sizes(subject: &Subject) {
     ok(store.volumes.resize(id, None, Accounting::default()).await);
     ok(store.volumes.resize(id, Some(8 << 20), Accounting::default()).await);
     if subject.contents {
-        let write_result = std::fs::write(root.path.join("big"), snapshots::noise(24 << 20))
+        let write_result = std::fs::write(root.path.join("big"), snapshots::random_bytes(24 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
         assert!(write_result.is_err(), "the limit holds");
         // If the image does not fit, no volume is created, and the error names the size.

@@ -4,8 +4,8 @@
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
-use super::snapshots::{new_snapshot, read, write};
-use super::streams::{NOW, check_snapshots, is_empty, origin};
+use super::snapshots::{new_snapshot, read_marker, write_marker};
+use super::streams::{CURRENT_MARKER, check_snapshots, create_origin, is_empty};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Build, BuildStart, Error, ErrorKind, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 
@@ -33,7 +33,7 @@ fn foreign_guid() -> Guid {
 }
 
 /// Asserts that the pool shows neither a complete volume nor snapshots with this id.
-pub(super) async fn is_invisible(store: &Store, id: VolumeId) {
+pub(super) async fn assert_invisible(store: &Store, id: VolumeId) {
     assert!(ok(store.volumes.find(id).await).is_none_or(|volume| !volume.complete));
     assert_eq!(ok(store.volumes.open(id).await), None);
     assert!(ok(store.snapshots.list(id).await).is_empty());
@@ -46,19 +46,19 @@ async fn builds_state_by_state(store: &Store) {
     let mut build = begin(store, &target, None).await;
     let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
-    write(&root, "a");
-    is_invisible(store, target.id).await;
+    write_marker(&root, "a");
+    assert_invisible(store, target.id).await;
     ok(build.snapshot(snapshot_ids[0], guid).await);
     let root = root_of(build.begin_state(true, None).await);
-    assert_eq!(read(&root.path), "a: only-a", "it starts from the previous state");
-    write(&root, "b");
+    assert_eq!(read_marker(&root.path), "a: only-a", "it starts from the previous state");
+    write_marker(&root, "b");
     ok(build.snapshot(snapshot_ids[1], snapshot_ids[1].into()).await);
-    is_invisible(store, target.id).await;
+    assert_invisible(store, target.id).await;
     let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path), "it begins again");
-    write(&root, "now");
+    write_marker(&root, "now");
     let root = root_of(build.finish().await);
-    assert_eq!(read(&root.path), "now: only-now");
+    assert_eq!(read_marker(&root.path), "now: only-now");
     let volume = ok(store.volumes.find(target.id).await).expect("the volume exists");
     assert_eq!((volume.owner, volume.epoch, volume.complete), (target.owner, Epoch(4), true));
     check_snapshots(store, target.id, snapshot_ids).await;
@@ -77,14 +77,14 @@ async fn snapshots_share_a_state(store: &Store) {
     let target = new_container_volume(id(), Epoch(1), None);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
     let mut build = begin(store, &target, None).await;
-    write(&root_of(build.begin_state(true, None).await), "a");
+    write_marker(&root_of(build.begin_state(true, None).await), "a");
     for snapshot_id in snapshot_ids {
         ok(build.snapshot(snapshot_id, snapshot_id.into()).await);
     }
-    assert_eq!(read(&root_of(build.finish().await).path), "a: only-a");
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "a: only-a");
     assert_eq!(ok(store.snapshots.list(target.id).await), snapshot_ids);
     for snapshot_id in snapshot_ids {
-        assert_eq!(read(&root_of(store.snapshots.restore(target.id, snapshot_id).await).path), "a: only-a");
+        assert_eq!(read_marker(&root_of(store.snapshots.restore(target.id, snapshot_id).await).path), "a: only-a");
     }
     ok(store.volumes.destroy(target.id).await);
     let root = root_of(begin(store, &target, None).await.finish().await);
@@ -97,7 +97,7 @@ pub(super) async fn advance(build: &mut dyn Build, snapshot_id: SnapshotId, step
     for step in 0..steps {
         match step {
             1 => ok(build.snapshot(snapshot_id, foreign_guid()).await),
-            _ => write(&root_of(build.begin_state(true, None).await), "x"),
+            _ => write_marker(&root_of(build.begin_state(true, None).await), "x"),
         }
     }
 }
@@ -111,7 +111,7 @@ async fn dropped_builds(store: &Store) {
         let mut build = begin(store, &target, None).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
-        is_invisible(store, target.id).await;
+        assert_invisible(store, target.id).await;
     }
     let root = ok(make_container_volume(store, target.id, Epoch(1), Origin::Empty, None).await);
     assert!(is_empty(&root.path), "nothing is left of them");
@@ -122,28 +122,32 @@ async fn dropped_builds(store: &Store) {
 }
 
 async fn refreshes(store: &Store) {
-    let (id, origin_snapshots) = origin(store).await;
+    let (id, origin_snapshots) = create_origin(store).await;
     let target = new_container_volume(id, Epoch(1), None);
     for steps in 0..=STEPS {
         let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
-        is_untouched(store, id, origin_snapshots).await;
+        assert_untouched(store, id, origin_snapshots).await;
     }
     if let Some(mut build) = ok(store.streams.begin_refresh(&target).await) {
-        assert_eq!(read(&root_of(build.begin_state(true, None).await).path), NOW, "it starts from the current content");
+        assert_eq!(
+            read_marker(&root_of(build.begin_state(true, None).await).path),
+            CURRENT_MARKER,
+            "it starts from the current content"
+        );
         drop(build);
-        is_untouched(store, id, origin_snapshots).await;
+        assert_untouched(store, id, origin_snapshots).await;
     }
     let added_snapshot = new_snapshot();
     let guid = foreign_guid();
     let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
     let root = root_of(build.begin_state(true, None).await);
-    assert_eq!(read(&root.path), "a: only-a", "it starts from the base");
-    write(&root, "c");
+    assert_eq!(read_marker(&root.path), "a: only-a", "it starts from the base");
+    write_marker(&root, "c");
     ok(build.snapshot(added_snapshot, guid).await);
-    write(&root_of(build.begin_state(true, None).await), "d");
-    assert_eq!(read(&root_of(build.finish().await).path), "d: only-a only-c only-d");
+    write_marker(&root_of(build.begin_state(true, None).await), "d");
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "d: only-a only-c only-d");
     let guids = [
         (origin_snapshots[0], origin_snapshots[0].into()),
         (origin_snapshots[1], origin_snapshots[1].into()),
@@ -157,19 +161,19 @@ async fn refreshes(store: &Store) {
         (added_snapshot, "c: only-a only-c"),
         (origin_snapshots[0], "a: only-a"),
     ] {
-        assert_eq!(read(&root_of(store.snapshots.restore(id, snapshot).await).path), expected);
+        assert_eq!(read_marker(&root_of(store.snapshots.restore(id, snapshot).await).path), expected);
     }
     // The next refresh starts from that snapshot. With no new state, the base becomes the volume's content.
     let root = root_of(begin(store, &target, Some(added_snapshot)).await.finish().await);
-    assert_eq!(read(&root.path), "c: only-a only-c");
+    assert_eq!(read_marker(&root.path), "c: only-a only-c");
     // A refresh that has nothing in common with the volume still keeps its snapshots.
     let unrelated_snapshot = new_snapshot();
     let mut build = begin(store, &target, Some(origin_snapshots[1])).await;
     let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
-    write(&root, "e");
+    write_marker(&root, "e");
     ok(build.snapshot(unrelated_snapshot, unrelated_snapshot.into()).await);
-    assert_eq!(read(&root_of(build.finish().await).path), "e: only-e");
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "e: only-e");
     let newest_snapshot = new_snapshot();
     ok(store.snapshots.take(id, newest_snapshot).await);
     assert_eq!(
@@ -180,20 +184,20 @@ async fn refreshes(store: &Store) {
     for removed_snapshot in [origin_snapshots[0], added_snapshot] {
         ok(store.snapshots.remove(id, removed_snapshot).await);
     }
-    assert_eq!(read(&root_of(store.snapshots.restore(id, origin_snapshots[1]).await).path), "b: only-a only-b");
+    assert_eq!(read_marker(&root_of(store.snapshots.restore(id, origin_snapshots[1]).await).path), "b: only-a only-b");
     ok(store.volumes.destroy(id).await);
     assert!(ok(store.snapshots.list(id).await).is_empty());
 }
 
 /// Asserts that a volume is unchanged since `create_origin` returned it.
-pub(super) async fn is_untouched(store: &Store, id: VolumeId, origin_snapshots: [SnapshotId; 2]) {
+pub(super) async fn assert_untouched(store: &Store, id: VolumeId, origin_snapshots: [SnapshotId; 2]) {
     let root = ok(open_root(store, id).await).expect("the volume exists");
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     assert_eq!(ok(store.snapshots.list(id).await), origin_snapshots);
 }
 
 async fn refusals(store: &Store) {
-    let (origin_id, origin_snapshots) = origin(store).await;
+    let (origin_id, origin_snapshots) = create_origin(store).await;
     let target = new_container_volume(origin_id, Epoch(1), None);
     for epoch in [0, 2] {
         let wrong_epoch_volume = NewVolume { epoch: Epoch(epoch), ..target };
@@ -217,12 +221,12 @@ async fn refusals(store: &Store) {
     assert_eq!(kind(build.snapshot(origin_snapshots[0], foreign_guid()).await), ErrorKind::Invalid);
     drop(build);
     ok(store.volumes.destroy(new_volume.id).await);
-    is_untouched(store, origin_id, origin_snapshots).await;
+    assert_untouched(store, origin_id, origin_snapshots).await;
     ok(store.volumes.destroy(origin_id).await);
 }
 
 async fn copies_keep_guids(store: &Store) {
-    let (from, origin_snapshots) = origin(store).await;
+    let (from, origin_snapshots) = create_origin(store).await;
     let first_copy = new_container_volume(id(), Epoch(1), None);
     let second_copy = new_container_volume(id(), Epoch(1), None);
     let snapshot_ids = [new_snapshot(), new_snapshot()];

@@ -7,7 +7,7 @@ use std::path::Path;
 use basalt_model::Epoch;
 
 use super::build::begin;
-use super::snapshots::{new_snapshot, noise};
+use super::snapshots::{new_snapshot, random_bytes};
 use super::transfer::{receive, send};
 use super::{Subject, expect_directory, id, kind, ok};
 use crate::{
@@ -68,7 +68,7 @@ fn fill(disk: &Path, content: &[u8]) {
 }
 
 async fn iso_images(store: &Store) {
-    let content = noise(ISO_BYTES + 8)[..ISO_BYTES].to_vec();
+    let content = random_bytes(ISO_BYTES + 8)[..ISO_BYTES].to_vec();
     let new_iso = |size| NewVolume::custom(id(), Epoch(1), Content::Iso, size);
     let volume = new_iso(None);
     let snapshot_id = new_snapshot();

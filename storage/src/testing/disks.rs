@@ -108,7 +108,7 @@ async fn restores(subject: &Subject) {
 }
 
 /// Creates a disk that holds `a` in a snapshot, and `b` in its current content.
-async fn origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
+async fn create_origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
     let store = &subject.store;
     let volume = new_disk(Some(size));
     let snapshot = new_snapshot();
@@ -122,7 +122,7 @@ async fn origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
 async fn copies(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
-    let (from, snapshot) = origin(subject, GIB).await;
+    let (from, snapshot) = create_origin(subject, GIB).await;
     for (size, expected_size) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
         let to = new_disk(size);
         let copy =
@@ -145,7 +145,7 @@ async fn transfers(subject: &Subject) {
     let store = &subject.store;
     // Some file systems find holes only by reading.
     let size = if subject.quotas { 64 << 20 } else { 10 * GIB };
-    let (from, snapshot) = origin(subject, size).await;
+    let (from, snapshot) = create_origin(subject, size).await;
     let to = new_disk(None);
     let new_snapshot_id = new_snapshot();
     let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
@@ -168,7 +168,7 @@ async fn native_streams(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let Some(native) = &store.native else { return };
-    let (from, first_snapshot) = origin(subject, 64 << 20).await;
+    let (from, first_snapshot) = create_origin(subject, 64 << 20).await;
     let second_snapshot = new_snapshot();
     ok(store.snapshots.take(from.id, second_snapshot).await);
     let to = new_disk(None);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use basalt_model::{Epoch, VolumeId};
 
-use super::build::{STEPS, advance, begin, is_untouched};
-use super::snapshots::{new_snapshot, noise, read, write};
-use super::streams::origin;
+use super::build::{STEPS, advance, assert_untouched, begin};
+use super::snapshots::{new_snapshot, random_bytes, read_marker, write_marker};
+use super::streams::create_origin;
 use super::transfer::{receive, send};
 use super::{archive_with, id, import, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
@@ -17,7 +17,7 @@ use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selecti
 pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
     for steps in 0..=STEPS {
         let store = ok(open().await);
-        let (existing_id, snapshot_ids) = origin(&store).await;
+        let (existing_id, snapshot_ids) = create_origin(&store).await;
         let new_volume = new_container_volume(id(), Epoch(1), None);
         let added_snapshot = new_snapshot();
         for (target, base) in
@@ -30,9 +30,9 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         drop(store);
         let store = ok(open().await);
         assert!(ok(store.volumes.find(new_volume.id).await).is_none_or(|volume| !volume.complete));
-        is_untouched(&store, existing_id, snapshot_ids).await;
+        assert_untouched(&store, existing_id, snapshot_ids).await;
         // Simulate a kill directly after a successful refresh.
-        write(
+        write_marker(
             &root_of(
                 begin(&store, &new_container_volume(existing_id, Epoch(1), None), Some(snapshot_ids[0]))
                     .await
@@ -44,7 +44,7 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         drop(store);
         let store = ok(open().await);
         let root = ok(open_root(&store, existing_id).await).expect("the volume exists");
-        assert_eq!(read(&root.path), "x: only-a only-x");
+        assert_eq!(read_marker(&root.path), "x: only-a only-x");
         assert_eq!(ok(store.snapshots.list(existing_id).await), snapshot_ids);
         for id in [existing_id, new_volume.id] {
             ok(store.volumes.destroy(id).await);
@@ -60,16 +60,16 @@ const REMAINING_FREE_BYTES: u64 = 3 << 20;
 /// Runs every operation that needs space in a nearly full pool. A failing operation must report `NoSpace`, change
 /// nothing, and release its space. The pool must be small and empty, and `dir` must be outside of it.
 pub async fn full_pool(store: &Store, dir: &Path) {
-    let (fingerprint, files) = ok(import(dir, &archive_with(&noise(TEST_DATA_BYTES))).await);
+    let (fingerprint, files) = ok(import(dir, &archive_with(&random_bytes(TEST_DATA_BYTES))).await);
     let source_id = id();
     let first_snapshot = new_snapshot();
     let filler_id = id();
     let progress = Progress::new();
     let root = ok(make_container_volume(store, source_id, Epoch(1), Origin::Empty, None).await);
-    std::fs::write(root.path.join("large"), noise(TEST_DATA_BYTES)).expect("there is space at first");
-    write(&root, "a");
+    std::fs::write(root.path.join("large"), random_bytes(TEST_DATA_BYTES)).expect("there is space at first");
+    write_marker(&root, "a");
     ok(store.snapshots.take(source_id, first_snapshot).await);
-    write(&root, "now");
+    write_marker(&root, "now");
     let current_content = Selection::of(Point::Now);
     let states = ok(send(store, source_id, &current_content).await);
     fill(store, &ok(make_container_volume(store, filler_id, Epoch(1), Origin::Empty, None).await)).await;
@@ -93,7 +93,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
         Ok(BuildStart::New(mut build)) => match build.begin_state(true, None).await.map(super::expect_directory) {
             Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
             Ok(root) => {
-                let write_result = std::fs::write(root.path.join("more"), noise(TEST_DATA_BYTES))
+                let write_result = std::fs::write(root.path.join("more"), random_bytes(TEST_DATA_BYTES))
                     .and_then(|()| std::fs::File::open(root.path.join("more"))?.sync_all());
                 assert!(write_result.is_err());
             }
@@ -103,10 +103,10 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     }
     wait_until_space_is_released(store).await;
     let current_root = ok(open_root(store, source_id).await).expect("the volume exists");
-    assert_eq!(read(&current_root.path), "now: only-a only-now");
+    assert_eq!(read_marker(&current_root.path), "now: only-a only-now");
     let has_failed = failed_for_lack_of_space(store, store.snapshots.restore(source_id, first_snapshot).await).await;
     let current_root = ok(open_root(store, source_id).await).expect("the volume exists");
-    assert_eq!(read(&current_root.path), if has_failed { "now: only-a only-now" } else { "a: only-a" });
+    assert_eq!(read_marker(&current_root.path), if has_failed { "now: only-a only-now" } else { "a: only-a" });
 
     // Once there is space, operations succeed again.
     ok(store.volumes.destroy(filler_id).await);
@@ -119,7 +119,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
 
 /// Fills the pool except for a few megabytes.
 async fn fill(store: &Store, filler_root: &Root) {
-    let block = noise(1 << 20);
+    let block = random_bytes(1 << 20);
     let write_block = |number: u32| {
         let path = filler_root.path.join(number.to_string());
         std::fs::write(&path, &block).and_then(|()| std::fs::File::open(path)?.sync_all())

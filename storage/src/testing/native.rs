@@ -3,9 +3,9 @@
 use basalt_model::{Epoch, SnapshotId};
 use tokio::io::AsyncReadExt;
 
-use super::build::is_invisible;
-use super::snapshots::{new_snapshot, noise, read};
-use super::streams::{check_snapshots, origin};
+use super::build::assert_invisible;
+use super::snapshots::{new_snapshot, random_bytes, read_marker};
+use super::streams::{check_snapshots, create_origin};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
@@ -13,7 +13,7 @@ pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let Some(native) = &store.native else { return };
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let mut full_stream = Vec::new();
     let mut incremental_stream = Vec::new();
     ok(native.send(from, None, source_snapshots[0], &mut full_stream, &progress).await);
@@ -30,7 +30,7 @@ pub(super) async fn suite(subject: &Subject) {
             ErrorKind::Invalid
         );
         drop(build);
-        is_invisible(store, to.id).await;
+        assert_invisible(store, to.id).await;
     }
     let mut build = ok(native.build(&to, None).await);
     let mut truncated_stream = &full_stream[..full_stream.len() / 2];
@@ -57,8 +57,8 @@ pub(super) async fn suite(subject: &Subject) {
                 .await);
         }
     }
-    is_invisible(store, to.id).await;
-    assert_eq!(read(&root_of(build.finish().await).path), "a: only-a");
+    assert_invisible(store, to.id).await;
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "a: only-a");
 
     // An incremental stream refreshes the volume.
     let mut build = ok(native.build(&to, Some(target_snapshots[0])).await);
@@ -66,7 +66,7 @@ pub(super) async fn suite(subject: &Subject) {
         .receive(target_snapshots[1], source_snapshots[1].into(), &mut incremental_stream.as_slice(), &progress)
         .await);
     assert_eq!(ok(store.snapshots.list(to.id).await), [target_snapshots[0]], "nothing is visible yet");
-    assert_eq!(read(&root_of(build.finish().await).path), "b: only-a only-b");
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "b: only-a only-b");
     let guids = [(target_snapshots[0], source_snapshots[0].into()), (target_snapshots[1], source_snapshots[1].into())];
     assert_eq!(ok(store.snapshots.guids(to.id).await), guids);
     check_snapshots(store, to.id, target_snapshots).await;
@@ -98,10 +98,10 @@ async fn replica_keeps_last_state(
     );
     drop(build);
     assert_eq!(ok(store.snapshots.list(to.id).await), [source_snapshots[0]]);
-    assert_eq!(read(&ok(open_root(store, to.id).await).expect("it is complete").path), "a: only-a");
+    assert_eq!(read_marker(&ok(open_root(store, to.id).await).expect("it is complete").path), "a: only-a");
     let mut build = ok(native.build(&to, Some(source_snapshots[0])).await);
     ok(build.receive(source_snapshots[1], source_snapshots[1].into(), &mut &*incremental_stream, &progress).await);
-    assert_eq!(read(&root_of(build.finish().await).path), "b: only-a only-b");
+    assert_eq!(read_marker(&root_of(build.finish().await).path), "b: only-a only-b");
     assert_eq!(ok(store.snapshots.list(to.id).await), source_snapshots);
     ok(store.volumes.destroy(to.id).await);
 }
@@ -112,7 +112,7 @@ async fn snapshots_change_during_send(store: &Store, native: &dyn Native) {
     let source_snapshots = [new_snapshot(), new_snapshot(), new_snapshot()];
     let root = ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
     // Larger than the pipe buffers, so that the send is still running below.
-    let content = noise(4 << 20);
+    let content = random_bytes(4 << 20);
     std::fs::write(root.path.join("large"), &content).expect("a root can be written");
     for snapshot in &source_snapshots[..2] {
         ok(store.snapshots.take(from, *snapshot).await);

@@ -2,8 +2,8 @@
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 
-use super::snapshots::{new_snapshot, read, write};
-use super::streams::{NOW, check_snapshots, origin};
+use super::snapshots::{new_snapshot, read_marker, write_marker};
+use super::streams::{CURRENT_MARKER, check_snapshots, create_origin};
 use super::transfer::{receive, send, truncated};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
@@ -12,11 +12,11 @@ pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
     let progress = Progress::new();
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let id = id();
     let old_snapshot = new_snapshot();
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
-    write(&root, "old");
+    write_marker(&root, "old");
     ok(store.snapshots.take(id, old_snapshot).await);
     let replacement_with_epoch =
         |epoch| NewVolume { may_replace: true, ..new_container_volume(id, Epoch(epoch), None) };
@@ -29,25 +29,25 @@ pub(super) async fn suite(subject: &Subject) {
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let states = ok(send(store, from, &select_all(new_snapshot_ids)).await);
     assert_eq!(kind(receive(store, &replacement_with_epoch(2), &truncated(&states, 1)).await), ErrorKind::Invalid);
-    is_untouched(store, id, old_snapshot).await;
+    assert_untouched(store, id, old_snapshot).await;
     let mut invalid_selection = select_all(new_snapshot_ids);
     invalid_selection.snapshots.push((new_snapshot(), new_snapshot()));
     assert_eq!(
         kind(streams.copy(from, &invalid_selection, &replacement_with_epoch(2), &progress).await),
         ErrorKind::NotFound
     );
-    is_untouched(store, id, old_snapshot).await;
+    assert_untouched(store, id, old_snapshot).await;
     let image = Origin::Image(&subject.image.0);
     assert_eq!(kind(store.volumes.ensure(&replacement_with_epoch(2), image).await), ErrorKind::NotFound);
-    is_untouched(store, id, old_snapshot).await;
+    assert_untouched(store, id, old_snapshot).await;
 
     // The new volume has only its own snapshots, however it is created.
     let root = root_of(receive(store, &replacement_with_epoch(2), &states).await);
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     check_snapshots(store, id, new_snapshot_ids).await;
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let root = root_of(streams.copy(from, &select_all(new_snapshot_ids), &replacement_with_epoch(3), &progress).await);
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     check_snapshots(store, id, new_snapshot_ids).await;
     let root = root_of(store.volumes.ensure(&replacement_with_epoch(4), Origin::Empty).await);
     assert_eq!(std::fs::read_dir(&root.path).expect("a root can be listed").count(), 0);
@@ -59,11 +59,11 @@ pub(super) async fn suite(subject: &Subject) {
     }
 }
 
-async fn is_untouched(store: &Store, id: VolumeId, old_snapshot: SnapshotId) {
+async fn assert_untouched(store: &Store, id: VolumeId, old_snapshot: SnapshotId) {
     let volume = ok(store.volumes.find(id).await).expect("the volume exists");
     assert_eq!((volume.epoch, volume.complete), (Epoch(1), true));
-    assert_eq!(read(&ok(open_root(store, id).await).expect("the volume exists").path), "old: only-old");
+    assert_eq!(read_marker(&ok(open_root(store, id).await).expect("the volume exists").path), "old: only-old");
     assert_eq!(ok(store.snapshots.list(id).await), [old_snapshot]);
     let root = root_of(store.snapshots.restore(id, old_snapshot).await);
-    assert_eq!(read(&root.path), "old: only-old");
+    assert_eq!(read_marker(&root.path), "old: only-old");
 }

@@ -14,7 +14,7 @@ pub(super) fn new_snapshot() -> SnapshotId {
 
 /// Writes `text` into a marker file and adds a file `only-<text>`, so that `read_marker` can identify this state of the
 /// volume.
-pub(super) fn write(root: &Root, text: &str) {
+pub(super) fn write_marker(root: &Root, text: &str) {
     let directory = root.path.join("d");
     std::fs::create_dir_all(&directory).expect("a root can be written");
     std::fs::write(directory.join("moment"), text).expect("a root can be written");
@@ -22,7 +22,7 @@ pub(super) fn write(root: &Root, text: &str) {
 }
 
 /// Returns the text of the last marker, followed by the names of all `only-*` files.
-pub(super) fn read(root: &Path) -> String {
+pub(super) fn read_marker(root: &Path) -> String {
     let text = std::fs::read_to_string(root.join("d/moment")).expect("the file that was written exists");
     let mut marker_names: Vec<_> = std::fs::read_dir(root)
         .expect("a root can be listed")
@@ -69,13 +69,13 @@ async fn restores(subject: &Subject) {
     let root = ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await);
     let snapshot_ids = [new_snapshot(), new_snapshot(), new_snapshot()];
     for (snapshot, text) in snapshot_ids.iter().zip(["a", "b", "c"]) {
-        write(&root, text);
+        write_marker(&root, text);
         ok(snapshots.take(id, *snapshot).await);
-        write(&root, "later");
+        write_marker(&root, "later");
         ok(snapshots.take(id, *snapshot).await);
         std::fs::remove_file(root.path.join("only-later")).expect("a root can be written");
     }
-    write(&root, "now");
+    write_marker(&root, "now");
     assert_eq!(ok(snapshots.list(id).await), snapshot_ids, "oldest first");
     if let Err(error) = snapshots.usage(id, snapshot_ids[1]).await {
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
@@ -89,7 +89,7 @@ async fn restores(subject: &Subject) {
     // Restore the newest snapshot, then older and newer ones, including the same one twice in a row.
     for (step, index) in [2, 0, 0, 1, 2, 2, 0].into_iter().enumerate() {
         let root = root_of(snapshots.restore(id, snapshot_ids[index]).await);
-        assert_eq!(read(&root.path), expected_markers[index], "restore {step}");
+        assert_eq!(read_marker(&root.path), expected_markers[index], "restore {step}");
         assert_eq!(ok(snapshots.list(id).await), snapshot_ids, "all snapshots remain (restore {step})");
         let volumes = ok(store.volumes.list().await);
         assert_eq!(
@@ -98,7 +98,7 @@ async fn restores(subject: &Subject) {
             "and so does the stamp"
         );
         assert_eq!(ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await), root);
-        write(&root, "after");
+        write_marker(&root, "after");
     }
     // A snapshot that is taken after a restore is the newest, whichever snapshot was restored.
     let last_snapshot = new_snapshot();
@@ -115,11 +115,11 @@ async fn restores(subject: &Subject) {
         [(snapshot_ids[2], expected_markers[2]), (last_snapshot, "after: only-a only-after")]
     {
         let root = root_of(snapshots.restore(id, snapshot).await);
-        assert_eq!(read(&root.path), expected_marker);
+        assert_eq!(read_marker(&root.path), expected_marker);
     }
     if subject.quotas {
         let root = ok(open_root(store, id).await).expect("the volume exists");
-        let write_result = std::fs::write(root.path.join("big"), noise(96 << 20))
+        let write_result = std::fs::write(root.path.join("big"), random_bytes(96 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
         assert!(write_result.is_err() || !subject.contents, "the limit outlives a restore");
     }
@@ -135,14 +135,14 @@ async fn restores(subject: &Subject) {
 async fn views(subject: &Subject, id: VolumeId, first_snapshot: SnapshotId) {
     let snapshots = &subject.store.snapshots;
     let current_view = ok(snapshots.view(id, Point::Now).await);
-    assert_eq!(read(&current_view.root()), "now: only-a only-b only-c only-now");
+    assert_eq!(read_marker(&current_view.root()), "now: only-a only-b only-c only-now");
     let first_view = ok(snapshots.view(id, Point::Snapshot(first_snapshot)).await);
     let second_view = ok(snapshots.view(id, Point::Snapshot(first_snapshot)).await);
-    assert_eq!(read(&first_view.root()), "a: only-a");
+    assert_eq!(read_marker(&first_view.root()), "a: only-a");
     assert!(first_view.root().starts_with(first_view.volume()));
     drop(first_view);
     ok(snapshots.view(id, Point::Now).await);
-    assert_eq!(read(&second_view.root()), "a: only-a", "dropping one view does not affect another");
+    assert_eq!(read_marker(&second_view.root()), "a: only-a", "dropping one view does not affect another");
     assert_eq!(second_view.id_map(), None);
 }
 
@@ -155,14 +155,14 @@ async fn image_volumes(subject: &Subject) {
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Image(fingerprint), None).await);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
     for (snapshot, text) in snapshot_ids.iter().zip(["a", "b"]) {
-        write(&root, text);
+        write_marker(&root, text);
         ok(snapshots.take(id, *snapshot).await);
     }
     ok(snapshots.restore(id, snapshot_ids[0]).await);
     ok(store.images.destroy(fingerprint).await);
     assert!(!ok(store.images.has(fingerprint).await));
     let root = root_of(snapshots.restore(id, snapshot_ids[1]).await);
-    assert_eq!(read(&root.path), "b: only-a only-b", "snapshots outlive the image");
+    assert_eq!(read_marker(&root.path), "b: only-a only-b", "snapshots outlive the image");
     if subject.contents {
         assert!(root.path.join(super::SAMPLE_FILE.0).exists());
     }
@@ -171,7 +171,7 @@ async fn image_volumes(subject: &Subject) {
 }
 
 /// Pseudo-random bytes that do not compress.
-pub(super) fn noise(length: usize) -> Vec<u8> {
+pub(super) fn random_bytes(length: usize) -> Vec<u8> {
     let mut state = 0x9E37_79B9_7F4A_7C15u64;
     let mut next_random = || {
         state ^= state << 13;

@@ -4,25 +4,25 @@ use std::path::Path;
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 
-use super::snapshots::{new_snapshot, read, write};
+use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::transfer::{receive, send, truncated};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 /// What `read_marker` returns for the current content of a volume from `create_origin`.
-pub(super) const NOW: &str = "now: only-a only-b only-now";
+pub(super) const CURRENT_MARKER: &str = "now: only-a only-b only-now";
 
 /// Creates a volume with two snapshots, marked `a` and `b`, and a later change. Returns the ids of the volume and the
 /// snapshots.
-pub(super) async fn origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
+pub(super) async fn create_origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
     let id = id();
     let source_snapshots = [new_snapshot(), new_snapshot()];
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
     for (snapshot, text) in source_snapshots.iter().zip(["a", "b"]) {
-        write(&root, text);
+        write_marker(&root, text);
         ok(store.snapshots.take(id, *snapshot).await);
     }
-    write(&root, "now");
+    write_marker(&root, "now");
     (id, source_snapshots)
 }
 
@@ -42,20 +42,20 @@ pub(super) async fn suite(subject: &Subject) {
 async fn copies(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     for (point, expected) in [
-        (Point::Now, NOW),
+        (Point::Now, CURRENT_MARKER),
         (Point::Snapshot(source_snapshots[0]), "a: only-a"),
         (Point::Snapshot(source_snapshots[1]), "b: only-a only-b"),
     ] {
         let to = new_target(7);
         let root = root_of(streams.copy(from, &Selection::of(point), &to, &Progress::new()).await);
-        assert_eq!(read(&root.path), expected);
-        write(&root, "changed");
+        assert_eq!(read_marker(&root.path), expected);
+        write_marker(&root, "changed");
         // A repeated copy keeps the complete volume, even if it selects other content.
         let repeated_root = root_of(streams.copy(from, &Selection::of(Point::Now), &to, &Progress::new()).await);
         assert_eq!(repeated_root, root);
-        assert!(read(&root.path).starts_with("changed"));
+        assert!(read_marker(&root.path).starts_with("changed"));
         let volume = ok(store.volumes.find(to.id).await).expect("the copy exists");
         assert_eq!((volume.epoch, volume.complete), (Epoch(7), true));
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
@@ -67,20 +67,20 @@ async fn copies(subject: &Subject) {
         ok(store.volumes.destroy(to.id).await);
     }
     let root = ok(open_root(store, from).await).expect("the origin exists");
-    assert_eq!(read(&root.path), NOW, "copies share no changes");
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER, "copies share no changes");
     ok(store.volumes.destroy(from).await);
 }
 
 async fn copies_with_snapshots(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let to = new_target(1);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let selection =
         Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
     let root = root_of(streams.copy(from, &selection, &to, &Progress::new()).await);
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     check_snapshots(store, to.id, new_snapshot_ids).await;
     // A copy of the copy outlives both the original and the first copy.
     let second_copy = new_target(1);
@@ -90,12 +90,12 @@ async fn copies_with_snapshots(subject: &Subject) {
         snapshots: vec![(new_snapshot_ids[1], only_snapshot)],
     };
     let root = root_of(streams.copy(to.id, &selection, &second_copy, &Progress::new()).await);
-    assert_eq!(read(&root.path), "a: only-a");
+    assert_eq!(read_marker(&root.path), "a: only-a");
     assert_eq!(ok(store.snapshots.list(second_copy.id).await), [only_snapshot]);
     ok(store.volumes.destroy(from).await);
     ok(store.volumes.destroy(to.id).await);
     let root = root_of(store.snapshots.restore(second_copy.id, only_snapshot).await);
-    assert_eq!(read(&root.path), "b: only-a only-b");
+    assert_eq!(read_marker(&root.path), "b: only-a only-b");
     ok(store.volumes.destroy(second_copy.id).await);
 }
 
@@ -103,15 +103,15 @@ async fn copies_with_snapshots(subject: &Subject) {
 pub(super) async fn check_snapshots(store: &Store, id: VolumeId, new_snapshot_ids: [SnapshotId; 2]) {
     assert_eq!(ok(store.snapshots.list(id).await), new_snapshot_ids);
     let root = root_of(store.snapshots.restore(id, new_snapshot_ids[0]).await);
-    assert_eq!(read(&root.path), "a: only-a");
+    assert_eq!(read_marker(&root.path), "a: only-a");
     let root = root_of(store.snapshots.restore(id, new_snapshot_ids[1]).await);
-    assert_eq!(read(&root.path), "b: only-a only-b");
+    assert_eq!(read_marker(&root.path), "b: only-a only-b");
 }
 
 async fn copies_outlive_their_source(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let copies = [new_target(1), new_target(1), new_target(1)];
     for (to, point) in
         copies.iter().zip([Point::Now, Point::Snapshot(source_snapshots[0]), Point::Snapshot(source_snapshots[0])])
@@ -123,9 +123,9 @@ async fn copies_outlive_their_source(subject: &Subject) {
     assert_eq!(ok(store.snapshots.list(from).await), [source_snapshots[1]]);
     ok(store.volumes.destroy(from).await);
     assert_eq!(ok(store.volumes.find(from).await), None);
-    for (to, expected) in copies.iter().zip([NOW, "a: only-a", "a: only-a"]) {
+    for (to, expected) in copies.iter().zip([CURRENT_MARKER, "a: only-a", "a: only-a"]) {
         let root = ok(open_root(store, to.id).await).expect("the copy exists");
-        assert_eq!(read(&root.path), expected);
+        assert_eq!(read_marker(&root.path), expected);
     }
     // The id of a removed volume can be used again.
     ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
@@ -138,7 +138,7 @@ async fn copies_outlive_their_source(subject: &Subject) {
 async fn refusals(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let to = new_target(1);
     let unknown_snapshot = new_snapshot();
     let invalid_selection = Selection {
@@ -167,14 +167,14 @@ async fn refusals(subject: &Subject) {
 
 /// Sends a volume with its snapshots from one pool to another, with any drivers. Leaves both pools as they were.
 pub async fn transfer_between(source_store: &Store, target_store: &Store) {
-    let (from, source_snapshots) = origin(source_store).await;
+    let (from, source_snapshots) = create_origin(source_store).await;
     let to = new_target(9);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let selection =
         Selection { point: Point::Now, snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect() };
     let states = ok(send(source_store, from, &selection).await);
     let root = root_of(receive(target_store, &to, &states).await);
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     let volume = ok(target_store.volumes.find(to.id).await).expect("the volume exists");
     assert_eq!((volume.epoch, volume.complete), (Epoch(9), true));
     assert_eq!(root_of(receive(target_store, &to, &[]).await), root, "a complete volume is kept");
@@ -185,7 +185,7 @@ pub async fn transfer_between(source_store: &Store, target_store: &Store) {
 
 async fn broken_streams(subject: &Subject) {
     let store = &subject.store;
-    let (from, source_snapshots) = origin(store).await;
+    let (from, source_snapshots) = create_origin(store).await;
     let selection = Selection { point: Point::Now, snapshots: vec![(source_snapshots[0], new_snapshot())] };
     let states = ok(send(store, from, &selection).await);
     let to = new_target(1);
@@ -196,7 +196,7 @@ async fn broken_streams(subject: &Subject) {
     }
     // After these failures, the intact stream is accepted.
     let root = root_of(receive(store, &to, &states).await);
-    assert_eq!(read(&root.path), NOW);
+    assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);
     ok(store.volumes.destroy(to.id).await);
     // A broken stream, then an empty volume with the same id.
