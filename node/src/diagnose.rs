@@ -1,14 +1,15 @@
 //! Diagnostics of logical networks: how OVN has implemented them, as seen from this member.
 //!
 //! ```text
-//!  southbound of [ovn], else of the switch (ovn-remote) --link, while it is used--> bindings of one network
+//!  southbound database of [ovn], else of Open vSwitch (ovn-remote) --connection--> port bindings of one network
 //! ```
 //! **Which member reads.** The member that receives the request reads the southbound database itself. Every chassis
-//! must reach that database anyway, or none of its guests' interfaces work, so the answer also shows how this host sees
-//! it. The link is opened by the first request and closed some time after the last: most members never get one.
+//! must reach that database anyway, or none of its guests' interfaces work, so the response also shows whether this
+//! host reaches it. The connection is opened by the first request and closed when idle, because most members never get
+//! such a request.
 //!
-//! **Failure.** The answer always has what the replicated state knows. If OVN does not respond, the answer names the
-//! missing part.
+//! **Failure.** The response always includes the facts from the replicated state. If OVN does not respond, the response
+//! says which part is missing.
 
 mod connections;
 mod doctor;
@@ -45,9 +46,9 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Diagnostics {
     pub cluster: Arc<dyn Cluster>,
     pub options: OvnConfig,
-    /// `None` on a host without a switch.
+    /// `None` on a host without Open vSwitch.
     pub switch: Option<Switch>,
-    /// This host's part in logical networks; `None` if `switch` is.
+    /// Connects this host's guests to logical networks. `None` on a host without Open vSwitch.
     pub overlay: Option<Arc<Overlay>>,
     pub connections: Arc<OvnConnections>,
     pub runner: Arc<dyn CommandRunner>,
@@ -94,16 +95,16 @@ impl HostDiagnostics for Diagnostics {
             Ok(bindings) => bindings,
             Err(why) => return TrafficPath { gateways, southbound_error: Some(why), ..TrafficPath::default() },
         };
-        let active = bindings.gateway(&network::northbound_prefix(network.number)).map(str::to_owned);
-        let hosts = bindings.chassis.into_iter().map(|(name, chassis)| (name, chassis.hostname)).collect();
-        let bound = |(name, found): (String, basalt_ovn::southbound::Binding)| {
-            (name, PortBinding { chassis: found.chassis, up: found.up })
+        let active_gateway = bindings.gateway(&network::northbound_prefix(network.number)).map(str::to_owned);
+        let hostnames = bindings.chassis.into_iter().map(|(name, chassis)| (name, chassis.hostname)).collect();
+        let to_port_binding = |(name, binding): (String, basalt_ovn::southbound::Binding)| {
+            (name, PortBinding { chassis: binding.chassis, up: binding.up })
         };
         TrafficPath {
             gateways,
-            active_gateway: active,
-            ports: bindings.ports.into_iter().map(bound).collect(),
-            hosts,
+            active_gateway,
+            ports: bindings.ports.into_iter().map(to_port_binding).collect(),
+            hosts: hostnames,
             southbound_error: None,
         }
     }
@@ -112,14 +113,14 @@ impl HostDiagnostics for Diagnostics {
         &self,
         view: &StateView,
         network: &Network,
-        at: &[IpAddr],
+        addresses: &[IpAddr],
     ) -> Result<Vec<HealthCheck>, PortError> {
         let southbound = self.southbound(view).await.map_err(PortError::Unavailable)?;
-        let found = southbound.backend_health(&network::northbound_prefix(network.number), at).await;
-        let found = found.map_err(|error| PortError::Unavailable(chain(&error)))?;
-        let checked =
+        let backends = southbound.backend_health(&network::northbound_prefix(network.number), addresses).await;
+        let backends = backends.map_err(|error| PortError::Unavailable(chain(&error)))?;
+        let to_health_check =
             |BackendHealth { address, port, protocol, status }| HealthCheck { address, protocol, port, status };
-        Ok(found.into_iter().map(checked).collect())
+        Ok(backends.into_iter().map(to_health_check).collect())
     }
 
     async fn switch_state(&self) -> Host {
@@ -131,11 +132,13 @@ impl HostDiagnostics for Diagnostics {
     }
 
     async fn can_trace(&self) -> bool {
-        let there = |directory: &str| fs::exists(std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM));
-        self.has_southbound_database().await && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(there)
+        let contains_program =
+            |directory: &str| fs::exists(std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM));
+        self.has_southbound_database().await
+            && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(contains_program)
     }
 
-    async fn trace(&self, question: TraceRequest) -> Result<Trace, PortError> {
-        self.run_trace(question).await
+    async fn trace(&self, request: TraceRequest) -> Result<Trace, PortError> {
+        self.run_trace(request).await
     }
 }

@@ -8,7 +8,7 @@
 //! **Invariants.** No check changes the host. Files are read below a root directory, which tests replace. [`link()`]
 //! connects only to the addresses that it is given.
 //!
-//! **Failure.** A file that cannot be read proves nothing, and causes no finding.
+//! **Failure.** A file that cannot be read causes no finding.
 
 mod host;
 mod kernel;
@@ -30,6 +30,7 @@ pub const DEADLINE: Duration = Duration::from_secs(2);
 
 type Check = fn(&Host) -> Vec<Finding>;
 
+/// The checks that only read files, each with the name that users see.
 const CHECKS: &[(&str, Check)] = &[
     ("modules", kernel::modules),
     ("limits", kernel::limits),
@@ -49,16 +50,16 @@ const CHECKS: &[(&str, Check)] = &[
 pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
     // Without systemd, the clock's synchronisation cannot be queried.
     let has_systemd = host.has_path("run/systemd/system");
-    let clock = async { if has_systemd { Some(check_clock(runner).await) } else { None } };
-    let files = tokio::time::timeout(DEADLINE, spawn_blocking("host checks", move || run_file_checks(&host)));
-    let (files, clock) = tokio::join!(files, clock);
-    let mut checkup = files.ok().and_then(Result::ok).unwrap_or_else(|| {
+    let clock_check = async { if has_systemd { Some(check_clock(runner).await) } else { None } };
+    let file_checks = tokio::time::timeout(DEADLINE, spawn_blocking("host checks", move || run_file_checks(&host)));
+    let (file_checks_result, clock_result) = tokio::join!(file_checks, clock_check);
+    let mut checkup = file_checks_result.ok().and_then(Result::ok).unwrap_or_else(|| {
         let remedy = "look for a hanging disk or a lack of memory in `dmesg`, and try again";
         let finding = Finding::new(ERROR, "host", "the files of the host cannot be read in time", remedy);
         Checkup { findings: vec![finding], ..Checkup::default() }
     });
-    if let Some(found) = clock {
-        checkup.add("clocks", found);
+    if let Some(clock_finding) = clock_result {
+        checkup.add("clocks", clock_finding);
     }
     checkup
 }
@@ -68,7 +69,7 @@ fn run_file_checks(host: &Host) -> Checkup {
     for (name, check) in CHECKS {
         checkup.add(name, check(host));
     }
-    // On a member, the agent checks the firewall rules themselves, against its networks.
+    // On a member, the agent checks the actual firewall rules against its networks instead.
     if !host.is_member {
         checkup.add("firewall", system::firewalls(host));
     }
@@ -78,10 +79,10 @@ fn run_file_checks(host: &Host) -> Checkup {
 async fn check_clock(runner: &dyn CommandRunner) -> Option<Finding> {
     let invocation =
         Invocation::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).deadline(DEADLINE);
-    let answer = runner.run(invocation).await.ok()?;
+    let output = runner.run(invocation).await.ok()?;
     let remedy =
         "run `timedatectl set-ntp true`, after `apt-get install systemd-timesyncd` if there is no time service";
-    (answer.text().trim() == "no").then(|| Finding::new(WARNING, "clocks", "the clock is not synchronised", remedy))
+    (output.text().trim() == "no").then(|| Finding::new(WARNING, "clocks", "the clock is not synchronised", remedy))
 }
 
 #[cfg(test)]

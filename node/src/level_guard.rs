@@ -1,11 +1,13 @@
-//! Holds a member back while the feature level of its cluster is below 10, that of release 0.1.0. All other code of the
-//! agent, the controllers and the API relies on that level.
+//! Keeps a member from starting its agent, controllers and API ("holds it back") while the feature level of its cluster
+//! is below 10, the level of release 0.1.0. The feature level is the version of the replicated state's rules that all
+//! members support, and all other code relies on level 10.
 //!
 //! Until the level rises, the member runs Raft and announces its own level. It also renews and grants leases, because
-//! running guests that others can take over are killed when their lease ends.
+//! running guests with failover are killed when their member's lease ends.
 //!
-//! **Invariants.** Every decision uses the local replica, as older members may be unable to replicate with this one. The
-//! member stores nothing that release 0.1.0 cannot read, so it can still be replaced by that release.
+//! **Invariants.** Every decision uses the local copy of the state, as older members may be unable to replicate with
+//! this member. The member stores nothing that release 0.1.0 cannot read, so it can still be downgraded to that
+//! release.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,16 +55,16 @@ pub(crate) async fn run_after_level_rise(cluster: Arc<dyn Cluster>, task: impl F
 /// Announces this member's level, and logs why it waits. Returns as soon as the member is not held back.
 pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
     let id = cluster.raft_status().me;
-    let mut logged = String::new();
+    let mut last_logged_message = String::new();
     loop {
         let view = cluster.view();
         if !is_held_back(cluster, &view) {
             return;
         }
-        let message = explanation(view.feature_level, &members_behind(&view, id));
-        if message != logged {
+        let message = explanation(view.feature_level, &outdated_member_names(&view, id));
+        if message != last_logged_message {
             tracing::warn!("{message}");
-            logged = message;
+            last_logged_message = message;
         }
         if let Some(member) = view.members.get(&id)
             && member.announced.feature_level != FEATURE_LEVEL
@@ -82,21 +84,22 @@ pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
 }
 
 /// Returns the names of the other members that keep the level from rising.
-fn members_behind(view: &StateView, me: NodeId) -> Vec<&str> {
-    let behind = view.members.values().filter(|member| member.id != me && member.announced.feature_level < LEVEL_10);
-    behind.map(|member| member.name.as_str()).collect()
+fn outdated_member_names(view: &StateView, local_member: NodeId) -> Vec<&str> {
+    let outdated_members =
+        view.members.values().filter(|member| member.id != local_member && member.announced.feature_level < LEVEL_10);
+    outdated_members.map(|member| member.name.as_str()).collect()
 }
 
-fn explanation(level: u32, behind: &[&str]) -> String {
+fn explanation(level: u32, outdated_members: &[&str]) -> String {
     let reason = format!("the cluster has feature level {level}, and this release needs level {LEVEL_10}");
-    if behind.is_empty() {
+    if outdated_members.is_empty() {
         return format!("{reason}: the level rises as soon as a majority of the voters is running");
     }
     format!(
         "{reason}. Not upgraded, as far as this member knows: {}. Guests keep running, but this member does not manage \
          them. Upgrade through release 0.1.0 one member at a time, starting with this one, or upgrade all members at \
          once. Remove a member that is lost with `basalt cluster remove --force NAME`",
-        behind.join(", ")
+        outdated_members.join(", ")
     )
 }
 
@@ -104,12 +107,12 @@ fn explanation(level: u32, behind: &[&str]) -> String {
 #[derive(Debug, Clone)]
 pub(crate) struct RequestGuard {
     cluster: Arc<dyn Cluster>,
-    started: Instant,
+    started_at: Instant,
 }
 
 impl RequestGuard {
     pub(crate) fn new(cluster: Arc<dyn Cluster>) -> Self {
-        RequestGuard { cluster, started: Instant::now() }
+        RequestGuard { cluster, started_at: Instant::now() }
     }
 
     pub(crate) fn protect(&self, routes: Router) -> Router {
@@ -122,20 +125,22 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
     if !is_held_back(cluster, &cluster.view()) || is_exempt(&request) {
         return next.run(request).await;
     }
-    let me = cluster.raft_status().me;
-    // Just after the start, members that seem to be behind may have been upgraded together with this one.
-    let waiting_since = if members_behind(&cluster.view(), me).is_empty() { Instant::now() } else { guard.started };
+    let local_member = cluster.raft_status().me;
+    // Just after the start, members that seem to be outdated may have been upgraded together with this member.
+    let waiting_since =
+        if outdated_member_names(&cluster.view(), local_member).is_empty() { Instant::now() } else { guard.started_at };
     if timeout_at(waiting_since + RISE_TIMEOUT, wait_for_rise(cluster)).await.is_ok() {
         return next.run(request).await;
     }
     let view = cluster.view();
-    let mut behind = members_behind(&view, me);
+    let mut outdated_members = outdated_member_names(&view, local_member);
     // Hide the members' names from callers on the network, who are not authenticated yet.
-    if !behind.is_empty() && !matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. })) {
-        behind = vec!["the members that its log names"];
+    if !outdated_members.is_empty() && !matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. })) {
+        outdated_members = vec!["the members that its log names"];
     }
     let status = StatusCode::SERVICE_UNAVAILABLE;
-    (status, Json(Envelope::<()>::error(status.as_u16(), explanation(view.feature_level, &behind)))).into_response()
+    (status, Json(Envelope::<()>::error(status.as_u16(), explanation(view.feature_level, &outdated_members))))
+        .into_response()
 }
 
 /// Whether the request stops basaltd or removes a member. A lost member would keep the level low for ever, for example
@@ -145,7 +150,8 @@ fn is_exempt(request: &Request) -> bool {
     path == "/internal/shutdown" || request.method() == Method::DELETE && path.starts_with("/1.0/cluster/members/")
 }
 
-/// The failover controller, which only grants leases while this member is held back.
+/// Wraps the failover controller. While this member is held back, the controller grants leases and decides no
+/// failovers.
 #[derive(Debug)]
 pub(crate) struct LeasesFirst(pub(crate) Failover);
 

@@ -11,7 +11,8 @@
 //! **Purpose.** `adapter` implements the ports of the API. `peer` handles traffic between members other than Raft.
 //! `diagnose` checks how OVN implements logical networks. `recover` recovers the volumes of a lost cluster, and `state`
 //! saves the replicated state and restores it without a majority. `acme` obtains the certificate for browsers.
-//! `ca_rotation` replaces the member's certificate. `level_guard` holds a member back while its cluster is too old.
+//! `ca_rotation` replaces the member's certificate. `level_guard` delays a member's start while its cluster's feature
+//! level is too low.
 //!
 //! **Invariants.** Guests outlive this program, unless the host shuts down too. Every task is supervised and ends on
 //! shutdown. Decisions that a lower crate can make as pure functions are not made here.

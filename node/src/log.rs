@@ -1,4 +1,4 @@
-//! The log, on standard error.
+//! Writes the log of `basaltd` to standard error.
 
 mod recent;
 
@@ -10,17 +10,18 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 pub use recent::recent;
 
-/// Lines that may wait to be written. Further ones are dropped.
+/// Number of lines that may wait to be written. Further lines are dropped.
 const BACKLOG: usize = 10_000;
 
 /// Starts the log of this process. Dropping the result flushes the buffered lines.
 ///
-/// A thread of its own writes the lines. A write can block for seconds, on a busy disk or behind a reader that hangs; that
-/// must not hold up the heartbeats of a leader, or a guard that has to kill guests in time.
+/// A dedicated thread writes the lines, because a write can block for seconds on a busy disk or a stalled pipe. That
+/// must not delay the heartbeats of a leader, or the lease guard, which has to kill guests in time.
 pub fn start(filter: &str) -> WorkerGuard {
-    let (writer, flush) =
+    let (writer, flush_guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BACKLOG).thread_name("log").finish(stderr());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(stderr().is_terminal()).with_writer(writer);
-    log.finish().with(recent::RecentLinesLayer).init();
-    flush
+    let subscriber =
+        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(stderr().is_terminal()).with_writer(writer);
+    subscriber.finish().with(recent::RecentLinesLayer).init();
+    flush_guard
 }

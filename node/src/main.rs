@@ -31,7 +31,8 @@ fn main() -> std::process::ExitCode {
 }
 
 fn start() -> anyhow::Result<()> {
-    // The agent runs its own executable with these commands, for processes that outlive it and for rsync.
+    // The agent runs its own executable with these hidden subcommands, for helper processes that outlive it and for
+    // rsync.
     if let Some(command) = std::env::args_os().nth(1) {
         let arguments = || std::env::args().skip(2).collect::<Vec<String>>();
         if command == proxy::SUBCOMMAND {
@@ -72,17 +73,17 @@ fn start() -> anyhow::Result<()> {
     if flags.doctor {
         return doctor(&config);
     }
-    if let Some(done) = run_state_command(&flags, &config) {
-        println!("{}", done?);
+    if let Some(report) = run_state_command(&flags, &config) {
+        println!("{}", report?);
         return Ok(());
     }
-    // Close inherited files only now: the flags above may name one, as in `--config <(...)`.
+    // Close inherited files only after reading the flags, which may name such a file, as in `--config <(...)`.
     basalt_runtime::inherited::close_files().context("cannot list the open files in /proc")?;
-    let _log = basalt_node::log::start(&config.log);
+    let _log_guard = basalt_node::log::start(&config.log);
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let caught = runtime.block_on(async { basalt_runtime::inherited::catch_ignored_signals() });
-    caught.context("cannot list the ignored signals in /proc")?;
+    let signal_result = runtime.block_on(async { basalt_runtime::inherited::catch_ignored_signals() });
+    signal_result.context("cannot list the ignored signals in /proc")?;
     if flags.stop_guests {
         return runtime.block_on(basalt_node::stop_all_guests(&config));
     }
@@ -94,7 +95,7 @@ fn start() -> anyhow::Result<()> {
         tokio::pin!(node);
         loop {
             tokio::select! {
-                ended = &mut node => return ended,
+                result = &mut node => return result,
                 _ = terminate.recv() => shutdown.cancel(),
                 _ = interrupt.recv() => shutdown.cancel(),
             }
@@ -105,9 +106,9 @@ fn start() -> anyhow::Result<()> {
 /// Prints the checks of this host, and fails if they have found errors.
 fn doctor(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let scratch = tempfile::tempdir()?;
-    let checkup = runtime.block_on(Box::pin(basalt_node::doctor(config, scratch.path())))?;
-    // A check may hang on a disk.
+    let scratch_directory = tempfile::tempdir()?;
+    let checkup = runtime.block_on(Box::pin(basalt_node::doctor(config, scratch_directory.path())))?;
+    // Do not wait for blocking tasks: a check may hang on a disk.
     runtime.shutdown_background();
     std::io::stdout().write_all(checkup.text().as_bytes())?;
     anyhow::ensure!(checkup.healthy, "this host has errors");
@@ -125,16 +126,16 @@ fn run_state_command(flags: &Flags, config: &Config) -> Option<anyhow::Result<St
     if flags.recover_majority {
         return Some(basalt_node::recover_majority(config));
     }
-    flags.recover_log.then(|| basalt_node::recover_log(config).map(|done| done.to_string()))
+    flags.recover_log.then(|| basalt_node::recover_log(config).map(|report| report.to_string()))
 }
 
 /// Raises the soft limit on open files to the hard limit. Every connection is a file, and the default soft limit is low
 /// for compatibility with old programs.
 fn raise_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+    let result = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(soft, hard)| if soft < hard { setrlimit(Resource::RLIMIT_NOFILE, hard, hard) } else { Ok(()) });
-    if let Err(error) = raised {
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
@@ -143,7 +144,7 @@ fn config_path(flags: &Flags) -> &Path {
     flags.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
 }
 
-/// Reads the settings file. A file named by a flag must exist; the default one is optional.
+/// Reads the configuration file. A file named by a flag must exist; the default file is optional.
 fn read_config_file(flags: &Flags) -> anyhow::Result<String> {
     match basalt_runtime::fs::read_text(config_path(flags)) {
         Err(error) if flags.config.is_none() && error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),

@@ -47,14 +47,14 @@ const JOIN: &str = "/internal/join";
 /// Returns the path of `route`, with its parameters replaced by `values` in order.
 fn path_of(route: &str, values: &[&dyn Display]) -> String {
     let mut values = values.iter();
-    let fill = |segment: &str| {
+    let substitute_segment = |segment: &str| {
         if segment.starts_with('{') {
             values.next().expect("each parameter of the route has a value").to_string()
         } else {
             segment.to_owned()
         }
     };
-    route.split('/').map(fill).collect::<Vec<_>>().join("/")
+    route.split('/').map(substitute_segment).collect::<Vec<_>>().join("/")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Connections to OVN's databases, closed when idle.
+//! Caches this member's connections to OVN's databases for diagnostics, and closes them when they are idle.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,41 +12,42 @@ use basalt_ovn::southbound::Southbound;
 use basalt_runtime::{Shutdown, chain};
 use parking_lot::Mutex;
 
-/// Idle time after which a link is closed.
+/// Idle time after which a connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Links of this member.
+/// At most one open connection to each database.
 #[derive(Debug, Default)]
 pub struct OvnConnections {
+    /// Keyed by the database's remotes and the settings that hold the certificates.
     southbound: Mutex<Option<Cached<(String, ConnectionSettings), Southbound>>>,
     northbound: Mutex<Option<Cached<ConnectionSettings, Arc<dyn Northbound>>>>,
 }
 
-/// A link, the key it was opened with, and the time of its last use.
+/// A database client, the settings (`key`) that it was opened with, and the time of its last use.
 #[derive(Debug)]
-struct Cached<K, L> {
-    key: K,
-    link: L,
+struct Cached<Key, Client> {
+    key: Key,
+    client: Client,
     last_used_at: Instant,
 }
 
 impl OvnConnections {
-    /// Returns a link to the southbound database at `remotes`, with the certificates of the northbound database.
+    /// Returns a client of the southbound database at `remotes`, with the certificates of the northbound database.
     pub(super) fn southbound(&self, state: &ClusterState, remotes: &str) -> Result<Southbound, Error> {
-        let connection = ConnectionSettings::from_state(state).unwrap_or_default();
-        let key = (remotes.to_owned(), connection);
-        get_or_open(&self.southbound, key, |(remotes, connection)| {
-            Southbound::connect(Remote::parse_list(remotes)?, connection.tls()?)
+        let settings = ConnectionSettings::from_state(state).unwrap_or_default();
+        let key = (remotes.to_owned(), settings);
+        get_or_open(&self.southbound, key, |(remotes, settings)| {
+            Southbound::connect(Remote::parse_list(remotes)?, settings.tls()?)
         })
     }
 
-    /// Returns a link to the cluster's northbound database.
+    /// Returns a client of the cluster's northbound database.
     pub(super) fn northbound(&self, state: &ClusterState) -> Result<Arc<dyn Northbound>, String> {
-        let connection = ConnectionSettings::from_state(state).ok_or("network.ovn.northbound_connection is not set")?;
-        get_or_open(&self.northbound, connection, ConnectionSettings::open).map_err(|e| chain(&e))
+        let settings = ConnectionSettings::from_state(state).ok_or("network.ovn.northbound_connection is not set")?;
+        get_or_open(&self.northbound, settings, ConnectionSettings::open).map_err(|e| chain(&e))
     }
 
-    /// Closes idle links, until shutdown.
+    /// Closes idle connections, until shutdown.
     pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         loop {
             tokio::select! {
@@ -59,22 +60,22 @@ impl OvnConnections {
     }
 }
 
-fn get_or_open<K: PartialEq, L: Clone>(
-    cache: &Mutex<Option<Cached<K, L>>>,
-    key: K,
-    open: impl FnOnce(&K) -> Result<L, Error>,
-) -> Result<L, Error> {
+fn get_or_open<Key: PartialEq, Client: Clone>(
+    cache: &Mutex<Option<Cached<Key, Client>>>,
+    key: Key,
+    open: impl FnOnce(&Key) -> Result<Client, Error>,
+) -> Result<Client, Error> {
     let mut cache = cache.lock();
-    let link = match cache.take() {
-        Some(found) if found.key == key => found.link,
+    let client = match cache.take() {
+        Some(entry) if entry.key == key => entry.client,
         Some(_) | None => open(&key)?,
     };
-    Ok(cache.insert(Cached { key, link, last_used_at: Instant::now() }).link.clone())
+    Ok(cache.insert(Cached { key, client, last_used_at: Instant::now() }).client.clone())
 }
 
-fn close_if_idle<K, L>(cache: &Mutex<Option<Cached<K, L>>>) {
+fn close_if_idle<Key, Client>(cache: &Mutex<Option<Cached<Key, Client>>>) {
     let mut cache = cache.lock();
-    if cache.as_ref().is_some_and(|found| found.last_used_at.elapsed() > IDLE_TIMEOUT) {
+    if cache.as_ref().is_some_and(|entry| entry.last_used_at.elapsed() > IDLE_TIMEOUT) {
         *cache = None;
     }
 }
@@ -88,11 +89,11 @@ mod tests {
         let cache = Mutex::new(None);
         let mut opened = 0;
         for key in ["a", "a", "b", "b"] {
-            let link = get_or_open(&cache, key, |key| {
+            let client = get_or_open(&cache, key, |key| {
                 opened += 1;
                 Ok((*key).to_owned())
             });
-            assert_eq!(link.unwrap(), key);
+            assert_eq!(client.unwrap(), key);
         }
         assert_eq!(opened, 2);
         close_if_idle(&cache);

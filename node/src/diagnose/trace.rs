@@ -1,4 +1,4 @@
-//! Runs `ovn-trace` on this host.
+//! Traces a simulated packet through the logical networks by running `ovn-trace` on this host.
 
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -18,28 +18,28 @@ use basalt_types::diagnosis as wire;
 use super::Diagnostics;
 
 /// Time limit for `ovn-trace`, which first reads the whole database.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TRACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Diagnostics {
     pub(super) async fn run_trace(&self, request: TraceRequest) -> Result<wire::Trace, PortError> {
         let view = self.cluster.view();
-        let lacking = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
-        let remotes = self.southbound_address().await.ok_or_else(lacking)?;
-        let facts = topology::read(&view);
-        let rows = topology::rows(view.cluster_id, &facts);
-        let mut names = Names::new(&facts, &rows);
+        let no_southbound_error = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
+        let remotes = self.southbound_address().await.ok_or_else(no_southbound_error)?;
+        let logical_topology = topology::read(&view);
+        let rows = topology::rows(view.cluster_id, &logical_topology);
+        let mut names = Names::new(&logical_topology, &rows);
         names.ports = request.port_names;
         let payload = match request.payload {
             Payload::Echo => trace::Payload::Echo,
             Payload::Tcp(port) => trace::Payload::Tcp(port),
             Payload::Udp(port) => trace::Payload::Udp(port),
         };
-        let packet = match trace::packet(&facts, &request.port, request.destination, payload) {
+        let packet = match trace::packet(&logical_topology, &request.port, request.destination, payload) {
             Ok(packet) => packet,
             Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
-            Err(trace::PacketError::NoNeighbour(by)) => {
+            Err(trace::PacketError::NoNeighbour(reason)) => {
                 return Ok(to_wire(
-                    PacketPath { steps: Vec::new(), end: PacketOutcome::Dropped { by } },
+                    PacketPath { steps: Vec::new(), end: PacketOutcome::Dropped { by: reason } },
                     &names,
                     String::new(),
                 ));
@@ -48,28 +48,33 @@ impl Diagnostics {
         let southbound = self.connections.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(chain(&e)))?;
         let prefix = network::northbound_prefix(request.network);
         let bindings = southbound.bindings(&prefix).await.map_err(|e| PortError::Unavailable(chain(&e)))?;
-        let credentials = self.write_credentials(&view, &remotes)?;
-        let invocation = Invocation::new(PROGRAM).arg(format!("--db={remotes}")).args(credentials);
-        let invocation = invocation.args(trace::arguments(&packet)).deadline(DEADLINE);
-        let raw = match self.runner.run(invocation).await {
-            Ok(done) => done.text(),
+        let credential_arguments = self.write_credentials(&view, &remotes)?;
+        let invocation = Invocation::new(PROGRAM).arg(format!("--db={remotes}")).args(credential_arguments);
+        let invocation = invocation.args(trace::arguments(&packet)).deadline(TRACE_TIMEOUT);
+        let trace_output = match self.runner.run(invocation).await {
+            Ok(output) => output.text(),
             Err(ExecError::NotFound { .. }) => {
-                let me = view.members.get(&self.cluster.raft_status().me).map_or("this member", |m| m.name.as_str());
-                let why = format!("ovn-trace is not installed on {me}: apt-get install ovn-common");
+                let member_name =
+                    view.members.get(&self.cluster.raft_status().me).map_or("this member", |m| m.name.as_str());
+                let why = format!("ovn-trace is not installed on {member_name}: apt-get install ovn-common");
                 return Err(PortError::Unavailable(why));
             }
             Err(error) => return Err(PortError::Unavailable(chain(&error))),
         };
         if let Some(gateway) = bindings.gateway(&prefix) {
-            let uplink =
-                facts.networks.iter().find(|net| net.number == request.network).and_then(|n| n.uplink.as_ref());
-            let uplink = uplink.map(|outside| outside.uplink.as_str()).unwrap_or_default();
+            let uplink = logical_topology
+                .networks
+                .iter()
+                .find(|network_record| network_record.number == request.network)
+                .and_then(|n| n.uplink.as_ref());
+            let uplink = uplink.map(|connection| connection.uplink.as_str()).unwrap_or_default();
             let member = view.members.values().find(|m| m.announced.chassis.as_deref() == Some(gateway));
             let member = member.map_or(gateway, |m| m.name.as_str());
             names.ports.insert(format!("{prefix}-ls-ext-lsp-provider"), format!("{uplink}, through {member}"));
         }
-        let path = correct_for_unbound_ports(trace::read(&raw, &names), &bindings, &packet.port, &prefix, &names);
-        Ok(to_wire(path, &names, raw))
+        let path =
+            correct_for_unbound_ports(trace::read(&trace_output, &names), &bindings, &packet.port, &prefix, &names);
+        Ok(to_wire(path, &names, trace_output))
     }
 
     /// Writes the credentials for `ssl:` remotes to files, and returns the arguments that name them.
@@ -78,9 +83,10 @@ impl Diagnostics {
             if !remotes.split(',').any(|remote| remote.trim().starts_with("ssl:")) {
                 return Ok(Vec::new());
             }
-            let internal = |error: std::io::Error| PortError::Internal(format!("certificates for ovn-trace: {error}"));
+            let internal_error =
+                |error: std::io::Error| PortError::Internal(format!("certificates for ovn-trace: {error}"));
             let mut builder = std::fs::DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(&self.trace_directory).map_err(internal)?;
+            builder.recursive(true).mode(0o700).create(&self.trace_directory).map_err(internal_error)?;
             let mut arguments = Vec::new();
             for (key, option, name) in [
                 (cluster::NETWORK_OVN_CLIENT_KEY, "--private-key", "key.pem"),
@@ -91,7 +97,7 @@ impl Diagnostics {
                 let text =
                     text.ok_or_else(|| PortError::Unavailable(format!("{key} is not set, and {remotes} needs it")))?;
                 let file = self.trace_directory.join(name);
-                write(&file, text).map_err(internal)?;
+                write_private_file(&file, text).map_err(internal_error)?;
                 arguments.push(format!("{option}={}", file.display()));
             }
             Ok(arguments)
@@ -100,7 +106,7 @@ impl Diagnostics {
 }
 
 /// Writes a file that only this user can read.
-fn write(file: &Path, text: &str) -> std::io::Result<()> {
+fn write_private_file(file: &Path, text: &str) -> std::io::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600).open(file)?.write_all(text.as_bytes())
 }
@@ -110,23 +116,27 @@ fn write(file: &Path, text: &str) -> std::io::Result<()> {
 fn correct_for_unbound_ports(
     path: PacketPath,
     bindings: &Bindings,
-    from: &str,
-    prefix: &str,
+    source_port: &str,
+    network_prefix: &str,
     names: &Names,
 ) -> PacketPath {
     let is_unbound = |port: &str| bindings.ports.get(port).is_some_and(|binding| binding.chassis.is_none());
-    let dropped = |by: String, steps: Vec<Step>| PacketPath { steps, end: PacketOutcome::Dropped { by } };
-    if is_unbound(from) {
-        return dropped(format!("{} is not plugged in, so it cannot send packets", names.port(from)), Vec::new());
+    let dropped_path =
+        |reason: String, steps: Vec<Step>| PacketPath { steps, end: PacketOutcome::Dropped { by: reason } };
+    if is_unbound(source_port) {
+        return dropped_path(
+            format!("{} is not plugged in, so it cannot send packets", names.port(source_port)),
+            Vec::new(),
+        );
     }
     match &path.end {
         PacketOutcome::Delivered { port } if is_unbound(port) => {
-            dropped(format!("{} is not plugged in anywhere", names.port(port)), path.steps)
+            dropped_path(format!("{} is not plugged in anywhere", names.port(port)), path.steps)
         }
         PacketOutcome::LeftThroughUplink { .. } | PacketOutcome::AwaitsNeighbour { .. }
-            if bindings.gateway(prefix).is_none() =>
+            if bindings.gateway(network_prefix).is_none() =>
         {
-            dropped("no member is the gateway now, so packets cannot leave the network".into(), path.steps)
+            dropped_path("no member is the gateway now, so packets cannot leave the network".into(), path.steps)
         }
         PacketOutcome::Delivered { .. }
         | PacketOutcome::LeftThroughUplink { .. }
@@ -137,7 +147,7 @@ fn correct_for_unbound_ports(
     }
 }
 
-fn to_wire(path: PacketPath, names: &Names, raw: String) -> wire::Trace {
+fn to_wire(path: PacketPath, names: &Names, trace_output: String) -> wire::Trace {
     let (outcome, end) = match path.end {
         PacketOutcome::Delivered { port } => ("delivered", format!("delivered to {}", names.port(&port))),
         PacketOutcome::LeftThroughUplink { port } => ("left", format!("leaves by {}", names.port(&port))),
@@ -145,9 +155,9 @@ fn to_wire(path: PacketPath, names: &Names, raw: String) -> wire::Trace {
             ("asks", format!("leaves once {neighbour} answers with its MAC address"))
         }
         PacketOutcome::AnsweredByRouter => ("answered", "answered by the router".to_owned()),
-        PacketOutcome::Dropped { by } => ("dropped", format!("dropped: {by}")),
-        PacketOutcome::Rejected { by } => ("rejected", format!("rejected: {by}")),
+        PacketOutcome::Dropped { by: reason } => ("dropped", format!("dropped: {reason}")),
+        PacketOutcome::Rejected { by: reason } => ("rejected", format!("rejected: {reason}")),
     };
     let steps = path.steps.into_iter().map(|step| wire::Step { at: step.datapath, what: step.description }).collect();
-    wire::Trace { outcome: outcome.into(), end, steps, location: String::new(), raw }
+    wire::Trace { outcome: outcome.into(), end, steps, location: String::new(), raw: trace_output }
 }

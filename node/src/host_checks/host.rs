@@ -1,4 +1,4 @@
-//! The host that is checked.
+//! The input of the host checks: access to the host's files, and the results of the drivers' probes.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use basalt_runtime::fs;
 /// What the checks know of a host.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// `/`, except in tests.
+    /// The directory that paths are relative to: `/`, except in tests.
     pub root: PathBuf,
     /// The state directory, with symbolic links resolved.
     pub state_dir: PathBuf,

@@ -1,4 +1,4 @@
-//! Modules, limits and features of the kernel.
+//! Host checks for the modules, limits and features of the kernel.
 
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
@@ -25,6 +25,7 @@ fn lists_module(list: &str, module: &str) -> bool {
     files.map(|(name, _)| name).any(|name| name.len() == module.len() && name.replace('-', "_") == module)
 }
 
+/// Returns the text of `modules.dep` and `modules.builtin` of a kernel release.
 fn installed_modules(host: &Host, release: &str) -> String {
     ["dep", "builtin"].map(|list| host.read(&format!("lib/modules/{release}/modules.{list}"))).join("\n")
 }
@@ -35,34 +36,38 @@ pub(crate) fn modules(host: &Host) -> Vec<Finding> {
         return Vec::new();
     }
     let release = &host.facts.kernel_version;
-    let list = installed_modules(host, release);
-    if list.trim().is_empty() {
-        let what = format!("the modules of the running kernel, {release}, are not installed: no more can be loaded");
+    let module_list = installed_modules(host, release);
+    if module_list.trim().is_empty() {
+        let problem = format!("the modules of the running kernel, {release}, are not installed: no more can be loaded");
         return vec![Finding::new(
             WARNING,
             "modules",
-            what,
+            problem,
             "if the kernel was upgraded, evacuate and reboot the host",
         )];
     }
     let is_loaded = |module: &str| host.has_path(&format!("sys/module/{module}"));
     let mut findings = Vec::new();
     for (module, severity, effect) in MODULES {
-        if !is_loaded(module) && !lists_module(&list, module) {
-            let what = format!("the kernel has no module {module}: {effect}");
+        if !is_loaded(module) && !lists_module(&module_list, module) {
+            let problem = format!("the kernel has no module {module}: {effect}");
             let remedy = "boot the standard kernel of the distribution, or install its extra modules";
-            findings.push(Finding::new(severity, "modules", what, remedy));
+            findings.push(Finding::new(severity, "modules", problem, remedy));
         }
     }
     if is_loaded("zfs") {
         findings.extend(
-            newer_kernels(host).iter().filter(|next| !lists_module(&installed_modules(host, next), "zfs")).map(
-                |next| {
-                    let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
-                    let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
-                    Finding::new(WARNING, "modules", what, remedy)
-                },
-            ),
+            newer_kernels(host)
+                .iter()
+                .filter(|newer_release| !lists_module(&installed_modules(host, newer_release), "zfs"))
+                .map(|newer_release| {
+                    let problem =
+                        format!("kernel {newer_release} has no module zfs: ZFS pools will be missing after a reboot");
+                    let remedy = format!(
+                        "run `apt-get install linux-headers-{newer_release}` and `dkms autoinstall -k {newer_release}`"
+                    );
+                    Finding::new(WARNING, "modules", problem, remedy)
+                }),
         );
     }
     findings
@@ -80,59 +85,60 @@ fn newer_kernels(host: &Host) -> Vec<String> {
 }
 
 pub(crate) fn limits(host: &Host) -> Vec<Finding> {
-    let low = |line: &str| {
-        let (name, least) = line.split_once(" = ")?;
+    let describe_if_low = |line: &str| {
+        let (name, minimum) = line.split_once(" = ")?;
         let value: u64 = host.read(&format!("proc/sys/{}", name.replace('.', "/"))).trim().parse().ok()?;
-        (value < least.parse::<u64>().ok()?).then(|| format!("{name}={least} (now {value})"))
+        (value < minimum.parse::<u64>().ok()?).then(|| format!("{name}={minimum} (now {value})"))
     };
-    let low: Vec<String> = LIMITS.lines().filter_map(low).collect();
-    if low.is_empty() {
+    let low_limits: Vec<String> = LIMITS.lines().filter_map(describe_if_low).collect();
+    if low_limits.is_empty() {
         return Vec::new();
     }
-    let what = "limits that all guests share are low, and may only last for a few dozen containers";
-    let remedy = format!("set these in a file in /etc/sysctl.d, and run `sysctl --system`: {}", low.join(", "));
-    vec![Finding::new(WARNING, "limits", what, remedy)]
+    let problem = "limits that all guests share are low, and may only last for a few dozen containers";
+    let remedy = format!("set these in a file in /etc/sysctl.d, and run `sysctl --system`: {}", low_limits.join(", "));
+    vec![Finding::new(WARNING, "limits", problem, remedy)]
 }
 
 /// Reports cgroup v1. Missing controllers are reported by the container driver.
 pub(crate) fn cgroups(host: &Host) -> Vec<Finding> {
-    let what = "the host uses cgroup v1: soft memory limits and disk counters may not work, and the newest \
+    let problem = "the host uses cgroup v1: soft memory limits and disk counters may not work, and the newest \
                 distributions do not boot in containers";
     let remedy = "boot with systemd.unified_cgroup_hierarchy=1, unless old images need cgroup v1";
-    let is_old = host.facts.features.get("cgroup2") == Some(&false);
-    Vec::from_iter(is_old.then(|| Finding::new(NOTE, "cgroups", what, remedy)))
+    let uses_cgroup_v1 = host.facts.features.get("cgroup2") == Some(&false);
+    Vec::from_iter(uses_cgroup_v1.then(|| Finding::new(NOTE, "cgroups", problem, remedy)))
 }
 
 /// Checks the kernel's AppArmor support. A missing parser is reported by the container driver.
 pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
     if host.read("sys/module/apparmor/parameters/enabled").trim() != "Y" {
-        let what = "AppArmor is not enabled: containers, above all privileged ones, are less confined";
+        let problem = "AppArmor is not enabled: containers, above all privileged ones, are less confined";
         let remedy = "run `apt-get install apparmor`, and boot with apparmor=1 security=apparmor";
-        return vec![Finding::new(WARNING, "apparmor", what, remedy)];
+        return vec![Finding::new(WARNING, "apparmor", problem, remedy)];
     }
     // Before Linux 6.2, no profile that mediates sockets can allow locks on them. Ubuntu has its own code for Unix sockets.
-    let has = |feature: &str| host.has_path(&format!("sys/kernel/security/apparmor/features/{feature}"));
-    let denies_locks =
-        has("network_v8") && !has("network/af_unix") && version_numbers(&host.facts.kernel_version) < vec![6, 2];
-    let what = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
+    let has_feature = |feature: &str| host.has_path(&format!("sys/kernel/security/apparmor/features/{feature}"));
+    let denies_locks = has_feature("network_v8")
+        && !has_feature("network/af_unix")
+        && version_numbers(&host.facts.kernel_version) < vec![6, 2];
+    let problem = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
                 PrivateNetwork=";
     let remedy = format!(
         "boot Linux 6.2 or later, such as linux-image-amd64 of bookworm-backports: see {}",
         manual::path("containers.md")
     );
-    Vec::from_iter(denies_locks.then(|| Finding::new(WARNING, "apparmor", what, remedy)))
+    Vec::from_iter(denies_locks.then(|| Finding::new(WARNING, "apparmor", problem, remedy)))
 }
 
 pub(crate) fn huge_pages(host: &Host) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (file, memory) in [("enabled", "private"), ("shmem_enabled", "shared")] {
+    for (file, memory_kind) in [("enabled", "private"), ("shmem_enabled", "shared")] {
         let path = format!("sys/kernel/mm/transparent_hugepage/{file}");
         let setting = host.read(&path);
         if host.runs_vms() && (setting.contains("[never]") || setting.contains("[deny]")) {
-            let what = format!("VMs with {memory} memory get no transparent huge pages, and may be slower");
+            let problem = format!("VMs with {memory_kind} memory get no transparent huge pages, and may be slower");
             let value = if file == "enabled" { "madvise" } else { "advise" };
             let remedy = format!("at each boot, run `echo {value} > /{path}`");
-            findings.push(Finding::new(NOTE, "huge-pages", what, remedy));
+            findings.push(Finding::new(NOTE, "huge-pages", problem, remedy));
         }
     }
     findings

@@ -1,27 +1,27 @@
-//! Connections to other members.
+//! Tests the network path to another member: whether its ports accept connections, and the path's MTU.
 
 use basalt_types::doctor::Link;
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use tokio::net::TcpStream;
 
 /// Time limit for a connection, long enough for one lost packet.
-const DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
+const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Opens and closes a TCP connection to each of a member's addresses.
 pub async fn link(cluster_address: &str, api_address: &str) -> Link {
-    let (cluster, api) = tokio::join!(connect(cluster_address), connect(api_address));
-    let mtu = cluster.as_ref().ok().and_then(|stream| ipv6_mtu(stream).or_else(|_| ip_mtu(stream)).ok());
+    let (cluster_connection, api_connection) = tokio::join!(connect(cluster_address), connect(api_address));
+    let mtu = cluster_connection.as_ref().ok().and_then(|stream| ipv6_mtu(stream).or_else(|_| ip_mtu(stream)).ok());
     Link {
-        cluster_error: cluster.err().unwrap_or_default(),
-        api_error: api.err().unwrap_or_default(),
+        cluster_error: cluster_connection.err().unwrap_or_default(),
+        api_error: api_connection.err().unwrap_or_default(),
         mtu: mtu.unwrap_or_default(),
     }
 }
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
-    match tokio::time::timeout(DEADLINE, TcpStream::connect(address)).await {
-        Ok(connected) => connected.map_err(|error| format!("{address}: {error}")),
-        Err(_) => Err(format!("{address}: no answer within {} s", DEADLINE.as_secs())),
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(result) => result.map_err(|error| format!("{address}: {error}")),
+        Err(_) => Err(format!("{address}: no answer within {} s", CONNECT_TIMEOUT.as_secs())),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Engines, storage drivers and the programs that they run.
+//! Host checks for the engines, the storage drivers and the programs that they run.
 
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
@@ -38,29 +38,30 @@ const VM_PROGRAMS: &[Program] = &[
 /// Reports what the drivers have found: LXC, cgroup controllers, QEMU, KVM, firmware and vsock among others.
 pub(crate) fn engines(host: &Host) -> Vec<Finding> {
     let remedy = "basaltd detects this at its start: after the change, run `systemctl restart basaltd`";
-    let missing = host.facts.missing_facilities.iter();
-    let mut findings: Vec<Finding> = missing.map(|what| Finding::new(WARNING, "engines", what, remedy)).collect();
+    let missing_facilities = host.facts.missing_facilities.iter();
+    let mut findings: Vec<Finding> =
+        missing_facilities.map(|problem| Finding::new(WARNING, "engines", problem, remedy)).collect();
     if host.facts.drivers.is_empty() {
         let remedy = "run `apt-get install lxc qemu-system-x86 ovmf`, then `systemctl restart basaltd`";
         findings.push(Finding::new(ERROR, "engines", "the host can run neither containers nor VMs", remedy));
     }
-    let what = match host.facts.storage_drivers.get("zfs") {
+    let problem = match host.facts.storage_drivers.get("zfs") {
         None => "ZFS pools are not available",
         Some(version) if version.starts_with("zfs-fuse") => "ZFS pools use zfs-fuse, which is slow and unmaintained",
         Some(_) => return findings,
     };
     let remedy = "for ZFS pools, run `apt-get install zfs-dkms zfsutils-linux`, then `systemctl restart basaltd`";
-    findings.push(Finding::new(NOTE, "engines", what, remedy));
+    findings.push(Finding::new(NOTE, "engines", problem, remedy));
     findings
 }
 
 pub(crate) fn programs(host: &Host) -> Vec<Finding> {
     let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has_path(&format!("{directory}/{name}")));
-    let for_vms = if host.runs_vms() { VM_PROGRAMS } else { &[] };
-    let needed = PROGRAMS.iter().chain(for_vms);
-    let finding = |(name, package, severity, effect): &Program| {
+    let vm_programs = if host.runs_vms() { VM_PROGRAMS } else { &[] };
+    let needed_programs = PROGRAMS.iter().chain(vm_programs);
+    let to_finding = |(name, package, severity, effect): &Program| {
         let remedy = format!("run `apt-get install {package}`");
         Finding::new(severity, "programs", format!("{name} is missing: {effect}"), remedy)
     };
-    needed.filter(|(name, ..)| !is_installed(name)).map(finding).collect()
+    needed_programs.filter(|(name, ..)| !is_installed(name)).map(to_finding).collect()
 }

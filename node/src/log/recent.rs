@@ -12,8 +12,8 @@ use tracing_subscriber::layer::{Context, Layer};
 /// Number of lines that are kept.
 const MAX_LINES: usize = 1000;
 
-/// Fields whose values are kept, because they only name objects. Other fields, above all errors, may quote
-/// configuration that has since been removed.
+/// Fields whose values are kept, because they only name objects. Other fields, especially errors, may quote
+/// configuration values that have since been removed, which must not reach a support bundle.
 const SHOWN_FIELDS: &str = "address backup_target bridge code count device from health id image instance interface \
      leader member network node phase pool series snapshot task term to volume";
 

@@ -25,7 +25,7 @@ use super::{BACKUP_TARGET, path_of};
 
 /// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Largest answer in bytes: an object, or the list of a directory.
+/// Maximum size of a response in bytes: an object, or the listing of a directory.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 /// Query parameters of a request.
@@ -42,7 +42,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
     async fn serve(
         State(cluster): State<Arc<dyn Cluster>>,
         Path(backup_target): Path<String>,
-        Query(ObjectQuery { name, directory }): Query<ObjectQuery>,
+        Query(ObjectQuery { name, directory: is_directory }): Query<ObjectQuery>,
         method: Method,
         body: Body,
     ) -> Response {
@@ -50,7 +50,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
             Ok(store) => store,
             Err(error) => return error_response(&error),
         };
-        let done = match (method, directory) {
+        let result = match (method, is_directory) {
             (Method::PUT, false) => match axum::body::to_bytes(body, MAX_OBJECT_SIZE).await {
                 Ok(object) => store.put(&name, object).await.map(|()| StatusCode::OK.into_response()),
                 Err(_) => return StatusCode::BAD_REQUEST.into_response(),
@@ -61,7 +61,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
             (Method::DELETE, true) => store.clear(&name).await.map(|()| StatusCode::OK.into_response()),
             (_, _) => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
         };
-        done.unwrap_or_else(|error| error_response(&error))
+        result.unwrap_or_else(|error| error_response(&error))
     }
     Router::new().route(BACKUP_TARGET, get(serve).put(serve).delete(serve)).with_state(cluster)
 }
@@ -69,13 +69,13 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
 /// Returns the directory of a target on this member.
 fn local_directory(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
     let view = cluster.view();
-    let me = cluster.raft_status().me;
-    let found = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
-    let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.owner == Some(me));
-    let path = found.and_then(|found| keys::backup_target::PATH.of(&found.config));
-    let unknown =
+    let local_member = cluster.raft_status().me;
+    let record = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
+    let record = record.filter(|record| record.kind == BackupTargetKind::Dir && record.owner == Some(local_member));
+    let path = record.and_then(|record| keys::backup_target::PATH.of(&record.config));
+    let not_local_error =
         || Error::Invalid { what: format!("backup target {backup_target}"), why: "is not on this member".into() };
-    path.map(Directory::new).ok_or_else(unknown)
+    path.map(Directory::new).ok_or_else(not_local_error)
 }
 
 /// Converts an error to a response whose status encodes the error's kind: see [`PeerDirectory::error_from_status`].
@@ -99,16 +99,16 @@ pub(crate) struct PeerDirectory {
 }
 
 impl PeerDirectory {
-    async fn call(&self, method: Method, name: &str, directory: bool, body: Bytes) -> Result<Bytes, Error> {
-        // Names consist of letters, digits, dots, hyphens and slashes.
-        let path = path_of(BACKUP_TARGET, &[&self.backup_target]) + &format!("?name={name}&folder={directory}");
+    async fn call(&self, method: Method, name: &str, is_directory: bool, body: Bytes) -> Result<Bytes, Error> {
+        // Names need no escaping: they consist of letters, digits, dots, hyphens and slashes.
+        let path = path_of(BACKUP_TARGET, &[&self.backup_target]) + &format!("?name={name}&folder={is_directory}");
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
         let request = request.map_err(|error| self.transfer_error(error.to_string()))?;
         let exchange = async {
-            let answer =
+            let response =
                 self.peers.send(self.owner, request).await.map_err(|error| self.transfer_error(chain(&error)))?;
-            let status = answer.status();
-            let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
+            let status = response.status();
+            let body = axum::body::to_bytes(Body::new(response.into_body()), MAX_RESPONSE_SIZE).await;
             let body = body.map_err(|error| self.transfer_error(describe_failure(&error)))?;
             if status.is_success() { Ok(body) } else { Err(self.error_from_status(status, &body)) }
         };
@@ -124,15 +124,15 @@ impl PeerDirectory {
     }
 
     fn error_from_status(&self, status: StatusCode, text: &[u8]) -> Error {
-        let what = self.description();
+        let description = self.description();
         let why = String::from_utf8_lossy(text).into_owned();
         match status {
-            StatusCode::NOT_FOUND => Error::NotFound { what },
+            StatusCode::NOT_FOUND => Error::NotFound { what: description },
             StatusCode::INSUFFICIENT_STORAGE => {
-                Error::NoSpace { place: what, step: "store backup".into(), source: why.into() }
+                Error::NoSpace { place: description, step: "store backup".into(), source: why.into() }
             }
-            StatusCode::BAD_REQUEST => Error::Invalid { what, why },
-            StatusCode::CONFLICT => Error::Busy { what, why },
+            StatusCode::BAD_REQUEST => Error::Invalid { what: description, why },
+            StatusCode::CONFLICT => Error::Busy { what: description, why },
             _ => self.transfer_error(format!("it answered {status}: {why}")),
         }
     }

@@ -1,9 +1,9 @@
 //! The client side of the cluster port: usually one connection per request, over mutual TLS with resumed sessions. All calls to
 //! other members use it, except Raft's and the join request, which is sent before a host has an identity.
 //!
-//! **Deadlines.** Connecting takes at most [`CONNECT_TIMEOUT`]. Waiting for an answer ends if the member goes offline;
-//! callers that know how long an answer may take set their own deadline. Once the head of the answer has arrived, its
-//! body or the upgraded connection (exec, console, events) has no time limit.
+//! **Deadlines.** Connecting takes at most [`CONNECT_TIMEOUT`]. Waiting for a response ends if the member goes offline;
+//! callers that know how long a response may take set their own deadline. Once the head of the response has arrived,
+//! its body or the upgraded connection (exec, console, events) has no time limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +29,10 @@ use serde::de::DeserializeOwned;
 
 /// Time limit for connecting to another member, handshakes included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval at which a request without an answer checks whether the member is offline. A member that has just come back
-/// is still marked offline and has this long to answer.
+/// Interval at which a request that waits for its response checks whether the member is offline. A member that has just
+/// come back is still marked offline and has this long to respond.
 const OFFLINE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Largest JSON answer, in bytes.
+/// Maximum size of a JSON response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 /// Sends requests to other members.
@@ -64,13 +64,13 @@ impl PeerClient {
         self.tls.store(Some(tls));
     }
 
-    /// Replaces the identity, and returns once no handshake presents the old one.
+    /// Replaces the identity, and returns once no handshake presents the previous identity.
     pub(crate) async fn replace_identity(&self, tls: Arc<rustls::ClientConfig>) {
         self.set_identity(tls);
         self.handshakes.wait_for_earlier(CONNECT_TIMEOUT).await;
     }
 
-    /// Sends `request`, whose URI is a path, and returns the head of the answer; the body streams.
+    /// Sends `request`, whose URI is a path, and returns the head of the response; the body streams.
     ///
     /// # Errors
     /// The member cannot be reached, or went offline before it answered.
@@ -82,12 +82,12 @@ impl PeerClient {
     pub(super) async fn connect(&self, node: NodeId) -> Result<Connection, PortError> {
         let view = self.cluster.view();
         let member = view.members.get(&node).ok_or_else(|| PortError::Unavailable(format!("no member {node}")))?;
-        let gone = |why: String| unreachable_error(&member.name, &why);
+        let unreachable = |why: String| unreachable_error(&member.name, &why);
         let _handshake = self.handshakes.begin();
-        let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
-        let name = basalt_raft::pki::node_server_name(node);
-        let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT_TIMEOUT).await;
-        let (sender, driver) = opened.map_err(|e| gone(describe_failure(&e)))?;
+        let tls = self.tls.load_full().ok_or_else(|| unreachable("this node is not part of a cluster".into()))?;
+        let server_name = basalt_raft::pki::node_server_name(node);
+        let open_result = https::open(&member.announced.cluster_address, server_name, tls, CONNECT_TIMEOUT).await;
+        let (sender, driver) = open_result.map_err(|e| unreachable(describe_failure(&e)))?;
         self.supervisor.spawn("peer connection", OnPanic::Log, async move {
             if let Err(error) = driver.with_upgrades().await {
                 tracing::debug!(%error, "connection to another member ended");
@@ -96,7 +96,7 @@ impl PeerClient {
         Ok(Connection { node, name: member.name.clone(), sender })
     }
 
-    /// Like [`PeerClient::send`]. The body of the previous answer must have been read.
+    /// Like [`PeerClient::send`], over an open connection. The body of the previous response must have been read.
     pub(super) async fn send_over(
         &self,
         Connection { node, name, sender }: &mut Connection,
@@ -109,8 +109,8 @@ impl PeerClient {
             sender.send_request(request).await
         };
         tokio::select! {
-            answer = exchange => answer.map_err(|e| unreachable_error(name, &describe_failure(&e))),
-            () = self.until_offline(*node) => Err(unreachable_error(name, "it went offline before it answered")),
+            response = exchange => response.map_err(|e| unreachable_error(name, &describe_failure(&e))),
+            () = self.wait_until_offline(*node) => Err(unreachable_error(name, "it went offline before it answered")),
         }
     }
 
@@ -119,7 +119,7 @@ impl PeerClient {
         self.cluster.view().members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
 
-    async fn until_offline(&self, node: NodeId) {
+    async fn wait_until_offline(&self, node: NodeId) {
         loop {
             tokio::time::sleep(OFFLINE_CHECK_INTERVAL).await;
             if !self.cluster.view().is_online(node) {
@@ -128,7 +128,7 @@ impl PeerClient {
         }
     }
 
-    /// Sends `body` as JSON, and reads an answer of any status.
+    /// Sends `body` as JSON, and reads a response of any status and at most `max_size` bytes.
     pub(crate) async fn post<T: Serialize + Sync>(
         &self,
         node: NodeId,
@@ -139,61 +139,62 @@ impl PeerClient {
         read(self.send(node, post_json(path, body)?).await?, max_size).await
     }
 
-    /// Sends a GET, and reads an answer of any status.
+    /// Sends a GET, and reads a response of any status and at most `max_size` bytes.
     pub(super) async fn get(&self, node: NodeId, path: &str, max_size: usize) -> Result<Response<Bytes>, PortError> {
         let request = Request::get(path).body(Body::empty()).map_err(|e| PortError::Internal(e.to_string()))?;
         read(self.send(node, request).await?, max_size).await
     }
 
-    /// Sends a GET and parses the JSON answer; takes at most `deadline`.
+    /// Sends a GET and parses the JSON response; takes at most `timeout`.
     pub async fn get_json<T: DeserializeOwned>(
         &self,
         node: NodeId,
         path: &str,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<T, PortError> {
-        let late = |_| PortError::Unavailable(format!("member {node} did not answer in time"));
-        let answer = tokio::time::timeout(deadline, self.get(node, path, MAX_RESPONSE_SIZE)).await.map_err(late)??;
-        if !answer.status().is_success() {
-            return Err(PortError::Unavailable(format!("member {node} answered {}", answer.status())));
+        let timeout_error = |_| PortError::Unavailable(format!("member {node} did not answer in time"));
+        let response =
+            tokio::time::timeout(timeout, self.get(node, path, MAX_RESPONSE_SIZE)).await.map_err(timeout_error)??;
+        if !response.status().is_success() {
+            return Err(PortError::Unavailable(format!("member {node} answered {}", response.status())));
         }
-        parse_json(&answer)
+        parse_json(&response)
     }
 
-    /// Asks all other members that are online and selected, in parallel. Passes each answer to `receive` as it arrives,
-    /// and skips the members that give none within `deadline`.
+    /// Sends a GET to all other members that are online and selected, in parallel. Passes each response to `receive` as
+    /// it arrives, and skips the members that do not respond within `timeout`.
     pub(super) async fn get_json_from_others<T: DeserializeOwned>(
         &self,
         path: &str,
-        deadline: Duration,
+        timeout: Duration,
         is_selected: impl Fn(NodeId) -> bool,
         mut receive: impl FnMut(NodeId, T),
     ) {
-        let mut answers = FuturesUnordered::new();
+        let mut responses = FuturesUnordered::new();
         for node in self.cluster.view().online_members_except(self.cluster.raft_status().me) {
             if is_selected(node) {
-                answers.push(async move { (node, self.get_json::<T>(node, path, deadline).await) });
+                responses.push(async move { (node, self.get_json::<T>(node, path, timeout).await) });
             }
         }
-        while let Some((node, answer)) = answers.next().await {
-            match answer {
-                Ok(answer) => receive(node, answer),
+        while let Some((node, response)) = responses.next().await {
+            match response {
+                Ok(response) => receive(node, response),
                 Err(error) => tracing::debug!(%node, path, %error, "skipping a member that gave no answer"),
             }
         }
     }
 }
 
-/// Reads the body of an answer, which may have at most `max_size` bytes.
-pub(super) async fn read(answer: Response<Incoming>, max_size: usize) -> Result<Response<Bytes>, PortError> {
-    let (head, body) = answer.into_parts();
+/// Reads the body of a response, which may have at most `max_size` bytes.
+pub(super) async fn read(response: Response<Incoming>, max_size: usize) -> Result<Response<Bytes>, PortError> {
+    let (head, body) = response.into_parts();
     let body = axum::body::to_bytes(Body::new(body), max_size).await;
     Ok(Response::from_parts(head, body.map_err(|error| PortError::Unavailable(chain(&error)))?))
 }
 
-/// Parses the body of an answer as JSON.
-pub(crate) fn parse_json<T: DeserializeOwned>(answer: &Response<Bytes>) -> Result<T, PortError> {
-    serde_json::from_slice(answer.body()).map_err(|error| PortError::Internal(error.to_string()))
+/// Parses the body of a response as JSON.
+pub(crate) fn parse_json<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, PortError> {
+    serde_json::from_slice(response.body()).map_err(|error| PortError::Internal(error.to_string()))
 }
 
 /// Builds a POST of `body` as JSON.
@@ -203,11 +204,12 @@ pub(super) fn post_json(path: &str, body: &impl Serialize) -> Result<Request<Bod
     request.map_err(|e| PortError::Internal(e.to_string()))
 }
 
-/// Describes why a connection failed. Replaces the TLS library's text for a cut connection, which is for programmers.
+/// Describes why a connection failed. For an unexpected end of the connection, it replaces the TLS library's message,
+/// which is written for programmers.
 pub(super) fn describe_failure(error: &(dyn std::error::Error + 'static)) -> String {
     let mut causes = std::iter::successors(Some(error), |&error| error.source());
-    let is_end = |error: &std::io::Error| error.kind() == std::io::ErrorKind::UnexpectedEof;
-    if causes.any(|error| error.downcast_ref().is_some_and(is_end)) {
+    let is_unexpected_eof = |error: &std::io::Error| error.kind() == std::io::ErrorKind::UnexpectedEof;
+    if causes.any(|error| error.downcast_ref().is_some_and(is_unexpected_eof)) {
         "it closed the connection, possibly for a restart".into()
     } else {
         chain(error)
@@ -219,12 +221,12 @@ fn unreachable_error(name: &MemberName, why: &str) -> PortError {
 }
 
 /// Removes headers that apply to a single connection. `Upgrade` and its `Connection` stay if the request is an upgrade.
-fn strip_hop_headers(headers: &mut http::HeaderMap, upgrading: bool) {
+fn strip_hop_headers(headers: &mut http::HeaderMap, is_upgrade: bool) {
     let keep_alive = HeaderName::from_static("keep-alive");
     for name in [&TRANSFER_ENCODING, &keep_alive] {
         headers.remove(name);
     }
-    if !upgrading {
+    if !is_upgrade {
         headers.remove(CONNECTION);
         headers.remove(UPGRADE);
     }
@@ -233,16 +235,17 @@ fn strip_hop_headers(headers: &mut http::HeaderMap, upgrading: bool) {
 #[async_trait]
 impl Peers for PeerClient {
     async fn forward(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, PortError> {
-        let upgrading = request.headers().contains_key(UPGRADE);
+        let is_upgrade = request.headers().contains_key(UPGRADE);
         let (mut head, body) = request.into_parts();
         let path = head.uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
         head.uri = path.parse().map_err(|_| PortError::Invalid("the path cannot be forwarded".into()))?;
         head.version = http::Version::HTTP_11;
-        strip_hop_headers(&mut head.headers, upgrading);
-        let answer = self.send(node, Request::from_parts(head, body)).await?;
-        let (mut head, body) = answer.into_parts();
+        strip_hop_headers(&mut head.headers, is_upgrade);
+        let response = self.send(node, Request::from_parts(head, body)).await?;
+        let (mut head, body) = response.into_parts();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
-            // The API connects the client's connection to the member's, which is in the extensions.
+            // The response's extensions hold the upgraded connection to the member. The API joins it to the client's
+            // connection.
             return Ok(Response::from_parts(head, Body::empty()));
         }
         strip_hop_headers(&mut head.headers, false);
