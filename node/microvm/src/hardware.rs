@@ -24,8 +24,9 @@ pub(crate) struct NetworkCard {
     pub(crate) name: String,
     pub(crate) tap: Tap,
     pub(crate) mac: Mac,
-    /// The value reported to the guest.
+    /// The MTU that is reported to the guest.
     mtu: Option<u16>,
+    /// Whether the guest may offload checksums to the host.
     offloads: bool,
 }
 
@@ -56,13 +57,14 @@ pub(crate) struct Hardware {
 
 fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
     let vm = guest.vm()?;
-    let disk = |name: &str, path: PathBuf, readonly, medium| {
+    let build_disk = |name: &str, path: PathBuf, readonly, medium| {
         let configured_limits = vm.disk_limits.get(name).copied().unwrap_or_default();
         let limits = Limits {
             bytes: [configured_limits.read_bytes, configured_limits.written_bytes],
             requests: [configured_limits.reads, configured_limits.writes],
         };
-        let is_cd = medium == Medium::Cd || path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
+        let is_cd =
+            medium == Medium::Cd || path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("iso"));
         let readonly = readonly || is_cd;
         let shared = medium == Medium::Shared;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
@@ -72,27 +74,28 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
         )));
     }
-    let mut disks = vec![disk(ROOT_DISK_NAME, vm.disk.clone(), false, Medium::Disk)];
-    for other in &guest.disks {
-        if other.path.is_some() || fs::is_dir(&other.source) {
+    let mut disks = vec![build_disk(ROOT_DISK_NAME, vm.disk.clone(), false, Medium::Disk)];
+    for extra_disk in &guest.disks {
+        if extra_disk.path.is_some() || fs::is_dir(&extra_disk.source) {
             return Err(Error::Unsupported(format!(
                 "device {}: microVMs do not support shared directories: {REMEDY}",
-                other.device
+                extra_disk.device
             )));
         }
-        disks.push(disk(&other.device, other.source.clone(), other.readonly, other.medium));
+        disks.push(build_disk(&extra_disk.device, extra_disk.source.clone(), extra_disk.readonly, extra_disk.medium));
     }
-    disks.extend(vm.agent_cd.iter().map(|name| disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)));
+    disks
+        .extend(vm.agent_cd.iter().map(|name| build_disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)));
     Ok(disks)
 }
 
 impl Hardware {
     /// Returns the hardware for a guest that boots now.
     pub(crate) fn for_boot(guest: &GuestSpec) -> Result<Self, Error> {
-        let card = |nic| {
+        let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
-            // A userspace switch reads packets as the guest wrote them.
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
+            // A userspace switch reads packets as the guest wrote them.
             let offloads = tap.registration.is_empty();
             Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
@@ -100,21 +103,21 @@ impl Hardware {
             processors: guest.vm()?.processors,
             memory: guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) >> 20 << 20,
             disks: build_disks(guest)?,
-            cards: guest.nics.iter().map(card).collect::<Result<_, Error>>()?,
+            cards: guest.nics.iter().map(build_card).collect::<Result<_, Error>>()?,
         })
     }
 
-    /// Returns the `saved` hardware of a guest, backed by the files and taps of `self`. A copy gets its own MAC
+    /// Returns the `saved_hardware` hardware of a guest, backed by the files and taps of `self`. A copy gets its own MAC
     /// addresses. The error names a missing device.
-    pub(crate) fn adapt_to_saved(&self, saved: &Hardware, is_copy: bool) -> Result<Hardware, String> {
+    pub(crate) fn adapt_to_saved(&self, saved_hardware: &Hardware, is_copy: bool) -> Result<Hardware, String> {
         let missing_message = |name: &str| format!("it had the device {name}, which was removed or changed");
-        let disk = |saved_device: &Disk| {
+        let adapt_disk = |saved_device: &Disk| {
             let local_device = self.disks.iter().find(|local_device| {
                 (&local_device.name, local_device.readonly) == (&saved_device.name, saved_device.readonly)
             });
             local_device.cloned().ok_or_else(|| missing_message(&saved_device.name))
         };
-        let card = |saved_device: &NetworkCard| {
+        let adapt_card = |saved_device: &NetworkCard| {
             let local_device = self
                 .cards
                 .iter()
@@ -133,45 +136,46 @@ impl Hardware {
             })
         };
         Ok(Hardware {
-            disks: saved.disks.iter().map(disk).collect::<Result<_, _>>()?,
-            cards: saved.cards.iter().map(card).collect::<Result<_, _>>()?,
-            ..*saved
+            disks: saved_hardware.disks.iter().map(adapt_disk).collect::<Result<_, _>>()?,
+            cards: saved_hardware.cards.iter().map(adapt_card).collect::<Result<_, _>>()?,
+            ..*saved_hardware
         })
     }
 
-    /// Names the devices that would be added, removed or replaced by a change to `desired`.
-    pub(crate) fn changed_devices<'a>(&'a self, desired: &'a Hardware) -> Vec<&'a str> {
-        let only_in_first = |one: &'a Hardware, other: &'a Hardware| {
+    /// Names the devices that would be added, removed or replaced by a change to `desired_hardware`.
+    pub(crate) fn changed_devices<'a>(&'a self, desired_hardware: &'a Hardware) -> Vec<&'a str> {
+        let only_in_first = |first: &'a Hardware, second: &'a Hardware| {
             let is_same = |a: &Disk, b: &Disk| {
                 a.name == b.name && (a.name == ROOT_DISK_NAME || (&a.path, a.readonly) == (&b.path, b.readonly))
             };
             let disks =
-                one.disks.iter().filter(move |disk| !other.disks.iter().any(|candidate| is_same(disk, candidate)));
-            let cards = one.cards.iter().filter(|card| {
-                !other.cards.iter().any(|candidate| candidate.name == card.name && candidate.is_same(card))
+                first.disks.iter().filter(move |disk| !second.disks.iter().any(|candidate| is_same(disk, candidate)));
+            let cards = first.cards.iter().filter(|card| {
+                !second.cards.iter().any(|candidate| candidate.name == card.name && candidate.is_same(card))
             });
             disks.map(|disk| disk.name.as_str()).chain(cards.map(|card| card.name.as_str()))
         };
-        let mut names: Vec<&str> = only_in_first(self, desired).chain(only_in_first(desired, self)).collect();
+        let mut names: Vec<&str> =
+            only_in_first(self, desired_hardware).chain(only_in_first(desired_hardware, self)).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    /// Whether a change to `desired` would take the disk or card `name` from the guest.
-    pub(crate) fn would_lose(&self, name: &str, desired: &Hardware) -> bool {
-        let path =
+    /// Whether a change to `desired_hardware` would take the disk or card `name` from the guest.
+    pub(crate) fn would_lose(&self, name: &str, desired_hardware: &Hardware) -> bool {
+        let disk_path =
             |hardware: &Hardware| hardware.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
         let has_card = |hardware: &Hardware| hardware.cards.iter().any(|card| card.name == name);
-        path(self).is_some_and(|current_path| path(desired) != Some(current_path))
-            || (has_card(self) && !has_card(desired))
+        disk_path(self).is_some_and(|current_path| disk_path(desired_hardware) != Some(current_path))
+            || (has_card(self) && !has_card(desired_hardware))
     }
 
     /// Returns the monitor's configuration. `directory` is the runtime directory.
     pub(crate) fn monitor_config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
         let vm = guest.vm()?;
         let micro = vm.micro.clone().unwrap_or_default();
-        let interface = |card: &NetworkCard| Interface {
+        let to_interface = |card: &NetworkCard| Interface {
             tap: card.tap.host_name.clone(),
             mac: card.mac.0,
             mtu: card.mtu,
@@ -187,7 +191,7 @@ impl Hardware {
             initrd: micro.initrd,
             arguments: micro.arguments,
             disks: self.disks.clone(),
-            interfaces: self.cards.iter().map(interface).collect(),
+            interfaces: self.cards.iter().map(to_interface).collect(),
             share: vm.state_directory.join("config"),
         })
     }

@@ -1,4 +1,4 @@
-//! The client of [`basalt_vmm::protocol`].
+//! Sends requests to the monitor process of a microVM, `basalt-vmm`: the client of [`basalt_vmm::protocol`].
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -19,8 +19,9 @@ use tokio::net::UnixStream;
 /// Files in the runtime directory.
 pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 pub(crate) const LOG_FILE: &str = "vmm.log";
-/// Time limit for a request that may wait for a disk of a busy host, and for one that waits for nothing.
+/// Time limit for a request, which may wait for a disk of a busy host.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for a status request, which the monitor answers at once.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The monitor of one guest, which may not be running.
@@ -50,7 +51,7 @@ impl ResponseStream {
 
 /// Sanitizes a monitor's message. A guest controls parts of it, such as file names.
 pub(crate) fn sanitize_message(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(1000).collect()
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(1000).collect()
 }
 
 impl Monitor {
@@ -65,12 +66,12 @@ impl Monitor {
             }
             Ok(sendmsg(&stream, &[IoSlice::new(line.as_bytes())], &mut ancillary, SendFlags::NOSIGNAL)?)
         };
-        let sent = stream.async_io(Interest::WRITABLE, send_with_descriptor).await?;
-        stream.write_all(&line.as_bytes()[sent..]).await?;
+        let sent_bytes = stream.async_io(Interest::WRITABLE, send_with_descriptor).await?;
+        stream.write_all(&line.as_bytes()[sent_bytes..]).await?;
         Ok(ResponseStream(BufReader::new(stream)))
     }
 
-    /// Sends a request with a file, and waits for the answer for as long as that takes.
+    /// Sends a request with a file, and waits for the answer without a time limit. `action` names the step in errors.
     pub(crate) async fn request_with_file<T: DeserializeOwned>(
         &self,
         action: &'static str,
@@ -78,19 +79,19 @@ impl Monitor {
         file: Option<BorrowedFd<'_>>,
     ) -> Result<T, Error> {
         let exchange = async { self.send(&request, file).await?.read_json_line::<Result<T, Failure>>().await };
-        let (why, cause) = match exchange.await {
+        let (message, cause) = match exchange.await {
             Ok(Ok(response)) => return Ok(response),
-            Ok(Err(Failure { why, cause })) => (why, cause),
+            Ok(Err(Failure { why: message, cause })) => (message, cause),
             // A monitor that has exited has logged the reason.
             Err(error) => match log_tail(&self.directory.file(LOG_FILE)) {
                 log if log.is_empty() => (format!("its monitor does not answer: {error}"), Cause::Other),
                 log => (log, Cause::Other),
             },
         };
-        Err(match (sanitize_message(&why), cause) {
-            (why, Cause::Full) => step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, why)),
-            (why, Cause::Limit) => {
-                Error::OverLimit(format!("cannot {action}: {why}, which is size.state of its root disk"))
+        Err(match (sanitize_message(&message), cause) {
+            (message, Cause::Full) => step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, message)),
+            (message, Cause::Limit) => {
+                Error::OverLimit(format!("cannot {action}: {message}, which is size.state of its root disk"))
             }
             (detail, Cause::Other) => Error::Step { id: self.id, doing: action, detail, source: None },
         })
@@ -98,17 +99,19 @@ impl Monitor {
 
     async fn request_with_timeout<T: DeserializeOwned>(
         &self,
-        limit: Duration,
+        time_limit: Duration,
         action: &'static str,
         request: Request,
     ) -> Result<T, Error> {
         let timeout_error = |_| {
             Err(step_error(self.id, action)(io::Error::other(format!(
                 "its monitor did not respond within {} s",
-                limit.as_secs()
+                time_limit.as_secs()
             ))))
         };
-        tokio::time::timeout(limit, self.request_with_file(action, request, None)).await.unwrap_or_else(timeout_error)
+        tokio::time::timeout(time_limit, self.request_with_file(action, request, None))
+            .await
+            .unwrap_or_else(timeout_error)
     }
 
     pub(crate) async fn request<T: DeserializeOwned>(

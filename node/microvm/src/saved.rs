@@ -1,7 +1,7 @@
 //! The files of saved memory, in the directory for a VM's state.
 //!
 //! ```text
-//!   micro.memory   what the monitor has written: sparse, not compressed, as the next one maps it
+//!   micro.memory   written by the monitor: sparse and uncompressed, so that the next monitor can map it
 //!   micro.json     the Header. Written last and deleted first: without it, there is no saved memory
 //! ```
 //! Neither is ever modified. A guest that resumes from them keeps its deleted memory file until it stops.
@@ -53,22 +53,22 @@ pub(crate) struct Header {
 pub(crate) fn read_header(directory: &Path) -> io::Result<Option<Header>> {
     match std::fs::read(directory.join(HEADER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(Some(serde_json::from_slice(&read?)?)),
+        result => Ok(Some(serde_json::from_slice(&result?)?)),
     }
 }
 
-/// Makes the empty file for the memory, in place of any that was saved before.
+/// Creates an empty memory file, and deletes any previously saved memory.
 pub(crate) fn create_memory_file(directory: &Path) -> io::Result<File> {
     remove(directory)?;
     File::options().write(true).create_new(true).mode(0o600).open(directory.join(MEMORY_FILE))
 }
 
 /// Marks the saved memory as valid. The memory file must already be synced.
-pub(crate) fn commit(directory: &Path, head: &Header) -> io::Result<()> {
-    replace_file(&directory.join(HEADER_FILE), &serde_json::to_vec(head)?, 0o600)
+pub(crate) fn commit(directory: &Path, header: &Header) -> io::Result<()> {
+    replace_file(&directory.join(HEADER_FILE), &serde_json::to_vec(header)?, 0o600)
 }
 
-/// Deletes saved memory, and parts of it.
+/// Deletes the saved memory, complete or not.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     // Sync the removal: the memory must not reappear after a power failure, as the disk has changed by then.
     ignore_missing(std::fs::remove_file(directory.join(HEADER_FILE)).and_then(|()| File::open(directory)?.sync_all()))?;
@@ -80,7 +80,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<File> {
     File::open(directory.join(MEMORY_FILE))
 }
 
-/// Memory that copies have in common, by [`Header::content`].
+/// The memory that copies of one saved VM share, by [`Header::content`].
 ///
 /// Each copy has its own file, which the host would cache separately. So all copies map one sealed memfd instead.
 /// Mapping a sibling's file would keep that sibling's volume from being deleted.
@@ -88,43 +88,44 @@ pub(crate) fn open(directory: &Path) -> io::Result<File> {
 pub(crate) struct SharedMemoryFiles(Mutex<BTreeMap<Uuid, Weak<File>>>);
 
 impl SharedMemoryFiles {
-    /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Blocks.
-    pub(crate) fn open(&self, directory: &Path, content: Uuid) -> io::Result<Arc<File>> {
+    /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Does
+    /// blocking I/O.
+    pub(crate) fn open(&self, directory: &Path, content_id: Uuid) -> io::Result<Arc<File>> {
         let mut files = self.0.lock();
         files.retain(|_, file| file.strong_count() > 0);
-        if let Some(file) = files.get(&content).and_then(Weak::upgrade) {
+        if let Some(file) = files.get(&content_id).and_then(Weak::upgrade) {
             return Ok(file);
         }
         let file = Arc::new(copy_to_sealed_memfd(&open(directory)?)?);
-        files.insert(content, Arc::downgrade(&file));
+        files.insert(content_id, Arc::downgrade(&file));
         Ok(file)
     }
 }
 
 /// Copies a file into memory, without its zeros.
 fn copy_to_sealed_memfd(source: &File) -> io::Result<File> {
-    let copy = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
-    copy.set_len(source.metadata()?.len())?;
+    let memfd = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
+    memfd.set_len(source.metadata()?.len())?;
     let mut block = vec![0; COPY_BLOCK_BYTES];
     let zeros = vec![0; COPY_BLOCK_BYTES];
     let mut offset = 0;
     loop {
         offset = match seek(source, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => break,
-            found => found?,
+            result => result?,
         };
         let count = source.read_at(&mut block, offset)?;
         if count == 0 {
             break;
         }
         if block[..count] != zeros[..count] {
-            copy.write_all_at(&block[..count], offset)?;
+            memfd.write_all_at(&block[..count], offset)?;
         }
         offset += count as u64;
     }
     // One guest must not change what the others read.
-    fcntl_add_seals(&copy, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
-    Ok(copy)
+    fcntl_add_seals(&memfd, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
+    Ok(memfd)
 }
 
 #[cfg(test)]

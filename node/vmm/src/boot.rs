@@ -30,6 +30,7 @@ pub(crate) struct Loader {
     /// The kernel from the host, and its RAM disk.
     host_kernel: Option<(File, Option<File>)>,
     root_disk: Option<Arc<File>>,
+    /// Additional kernel arguments from the configuration.
     arguments: String,
     processor_count: u8,
     interface_count: u8,
@@ -68,16 +69,18 @@ impl Loader {
         let guest_file_systems = self.root_disk.as_ref().map(disk::open_file_systems).transpose()?.unwrap_or_default();
         let linux = match &self.host_kernel {
             Some((kernel, initrd)) => {
-                let root =
-                    guest_file_systems.iter().find(|system| system.has_init()).map(FileSystem::guest_device_path);
+                let root = guest_file_systems
+                    .iter()
+                    .find(|file_system| file_system.has_init())
+                    .map(FileSystem::guest_device_path);
                 let arguments = self.command_line(&format!("root={} rw", root.as_deref().unwrap_or("/dev/vda")));
                 let initrds = initrd.iter().map(|file| Box::new(file) as Box<dyn ReadSeek>).collect();
                 LinuxBoot { kernel: Box::new(kernel), initrds, arguments }
             }
             None => {
-                let why = "no Linux kernel was found on the root disk; the GRUB or systemd-boot configuration must \
+                let message = "no Linux kernel was found on the root disk; the GRUB or systemd-boot configuration must \
                      reference one on ext2, ext3, ext4 or FAT: set vm.kernel, or use vm.engine=qemu";
-                let linux = entry::find_default_kernel(&guest_file_systems).context(why)?;
+                let linux = entry::find_default_kernel(&guest_file_systems).context(message)?;
                 LinuxBoot { arguments: self.command_line(&linux.arguments), ..linux }
             }
         };

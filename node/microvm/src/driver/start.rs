@@ -1,10 +1,10 @@
-//! Preparing and starting VMs. The order of steps lets a later driver recover from a crash at any point.
+//! Prepares and starts microVMs. The order of the steps lets `basaltd` recover from its own crash at any point.
 //!
 //! ```text
 //!   starting.json -> cgroup -> monitor -> kernel loaded, interfaces attached -> resume -> run.json
-//!   '-------------- a later driver removes it ------------------------------'  '-- and adopts it
+//!   '-------------- recovery removes the VM --------------------------------'  '-- recovery adopts the VM
 //! ```
-//! A VM with saved memory gets that in place of a kernel. From then on, a later driver adopts it, too, and it is resumed.
+//! A VM with saved memory loads that instead of a kernel. From then on, recovery also adopts the VM, and resumes it.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -69,7 +69,7 @@ impl MicroDriver {
             return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
         let failure = match old_stamp.is_some() && self.discover(id, true).await?.1.is_some() {
-            // Before the stamp, so that an interrupted change is repeated.
+            // Apply the changes before writing the stamp, so that an interrupted change is repeated.
             true => Error::from_failed_changes(self.change_guest(guest).await?),
             false => self.check_and_build_hardware(guest).await.map(|_| None)?,
         };
@@ -131,25 +131,25 @@ impl MicroDriver {
         if stamp.epoch != guest.epoch {
             return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
         }
-        let last = match self.discover(id, true).await? {
-            (Some(last), Some(_)) if last.start == guest.start => return Ok(()),
-            (Some(last), Some(_)) => {
+        let last_start = match self.discover(id, true).await? {
+            (Some(last_start), Some(_)) if last_start.start == guest.start => return Ok(()),
+            (Some(last_start), Some(_)) => {
                 return Err(step_error(id, "start")(io::Error::other(format!(
                     "it is still running (start {})",
-                    last.start
+                    last_start.start
                 ))));
             }
-            (last, _) => last,
+            (last_start, _) => last_start,
         };
         let hardware = self.check_and_build_hardware(guest).await?;
         let Some(plan) = self.plan_from_saved_memory(guest, &hardware).await? else {
             return self
-                .create_vm(guest, StartPlan { hardware, source: MemorySource::Kernel, is_copy: false }, last)
+                .create_vm(guest, StartPlan { hardware, source: MemorySource::Kernel, is_copy: false }, last_start)
                 .await;
         };
         // The VM resumes with its saved hardware. Clear the generation, so that later changes are applied once it runs.
         self.write_stamp(Stamp { generation: Generation::default(), ..stamp }).await?;
-        self.create_vm(guest, plan, last).await?;
+        self.create_vm(guest, plan, last_start).await?;
         self.resume_guest(id).await?;
         match self.discover(id, true).await?.1 {
             Some(process) => {
@@ -159,19 +159,19 @@ impl MicroDriver {
         }
     }
 
-    /// Creates a VM, and lets it run if it boots a kernel. `last` is the previous start.
+    /// Creates a VM, and lets it run if it boots a kernel.
     pub(super) async fn create_vm(
         &self,
         guest: &GuestSpec,
         plan: StartPlan,
-        last: Option<Started>,
+        previous_start: Option<Started>,
     ) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.host.directory(guest.id);
         self.host.remove_cgroups(id).await?;
         share::prepare(&*self.host.runner, guest, Vec::new()).await?;
         let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
-        directory.write_starting(last.clone(), starting).map_err(step_error(id, "write the record"))?;
+        directory.write_starting(previous_start.clone(), starting).map_err(step_error(id, "write the record"))?;
         let creation = async {
             self.launch_monitor(guest, &plan).await?;
             self.load_guest(id, &plan).await
@@ -180,15 +180,15 @@ impl MicroDriver {
             Ok(process) => process,
             Err(error) => {
                 self.kill_guest(id).await?;
-                directory.write_run(last).map_err(step_error(id, "write the record"))?;
+                directory.write_run(previous_start).map_err(step_error(id, "write the record"))?;
                 return Err(error);
             }
         };
-        let memory = match plan.source {
+        let saved_memory = match plan.source {
             MemorySource::SavedFile(file) => Some(file),
             MemorySource::Kernel | MemorySource::Migration => None,
         };
-        self.running_guests.supervise(id, process, memory);
+        self.running_guests.supervise(id, process, saved_memory);
         directory
             .write_run(Some(start_record(&directory, guest.start, &self.boot_id, process)))
             .map_err(step_error(id, "write the record"))?;
@@ -200,7 +200,7 @@ impl MicroDriver {
         let id = guest.id;
         let vm = guest.vm()?;
         let directory = self.host.directory(guest.id);
-        let groups = self.create_cgroup(guest)?;
+        let cgroup_procs_files = self.create_cgroup(guest)?;
         let hardware = plan.hardware.clone();
         let resumes_from_memory = !matches!(plan.source, MemorySource::Kernel);
         let record = VmRecord {
@@ -211,7 +211,7 @@ impl MicroDriver {
         };
         self.host.write_record(id, &record)?;
         let config = plan.hardware.monitor_config(guest, directory.path())?;
-        let write = || {
+        let prepare_directory = || {
             for name in [CONTROL_SOCKET, "pid", "status", CONFIG_FILE, CLOCK_BEHIND_MARKER] {
                 ignore_missing(fs::remove_file(directory.file(name)))?;
             }
@@ -227,7 +227,7 @@ impl MicroDriver {
             // answers.
             UnixListener::bind(directory.file(CONTROL_SOCKET))
         };
-        let socket = write().map_err(step_error(id, "write the runtime directory"))?.into();
+        let socket = prepare_directory().map_err(step_error(id, "write the runtime directory"))?.into();
         self.open_guest_api_socket(id)?;
         let arguments =
             [self.probe_vmm_once().await?.0.clone(), "run".into(), directory.file(CONFIG_FILE), directory.file("pid")];
@@ -235,7 +235,7 @@ impl MicroDriver {
             &directory.file("status"),
             arguments.map(|word| word.to_string_lossy().into_owned()).into(),
         );
-        let launch = Launch { cgroup_files: &groups, log: &directory.file(LOG_FILE), socket, command };
+        let launch = Launch { cgroup_files: &cgroup_procs_files, log: &directory.file(LOG_FILE), socket, command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))
     }
 
@@ -243,7 +243,7 @@ impl MicroDriver {
     async fn load_guest(&self, id: InstanceId, plan: &StartPlan) -> Result<Process, Error> {
         let monitor = self.host.monitor(id);
         let runner = &*self.host.runner;
-        // Its taps exist once it answers.
+        // The monitor has created its taps by the time it answers.
         monitor.request::<serde::de::IgnoredAny>("start", Request::Status).await?;
         let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;
         for card in &plan.hardware.cards {
@@ -262,10 +262,10 @@ impl MicroDriver {
                 monitor.execute("start", Request::Resume).await?;
             }
             MemorySource::SavedFile(file) => {
-                let restored = monitor
+                let result = monitor
                     .request_with_file::<()>("restore its saved memory", Request::Restore, Some(file.as_fd()))
                     .await;
-                restored.map_err(|error| Error::Host(format!("{}. {}", error.user_message(), DISCARD_MEMORY_HINT)))?;
+                result.map_err(|error| Error::Host(format!("{}. {}", error.user_message(), DISCARD_MEMORY_HINT)))?;
             }
             MemorySource::Migration => {}
         }
@@ -274,19 +274,21 @@ impl MicroDriver {
 
     /// Creates the guest's control group, with its limits. Returns the files through which processes enter it.
     fn create_cgroup(&self, guest: &GuestSpec) -> Result<Vec<PathBuf>, Error> {
-        let group = self.host.cgroup(guest.id);
-        let procs_files = group.create().map_err(step_error(guest.id, "create the cgroups"))?;
+        let cgroup = self.host.cgroup(guest.id);
+        let procs_files = cgroup.create().map_err(step_error(guest.id, "create the cgroups"))?;
         let limit_settings = start_settings(&monitor_process_limits(guest), &self.host.cgroup_layout)
             .map_err(|error| Error::Host(error.to_string()))?;
-        group.apply_all(&limit_settings).map(|()| procs_files).map_err(step_error(guest.id, "apply the limits"))
+        cgroup.apply_all(&limit_settings).map(|()| procs_files).map_err(step_error(guest.id, "apply the limits"))
     }
 
     /// Resumes a paused VM: after a pause, from saved memory, on the target, or on the source.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.read_record(id)?;
         // Delete the saved memory, which will no longer match the disk.
-        let state = record.state.clone();
-        run_blocking(move || saved::remove(&state)).await.map_err(step_error(id, "delete its saved memory"))?;
+        let state_directory = record.state.clone();
+        run_blocking(move || saved::remove(&state_directory))
+            .await
+            .map_err(step_error(id, "delete its saved memory"))?;
         if !record.arrives {
             return self.host.monitor(id).execute("resume", Request::Resume).await;
         }

@@ -1,4 +1,5 @@
-//! Memory of VMs on their volumes: see [`basalt_driver::Stateful`], and [`crate::saved`] for the files.
+//! Saves the memory of microVMs on their volumes, and restores it: see [`basalt_driver::Stateful`], and
+//! [`crate::saved`] for the files.
 //!
 //! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next agent resumes
 //! the guest, and the file is never used. A VM that cannot restore its file has not run, and keeps the file.
@@ -22,6 +23,7 @@ use crate::hardware::Hardware;
 use crate::saved::{self, Description, Header};
 
 const SAVE_STEP: &str = "save its memory";
+
 async fn read_header(directory: &Path) -> std::io::Result<Option<Header>> {
     let directory = directory.to_owned();
     run_blocking(move || saved::read_header(&directory)).await
@@ -47,65 +49,73 @@ impl MicroDriver {
         boot_hardware: &Hardware,
     ) -> Result<Option<StartPlan>, Error> {
         let directory = guest.vm()?.state_directory.clone();
-        let refusal_message = |why: String| format!("it cannot restore its saved memory: {why}. {DISCARD_MEMORY_HINT}");
+        let refusal_message =
+            |reason: String| format!("it cannot restore its saved memory: {reason}. {DISCARD_MEMORY_HINT}");
         let unreadable_error = |error: std::io::Error| Error::Unsupported(refusal_message(error.to_string()));
-        let Some(Header { content, vm, .. }) = read_header(&directory).await.map_err(unreadable_error)? else {
+        let Some(Header { content: content_id, vm: description, .. }) =
+            read_header(&directory).await.map_err(unreadable_error)?
+        else {
             return Ok(None);
         };
-        if let Some(why) = vm.processor.describe_missing_features(&self.probe_vmm_once().await?.1.processor) {
-            // Another member may have what is missing on this one.
-            return Err(Error::Host(refusal_message(format!("on this member, {why}"))));
+        if let Some(reason) = description.processor.describe_missing_features(&self.probe_vmm_once().await?.1.processor)
+        {
+            // This is a host error, because another member may be able to resume the VM.
+            return Err(Error::Host(refusal_message(format!("on this member, {reason}"))));
         }
-        let is_copy = vm.identity != Some(guest.id);
+        let is_copy = description.identity != Some(guest.id);
         let hardware = boot_hardware
-            .adapt_to_saved(&vm.hardware, is_copy)
-            .map_err(|why| Error::Unsupported(refusal_message(why)))?;
-        let shared = Arc::clone(&self.host.shared_memory);
-        let open =
-            move || if is_copy { shared.open(&directory, content) } else { saved::open(&directory).map(Arc::new) };
+            .adapt_to_saved(&description.hardware, is_copy)
+            .map_err(|reason| Error::Unsupported(refusal_message(reason)))?;
+        let shared_files = Arc::clone(&self.host.shared_memory);
+        let open_memory = move || {
+            if is_copy { shared_files.open(&directory, content_id) } else { saved::open(&directory).map(Arc::new) }
+        };
         Ok(Some(StartPlan {
             hardware,
-            source: MemorySource::SavedFile(run_blocking(open).await.map_err(unreadable_error)?),
+            source: MemorySource::SavedFile(run_blocking(open_memory).await.map_err(unreadable_error)?),
             is_copy,
         }))
     }
 
-    async fn write_memory(&self, id: InstanceId, head: Header, limit: Option<u64>) -> Result<(), Error> {
+    async fn write_memory(&self, id: InstanceId, header: Header, max_bytes: Option<u64>) -> Result<(), Error> {
         let directory = self.host.read_record(id)?.state;
         let state_directory = directory.clone();
         let file = run_blocking(move || saved::create_memory_file(&state_directory))
             .await
             .map_err(step_error(id, SAVE_STEP))?;
-        self.host.monitor(id).request_with_file::<()>(SAVE_STEP, Request::Save { limit }, Some(file.as_fd())).await?;
-        run_blocking(move || saved::commit(&directory, &head)).await.map_err(step_error(id, SAVE_STEP))
+        self.host
+            .monitor(id)
+            .request_with_file::<()>(SAVE_STEP, Request::Save { limit: max_bytes }, Some(file.as_fd()))
+            .await?;
+        run_blocking(move || saved::commit(&directory, &header)).await.map_err(step_error(id, SAVE_STEP))
     }
 }
 
 #[async_trait]
 impl Stateful for MicroDriver {
-    async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
-        let refuse = |why: String| Err(Error::Unsupported(format!("its memory cannot be saved: {why}")));
+    async fn save(&self, id: InstanceId, name: Uuid, max_bytes: Option<u64>) -> Result<(), Error> {
+        let refuse = |reason: String| Err(Error::Unsupported(format!("its memory cannot be saved: {reason}")));
         if self.query_state(id, self.require_running(id).await?).await.0 == State::Frozen {
             return refuse("it is paused: resume it first".into());
         }
-        let vm = self.describe_running_vm(id).await?;
-        if let Some(disk) = vm.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
+        let description = self.describe_running_vm(id).await?;
+        if let Some(disk) = description.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
             return refuse(format!("disk {} would no longer match it: make it read-only, or remove it", disk.name));
         }
-        let saved = self.write_memory(id, Header { name, content: Uuid::new_v4(), vm }, limit).await;
-        if saved.is_err()
+        let result = self.write_memory(id, Header { name, content: Uuid::new_v4(), vm: description }, max_bytes).await;
+        if result.is_err()
             && let Err(error) = self.resume_guest(id).await
         {
             tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
         }
-        saved
+        result
     }
 
     async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
         let header = read_header(directory)
             .await
             .map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
-        Ok(header.map(|head| head.name))
+        Ok(header.map(|header| header.name))
     }
 
     async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error> {

@@ -1,4 +1,5 @@
-//! Background tasks for running guests.
+//! Background tasks for running microVMs: they handle the monitor's notices, update a resumed guest, and announce it on
+//! its networks.
 //!
 //! **Failure.** If a reboot notice is missed, a guest whose image has cloud-init files reboots once more.
 
@@ -47,14 +48,14 @@ impl RunningGuests {
         RunningGuests { host, wakeups, tasks: Mutex::default() }
     }
 
-    /// Supervises a guest until its monitor exits, unless it is already supervised. `memory` is the saved memory that
-    /// it has just resumed from.
-    pub(super) fn supervise(&self, id: InstanceId, process: Process, memory: Option<Arc<File>>) {
-        let mut by_instance = self.tasks.lock();
-        if by_instance.get(&id).is_some_and(|tasks| tasks.process == process) {
+    /// Supervises a guest until its monitor exits, unless it is already supervised. `saved_memory` is the file from
+    /// which it has just resumed.
+    pub(super) fn supervise(&self, id: InstanceId, process: Process, saved_memory: Option<Arc<File>>) {
+        let mut tasks_by_instance = self.tasks.lock();
+        if tasks_by_instance.get(&id).is_some_and(|tasks| tasks.process == process) {
             return;
         }
-        by_instance.retain(|_, tasks| !tasks.supervision.is_finished());
+        tasks_by_instance.retain(|_, tasks| !tasks.supervision.is_finished());
         let host = Arc::clone(&self.host);
         let wakeups = self.wakeups.clone();
         let supervision = spawn("care for a microVM", async move {
@@ -66,10 +67,10 @@ impl RunningGuests {
                 _ = process.wait_for_exit() => {}
                 _ = Box::pin(work) => {}
             }
-            // While the file is held, other copies share it.
-            drop(memory);
+            // The file was held until here so that other copies of the same saved memory could share it.
+            drop(saved_memory);
         });
-        by_instance.insert(id, GuestTasks { process, supervision, announcements: None });
+        tasks_by_instance.insert(id, GuestTasks { process, supervision, announcements: None });
     }
 
     /// Notifies a guest's networks that it now runs here.
@@ -94,10 +95,10 @@ async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
     let clock_marker = host.directory(id).file(CLOCK_BEHIND_MARKER);
     if fs::exists(&clock_marker) {
         set_clock(id, || host.guest_agent(id).ok()).await;
-        // The guest agent has not reread its share.
-        let access = host.read_record(id).ok().and_then(|record| read_access(&record.state.join("config")));
-        if let Some((agent, access)) = host.guest_agent(id).ok().zip(access)
-            && let Err(error) = agent.set_access(&access).await
+        // The guest agent has not reread its configuration share since the memory was saved.
+        let api_access = host.read_record(id).ok().and_then(|record| read_access(&record.state.join("config")));
+        if let Some((agent, api_access)) = host.guest_agent(id).ok().zip(api_access)
+            && let Err(error) = agent.set_access(&api_access).await
         {
             tracing::info!(instance = %id, error = chain(&error), "the guest API keeps its saved settings until the guest agent starts");
         }
@@ -114,7 +115,8 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
                 {
                     tracing::warn!(instance = %id, error = chain(&*error), "the guest may write its template files again");
                 }
-                // A reboot ends a panic. Without a receiver, no one needs the event.
+                // Wake the agent also after a reboot, which clears a reported panic. Without a receiver, no one needs
+                // the event.
                 let _ = wakeups.send(Event { id }).await;
             }
         }
@@ -122,11 +124,12 @@ async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id:
     }
 }
 
-/// Updates the share after a reboot, so that the guest agent does not install this start's templates again.
-async fn update_share(host: &Host, id: InstanceId, agent_began: bool) -> Result<(), BoxError> {
+/// Updates the guest agent's configuration share after a reboot, so that it does not install this start's templates
+/// again.
+async fn update_share(host: &Host, id: InstanceId, has_agent_started: bool) -> Result<(), BoxError> {
     let record = host.read_record(id)?;
-    let share = record.state.join("config");
-    run_blocking(move || mark_templates_written(&share, agent_began).map_err(io::Error::other)).await?;
+    let config_share = record.state.join("config");
+    run_blocking(move || mark_templates_written(&config_share, has_agent_started).map_err(io::Error::other)).await?;
     if record.hardware.disks.iter().any(|disk| disk.path == cd::image_path(&record.state)) {
         cd::write(&*host.runner, &record.state).await
     } else {

@@ -1,4 +1,4 @@
-//! The tables that describe the VM, a hardware-reduced ACPI 6.5 platform (section 4.1).
+//! The ACPI tables that describe the VM, a hardware-reduced ACPI 6.5 platform (section 4.1).
 
 use acpi_tables::Aml;
 use acpi_tables::aml::{
@@ -31,7 +31,7 @@ fn encode_aml(object: &dyn Aml) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<()> {
+pub(super) fn write(memory: &Memory, processor_count: u8, interface_count: u8) -> Result<()> {
     // The tables follow the root pointer (RSDP).
     let mut next_address = ACPI_TABLES + 64;
     let mut append_table = |table: &dyn Aml| {
@@ -42,24 +42,24 @@ pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<(
     };
     let mut dsdt = Sdt::new(*b"DSDT", 36, 6, OEM_ID, OEM_TABLE_ID, 1);
     dsdt.append_slice(&platform_devices());
-    for bus in std::iter::once(0).chain((0..interfaces).map(|number| FIRST_INTERFACE_BUS + number)) {
+    for bus in std::iter::once(0).chain((0..interface_count).map(|number| FIRST_INTERFACE_BUS + number)) {
         dsdt.append_slice(&host_bridge(bus));
     }
 
-    let port = |port: u16| GAS::new(gas::AddressSpace::SystemIo, 8, 0, AccessSize::ByteAccess, port.into());
+    let io_register = |port: u16| GAS::new(gas::AddressSpace::SystemIo, 8, 0, AccessSize::ByteAccess, port.into());
     let flags = [Flags::HwReducedAcpi, Flags::ResetRegSup, Flags::PwrButton, Flags::SlpButton];
     let mut fadt = flags
         .into_iter()
         .fold(FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1), FADTBuilder::flag)
         .dsdt_64(append_table(&dsdt)?);
-    fadt.sleep_control_reg = port(SLEEP_CONTROL_PORT);
-    fadt.sleep_status_reg = port(SLEEP_STATUS_PORT);
-    fadt.reset_reg = port(RESET_PORT);
+    fadt.sleep_control_reg = io_register(SLEEP_CONTROL_PORT);
+    fadt.sleep_status_reg = io_register(SLEEP_STATUS_PORT);
+    fadt.reset_reg = io_register(RESET_PORT);
     fadt.reset_value = 1;
     fadt.iapc_boot_arch = (NO_VGA | NO_CMOS_CLOCK).into();
 
     let mut madt = MADT::new(OEM_ID, OEM_TABLE_ID, 1, LocalInterruptController::Address(LOCAL_APIC));
-    (0..processors).for_each(|id| madt.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled)));
+    (0..processor_count).for_each(|id| madt.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled)));
     madt.add_structure(IoApic::new(0, IO_APIC, 0));
 
     let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, 1);
@@ -94,15 +94,15 @@ fn platform_devices() -> Vec<u8> {
     let ids = [aml_name("_HID", &"VMGENCTR"), aml_name("_CID", &"VM_Gen_Counter"), aml_name("_DDN", &"VM_Gen_Counter")];
     let generation = aml_device("VGEN", vec![&ids[0], &ids[1], &ids[2], &address]);
 
-    let to_button = Path::new("\\_SB_.PWRB");
-    let to_generation = Path::new("\\_SB_.VGEN");
-    let pressed = Notify::new(&to_button, &NOTIFY_CHANGED);
-    let renewed = Notify::new(&to_generation, &NOTIFY_CHANGED);
-    let is_pressed = Equal::new(&Arg(0), &POWER_BUTTON_LINE);
-    let is_renewed = Equal::new(&Arg(0), &GENERATION_LINE);
-    let on_press = If::new(&is_pressed, vec![&pressed]);
-    let on_renewal = If::new(&is_renewed, vec![&renewed]);
-    let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_renewal]);
+    let button_path = Path::new("\\_SB_.PWRB");
+    let generation_path = Path::new("\\_SB_.VGEN");
+    let notify_button = Notify::new(&button_path, &NOTIFY_CHANGED);
+    let notify_generation = Notify::new(&generation_path, &NOTIFY_CHANGED);
+    let is_button_event = Equal::new(&Arg(0), &POWER_BUTTON_LINE);
+    let is_generation_event = Equal::new(&Arg(0), &GENERATION_LINE);
+    let on_press = If::new(&is_button_event, vec![&notify_button]);
+    let on_generation_change = If::new(&is_generation_event, vec![&notify_generation]);
+    let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_generation_change]);
     let lines = aml_name(
         "_CRS",
         &ResourceTemplate::new(vec![&edge_interrupt(POWER_BUTTON_LINE), &edge_interrupt(GENERATION_LINE)]),
@@ -122,14 +122,14 @@ fn platform_devices() -> Vec<u8> {
 fn host_bridge(bus: u8) -> Vec<u8> {
     // The window begins at the first device: after a rescan, Linux assigns the lowest free address, and BARs cannot
     // move.
-    let first = Slot { bus, device: u8::from(bus == 0) }.bar_address();
-    let last = Slot { bus, device: 0 }.bar_address() + BUS_WINDOW - 1;
-    let window = AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first, last, None);
+    let first_address = Slot { bus, device: u8::from(bus == 0) }.bar_address();
+    let last_address = Slot { bus, device: 0 }.bar_address() + BUS_WINDOW - 1;
+    let window = AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first_address, last_address, None);
     let buses = AddressSpace::new_bus_number(u16::from(bus), u16::from(bus));
     let resources = aml_name("_CRS", &ResourceTemplate::new(vec![&buses, &window]));
-    let kind = aml_name("_HID", &EISAName::new("PNP0A03"));
+    let hardware_id = aml_name("_HID", &EISAName::new("PNP0A03"));
     aml_device(
         &format!("PC{bus:02X}"),
-        vec![&kind, &aml_name("_UID", &bus), &aml_name("_SEG", &0u8), &aml_name("_BBN", &bus), &resources],
+        vec![&hardware_id, &aml_name("_UID", &bus), &aml_name("_SEG", &0u8), &aml_name("_BBN", &bus), &resources],
     )
 }

@@ -1,4 +1,5 @@
-//! The file systems of the root disk. The guest writes them, so they are only read in the jail, and never mounted.
+//! Reads the file systems of the root disk, to find a kernel. The guest controls their content, so they are never
+//! mounted, and are only parsed inside the monitor's sandbox.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -24,26 +25,28 @@ const MAX_NAMES: usize = 1024;
 #[derive(Clone)]
 struct Partition {
     disk: Arc<File>,
+    /// The offset on the disk, in bytes.
     start: u64,
     length: u64,
     position: u64,
+    /// The remaining number of reads, shared by all partitions of the disk.
     reads_left: Rc<Cell<u32>>,
 }
 
 impl Read for Partition {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.reads_left.get().checked_sub(1);
-        self.reads_left.set(left.ok_or_else(|| io::Error::other("the file system is damaged"))?);
-        let wanted = self.length.saturating_sub(self.position).min(buffer.len() as u64) as usize;
-        let count = self.disk.read_at(&mut buffer[..wanted], self.start.saturating_add(self.position))?;
+        let remaining_reads = self.reads_left.get().checked_sub(1);
+        self.reads_left.set(remaining_reads.ok_or_else(|| io::Error::other("the file system is damaged"))?);
+        let max_bytes = self.length.saturating_sub(self.position).min(buffer.len() as u64) as usize;
+        let count = self.disk.read_at(&mut buffer[..max_bytes], self.start.saturating_add(self.position))?;
         self.position += count as u64;
         Ok(count)
     }
 }
 
 impl Seek for Partition {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let position = match to {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        let position = match target {
             SeekFrom::Start(position) => Some(position),
             SeekFrom::End(offset) => self.length.checked_add_signed(offset),
             SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
@@ -89,24 +92,31 @@ impl Ext4Read for WithoutJournal {
 /// Returns the number, the first sector and the length in sectors of each partition, by the GPT or the MBR (UEFI 2.10,
 /// chapter 5). Number 0 is the whole disk.
 fn read_partition_table(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
-    let little_endian =
-        |bytes: &[u8]| bytes.iter().rev().fold(0, |little_endian, byte| little_endian << 8 | u64::from(*byte));
+    let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
     let mut partitions = vec![(0, 0, u64::MAX / SECTOR_BYTES)];
     let mut first_sectors = [0; 2 * SECTOR_BYTES as usize];
     disk.read_at(&mut first_sectors, 0)?;
     let (mbr, gpt) = first_sectors.split_at(SECTOR_BYTES as usize);
     if gpt.starts_with(b"EFI PART") {
-        let table = little_endian(&gpt[72..80]);
-        let count = little_endian(&gpt[80..84]);
-        let size = little_endian(&gpt[84..88]);
-        for index in 0..count.min(MAX_PARTITIONS as u64) {
+        let table_sector = little_endian(&gpt[72..80]);
+        let entry_count = little_endian(&gpt[80..84]);
+        let entry_bytes = little_endian(&gpt[84..88]);
+        for index in 0..entry_count.min(MAX_PARTITIONS as u64) {
             let mut entry = [0; 48];
-            let is_read =
-                disk.read_exact_at(&mut entry, table.saturating_mul(SECTOR_BYTES).saturating_add(index * size)).is_ok();
-            let first = little_endian(&entry[32..40]);
-            let last = little_endian(&entry[40..48]);
+            let is_read = disk
+                .read_exact_at(
+                    &mut entry,
+                    table_sector.saturating_mul(SECTOR_BYTES).saturating_add(index * entry_bytes),
+                )
+                .is_ok();
+            let first_sector = little_endian(&entry[32..40]);
+            let last_sector = little_endian(&entry[40..48]);
             if is_read && entry[..16] != [0; 16] {
-                partitions.push((index as usize + 1, first, last.saturating_sub(first).saturating_add(1)));
+                partitions.push((
+                    index as usize + 1,
+                    first_sector,
+                    last_sector.saturating_sub(first_sector).saturating_add(1),
+                ));
             }
         }
     } else if mbr.ends_with(&[0x55, 0xaa]) {
@@ -124,63 +134,66 @@ enum Reader {
 
 /// A file system that can be read.
 pub(super) struct FileSystem {
+    /// The partition number; 0 for the whole disk.
     partition: usize,
     reader: Reader,
 }
 
 pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
     let reads_left = Rc::new(Cell::new(MAX_READS));
-    let open = |(partition, first, sectors): (usize, u64, u64)| {
-        let start = first.checked_mul(SECTOR_BYTES)?;
+    let open_partition = |(number, first_sector, sectors): (usize, u64, u64)| {
+        let start = first_sector.checked_mul(SECTOR_BYTES)?;
         let length = sectors.checked_mul(SECTOR_BYTES)?;
-        let part = Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
+        let region =
+            Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
         let mut magic = [0; 2];
         disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK_OFFSET + 0x38)?).ok()?;
-        let kind = match magic {
+        let reader = match magic {
             // Only the newest journal format can be replayed here. With another, the guest must still boot after a
             // crash.
             EXT_MAGIC => {
-                let loaded = Ext4::load(Box::new(part.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(part))));
+                let load_result =
+                    Ext4::load(Box::new(region.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(region))));
                 Reader::Ext(
-                    loaded
-                        .inspect_err(|error| eprintln!("cannot read partition {partition} of the root disk: {error}"))
+                    load_result
+                        .inspect_err(|error| eprintln!("cannot read partition {number} of the root disk: {error}"))
                         .ok()?,
                 )
             }
-            _ => Reader::Fat(Box::new(fatfs::FileSystem::new(part, fatfs::FsOptions::new()).ok()?)),
+            _ => Reader::Fat(Box::new(fatfs::FileSystem::new(region, fatfs::FsOptions::new()).ok()?)),
         };
-        Some(FileSystem { partition, reader: kind })
+        Some(FileSystem { partition: number, reader })
     };
-    Ok(read_partition_table(disk)?.into_iter().filter_map(open).collect())
+    Ok(read_partition_table(disk)?.into_iter().filter_map(open_partition).collect())
 }
 
 impl FileSystem {
-    /// What Linux in the guest calls it.
+    /// Returns the path of its block device in the guest.
     pub(super) fn guest_device_path(&self) -> String {
         if self.partition == 0 { "/dev/vda".to_owned() } else { format!("/dev/vda{}", self.partition) }
     }
 
     pub(super) fn has_init(&self) -> bool {
-        matches!(&self.reader, Reader::Ext(system) if system.symlink_metadata("/sbin/init").is_ok())
+        matches!(&self.reader, Reader::Ext(file_system) if file_system.symlink_metadata("/sbin/init").is_ok())
     }
 
     /// Opens the file at an absolute path.
     pub(super) fn open(&self, path: &str) -> Option<Box<dyn ReadSeek + '_>> {
         Some(match &self.reader {
-            Reader::Ext(system) => Box::new(system.open(path).ok()?),
-            Reader::Fat(system) => Box::new(system.root_dir().open_file(path).ok()?),
+            Reader::Ext(file_system) => Box::new(file_system.open(path).ok()?),
+            Reader::Fat(file_system) => Box::new(file_system.root_dir().open_file(path).ok()?),
         })
     }
 
     /// The names in a directory; none if it is missing.
     pub(super) fn list(&self, path: &str) -> Vec<String> {
         match &self.reader {
-            Reader::Ext(system) => {
-                let entries = system.read_dir(path).into_iter().flatten().map_while(Result::ok).take(MAX_NAMES);
+            Reader::Ext(file_system) => {
+                let entries = file_system.read_dir(path).into_iter().flatten().map_while(Result::ok).take(MAX_NAMES);
                 entries.map(|entry| entry.file_name().display().to_string()).collect()
             }
-            Reader::Fat(system) => {
-                let entries = system.root_dir().open_dir(path).into_iter().flat_map(|directory| directory.iter());
+            Reader::Fat(file_system) => {
+                let entries = file_system.root_dir().open_dir(path).into_iter().flat_map(|directory| directory.iter());
                 entries.map_while(Result::ok).take(MAX_NAMES).map(|entry| entry.file_name()).collect()
             }
         }

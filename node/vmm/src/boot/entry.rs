@@ -11,7 +11,7 @@ use super::linux::LinuxBoot;
 const GRUB_CONFIG_PATHS: [&str; 4] =
     ["/boot/grub/grub.cfg", "/grub/grub.cfg", "/boot/grub2/grub.cfg", "/grub2/grub.cfg"];
 const LOADER_ENTRY_DIRECTORIES: [&str; 2] = ["/boot/loader/entries", "/loader/entries"];
-/// Bytes that are read of a configuration.
+/// The maximum number of bytes read from a configuration file.
 const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq, Default)]
@@ -23,34 +23,34 @@ struct BootEntry {
 
 /// Reads the first entry of either format. Words with variables are left out: only GRUB knows their values.
 fn parse_first_entry(text: &str) -> Option<BootEntry> {
-    // As in `($root)/vmlinuz`.
-    let path = |word: &str| word.rsplit(')').next().unwrap_or(word).trim_matches(['"', '\'']).to_owned();
-    // The root disk is not on SCSI here.
-    let argument = |word: &str| (!word.contains('$')).then(|| word.replace("root=/dev/sda", "root=/dev/vda"));
+    // Strips a device prefix, as in `($root)/vmlinuz`.
+    let parse_path = |word: &str| word.rsplit(')').next().unwrap_or(word).trim_matches(['"', '\'']).to_owned();
+    // A microVM's root disk is a virtio disk, even if the image expects SCSI.
+    let parse_argument = |word: &str| (!word.contains('$')).then(|| word.replace("root=/dev/sda", "root=/dev/vda"));
     let mut entry = BootEntry::default();
     for line in text.lines() {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("linux" | "linuxefi" | "linux16" | "}") if !entry.kernel.is_empty() => break,
             Some("linux" | "linuxefi" | "linux16") => {
-                entry.kernel = path(words.next()?);
-                entry.arguments.extend(words.filter_map(argument));
+                entry.kernel = parse_path(words.next()?);
+                entry.arguments.extend(words.filter_map(parse_argument));
             }
             Some("initrd" | "initrdefi" | "initrd16") => {
-                entry.initrds.extend(words.map(path).filter(|initrd_path| !initrd_path.contains('$')))
+                entry.initrds.extend(words.map(parse_path).filter(|initrd_path| !initrd_path.contains('$')))
             }
-            Some("options") => entry.arguments.extend(words.filter_map(argument)),
+            Some("options") => entry.arguments.extend(words.filter_map(parse_argument)),
             _ => {}
         }
     }
     Some(entry).filter(|entry| !entry.kernel.is_empty())
 }
 
-/// Sorts names with versions, the newest first. Those for a rescue come last.
+/// Sorts names that contain versions, the newest first. Rescue and fallback entries come last.
 fn sort_newest_first(mut names: Vec<String>) -> Vec<String> {
-    let numbers =
+    let version_numbers =
         |name: &str| -> Vec<u64> { name.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok()).collect() };
-    names.sort_by_key(|name| (name.contains("rescue") || name.contains("fallback"), Reverse(numbers(name))));
+    names.sort_by_key(|name| (name.contains("rescue") || name.contains("fallback"), Reverse(version_numbers(name))));
     names
 }
 
@@ -60,8 +60,8 @@ fn config_paths(file_system: &FileSystem) -> Vec<String> {
         let names = sort_newest_first(file_system.list(directory)).into_iter().filter(|name| name.ends_with(".conf"));
         names.map(move |name| format!("{directory}/{name}"))
     });
-    let vendors = file_system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
-    GRUB_CONFIG_PATHS.map(str::to_owned).into_iter().chain(entries).chain(vendors).collect()
+    let vendor_configs = file_system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
+    GRUB_CONFIG_PATHS.map(str::to_owned).into_iter().chain(entries).chain(vendor_configs).collect()
 }
 
 pub(super) fn find_default_kernel(file_systems: &[FileSystem]) -> Option<LinuxBoot<'_>> {

@@ -1,9 +1,10 @@
-//! Transfers the changes to a disk during a live migration.
+//! Transfers the changes to a disk during a live migration. A round sends all ranges that have changed since the
+//! previous round, as these frames:
 //!
 //! ```text
-//!   offset (8 bytes) | length (4) | 0 | bytes     big-endian
+//!   offset (8 bytes) | length (4) | 0 | bytes     data; numbers are big-endian
 //!   offset           | length     | 1             zeros
-//!   0                | 0          | 0             ends a round  <-- one byte, once all is on the disk there
+//!   0                | 0          | 0             ends a round; the target replies with one byte after it has synced
 //! ```
 
 use std::fs::File;
@@ -36,6 +37,7 @@ static ZEROS: [u8; ZERO_BLOCK_SIZE] = [0; ZERO_BLOCK_SIZE];
 /// not end when its caller stops waiting.
 #[derive(Debug)]
 pub(super) struct DiskSender {
+    /// Each message requests a round, and carries the channel for its result.
     round_requests: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
     /// Rate limit in bytes per second, set by the latest caller.
     rate_limit: watch::Sender<Option<u64>>,
@@ -44,12 +46,12 @@ pub(super) struct DiskSender {
 
 impl DiskSender {
     pub(super) fn new(monitor: Monitor, (name, file, mut connection): DiskConnection) -> Self {
-        let (rounds, mut requests) = mpsc::channel::<oneshot::Sender<_>>(1);
-        let (rate, mut rate_receiver) = watch::channel(None);
-        let send = async move {
+        let (round_requests, mut request_receiver) = mpsc::channel::<oneshot::Sender<_>>(1);
+        let (rate_limit, mut rate_receiver) = watch::channel(None);
+        let serve_requests = async move {
             let file = Arc::new(file);
             let mut outcome = Ok(());
-            while let Some(reply_sender) = requests.recv().await {
+            while let Some(reply_sender) = request_receiver.recv().await {
                 // A failed round has lost changes, so all later rounds fail too.
                 if outcome.is_ok() {
                     outcome = send_round(&monitor, &name, &file, &mut *connection, &mut rate_receiver)
@@ -59,15 +61,15 @@ impl DiskSender {
                 let _ = reply_sender.send(outcome.clone());
             }
         };
-        DiskSender { round_requests: rounds, rate_limit: rate, _task: spawn("disk of a microVM", send) }
+        DiskSender { round_requests, rate_limit, _task: spawn("disk of a microVM", serve_requests) }
     }
 
     /// Copies what has changed until now.
-    pub(super) async fn copy_changes(&self, rate: Option<u64>) -> io::Result<()> {
-        self.rate_limit.send_replace(rate);
-        let (reply_sender, outcome) = oneshot::channel();
+    pub(super) async fn copy_changes(&self, rate_limit: Option<u64>) -> io::Result<()> {
+        self.rate_limit.send_replace(rate_limit);
+        let (reply_sender, reply_receiver) = oneshot::channel();
         self.round_requests.send(reply_sender).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        outcome.await.map_err(io::Error::other)?.map_err(io::Error::other)
+        reply_receiver.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 }
 
@@ -76,28 +78,31 @@ async fn send_round(
     name: &str,
     file: &Arc<File>,
     connection: &mut dyn ByteStream,
-    rate: &mut watch::Receiver<Option<u64>>,
+    rate_limit: &mut watch::Receiver<Option<u64>>,
 ) -> io::Result<()> {
-    let mut from = 0;
+    let mut next_offset = 0;
     loop {
-        let response =
-            monitor.request("query what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
+        let request = Request::TakeChanges { name: name.to_owned(), from: next_offset };
+        let response = monitor.request("query what has changed", request).await;
         let ranges: Vec<(u64, u64)> = response.map_err(|error| io::Error::other(error.user_message()))?;
         if ranges.is_empty() {
-            return if from == 0 { Ok(()) } else { end_round(connection).await };
+            return if next_offset == 0 { Ok(()) } else { end_round(connection).await };
         }
         for (start, length) in ranges {
-            let end = start.checked_add(length).filter(|end| start >= from && *end > start);
-            from = end.ok_or_else(|| io::Error::other("its monitor reported an invalid range"))?;
-            let mut rest = start..from;
-            while !rest.is_empty() {
-                let sent = send_next(file, &mut rest, connection).await?;
-                let limit = *rate.borrow_and_update();
-                if let Some(limit) = limit {
+            let end = start.checked_add(length).filter(|end| start >= next_offset && *end > start);
+            next_offset = end.ok_or_else(|| io::Error::other("its monitor reported an invalid range"))?;
+            let mut remaining_range = start..next_offset;
+            while !remaining_range.is_empty() {
+                let sent_bytes = send_next(file, &mut remaining_range, connection).await?;
+                let bytes_per_second = *rate_limit.borrow_and_update();
+                if let Some(bytes_per_second) = bytes_per_second {
                     // A caller that removes the rate limit ends the wait.
-                    let limit_removed = async { drop(rate.wait_for(Option::is_none).await) };
-                    let _ =
-                        tokio::time::timeout(Duration::from_secs_f64(sent as f64 / limit as f64), limit_removed).await;
+                    let limit_removed = async { drop(rate_limit.wait_for(Option::is_none).await) };
+                    let _ = tokio::time::timeout(
+                        Duration::from_secs_f64(sent_bytes as f64 / bytes_per_second as f64),
+                        limit_removed,
+                    )
+                    .await;
                 }
             }
         }
@@ -108,12 +113,16 @@ fn frame_header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
     [&offset.to_be_bytes()[..], &(length as u32).to_be_bytes(), &[is_zero.into()]].concat()
 }
 
-/// Sends the beginning of the `rest`, and removes it from that range. Returns how many bytes it has sent.
-async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, connection: &mut dyn ByteStream) -> io::Result<usize> {
+/// Sends the beginning of `remaining_range`, and removes it from that range. Returns the number of bytes sent.
+async fn send_next(
+    file: &Arc<File>,
+    remaining_range: &mut Range<u64>,
+    connection: &mut dyn ByteStream,
+) -> io::Result<usize> {
     let file = Arc::clone(file);
-    let range = rest.clone();
+    let range = remaining_range.clone();
     let (frames, end) = run_blocking(move || read_frames(&file, range)).await?;
-    rest.start = end;
+    remaining_range.start = end;
     connection.write_all(&frames).await.map(|()| frames.len())
 }
 
@@ -123,12 +132,12 @@ fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io:
     file.read_exact_at(&mut bytes, offset)?;
     let is_zero_block: Vec<bool> = bytes.chunks(ZERO_BLOCK_SIZE).map(|block| block == &ZEROS[..block.len()]).collect();
     let mut frames = Vec::new();
-    let mut unsent = &bytes[..];
+    let mut unsent_bytes = &bytes[..];
     for run in is_zero_block.chunk_by(bool::eq) {
-        let (data, after) = unsent.split_at(unsent.len().min(run.len() * ZERO_BLOCK_SIZE));
+        let (data, following_bytes) = unsent_bytes.split_at(unsent_bytes.len().min(run.len() * ZERO_BLOCK_SIZE));
         frames.extend(frame_header(offset, data.len(), run[0]));
         frames.extend_from_slice(if run[0] { &[] } else { data });
-        (offset, unsent) = (offset + data.len() as u64, after);
+        (offset, unsent_bytes) = (offset + data.len() as u64, following_bytes);
     }
     // Look for a hole only after a block of zeros: some file systems flush the file before they report its holes.
     if offset < end && !is_zero_block.contains(&false) {
@@ -147,7 +156,7 @@ fn next_data_offset(file: &File, offset: u64) -> io::Result<u64> {
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
         Err(Errno::NXIO) => Ok(file.metadata()?.len()),
         // A block device does not report holes.
-        found => Ok(found.unwrap_or(offset)),
+        result => Ok(result.unwrap_or(offset)),
     }
 }
 
@@ -177,9 +186,9 @@ pub(super) async fn receive(mut file: File, mut connection: Box<dyn ByteStream>)
         }
         let mut bytes = vec![0; if is_zero { 0 } else { length as usize }];
         connection.read_exact(&mut bytes).await?;
-        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let punch_hole_flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let write = move || {
-            if is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
+            if is_zero && fallocate(&*file, punch_hole_flags, offset, length.into()).is_ok() {
                 Ok(())
             } else {
                 bytes.resize(length as usize, 0);

@@ -1,4 +1,5 @@
-//! The source's side of a live migration: precopy rounds, throttling and cutover.
+//! The source's side of a live migration: precopy, throttling and cutover. Each round of the precopy sends the pages
+//! that have changed since the previous round.
 
 use std::convert::Infallible;
 use std::os::fd::AsFd;
@@ -19,7 +20,7 @@ use crate::monitor::Monitor;
 const SEND_STEP: &str = "send its memory";
 /// The guest is paused once its remaining memory can be sent within this time.
 const TARGET_DOWNTIME: Duration = Duration::from_millis(10);
-/// Maximum number of rounds, and of rounds that hardly reduce the remaining memory.
+/// Maximum number of rounds, and of stalled rounds, which reduce the remaining memory by less than a tenth.
 const MAX_ROUNDS: u32 = 30;
 const MAX_STALLED_ROUNDS: u32 = 3;
 /// Expected downtime above which a guest is throttled, unless its user has set a limit.
@@ -44,11 +45,11 @@ struct Progress {
 impl Progress {
     /// Records a round. Returns the expected downtime, or `None` if another round is worthwhile. Increases throttling
     /// if the downtime would exceed `max_downtime` and the round did not halve the remaining memory.
-    fn record_round(&mut self, round: Round, took: Duration, max_downtime: Duration) -> Option<Duration> {
+    fn record_round(&mut self, round: Round, round_duration: Duration, max_downtime: Duration) -> Option<Duration> {
         self.rounds += 1;
-        (self.sent_bytes, self.elapsed) = (self.sent_bytes.saturating_add(round.sent), self.elapsed + took);
-        let expected_downtime = self.elapsed.as_secs_f64() * round.left as f64 / self.sent_bytes.max(1) as f64;
-        let expected_downtime = Duration::try_from_secs_f64(expected_downtime).unwrap_or(Duration::MAX);
+        (self.sent_bytes, self.elapsed) = (self.sent_bytes.saturating_add(round.sent), self.elapsed + round_duration);
+        let expected_seconds = self.elapsed.as_secs_f64() * round.left as f64 / self.sent_bytes.max(1) as f64;
+        let expected_downtime = Duration::try_from_secs_f64(expected_seconds).unwrap_or(Duration::MAX);
         if expected_downtime > max_downtime
             && round.left > round.sent / 2
             && self.throttle_level < THROTTLE_PAUSES_MS.len()
@@ -72,7 +73,7 @@ impl Progress {
 #[derive(Debug)]
 pub(super) struct OutgoingMigration {
     monitor: Monitor,
-    /// The monitor's end of the memory connection.
+    /// The monitor's end of the memory connection, and the task that relays it to the target.
     memory_connection: (UnixStream, Task<()>),
     disks: Vec<DiskSender>,
     /// The user's downtime limit, if any.
@@ -82,12 +83,12 @@ pub(super) struct OutgoingMigration {
 impl OutgoingMigration {
     pub(super) fn new(
         monitor: Monitor,
-        memory: (UnixStream, Task<()>),
+        memory_connection: (UnixStream, Task<()>),
         disks: Vec<DiskConnection>,
         max_downtime: Option<Duration>,
     ) -> Self {
         let disks = disks.into_iter().map(|disk| DiskSender::new(monitor.clone(), disk)).collect();
-        OutgoingMigration { monitor, memory_connection: memory, disks, max_downtime }
+        OutgoingMigration { monitor, memory_connection, disks, max_downtime }
     }
 
     /// Sends memory until another round is not worthwhile. Returns the expected downtime.
@@ -131,14 +132,15 @@ impl OutgoingMigration {
 
 #[async_trait]
 impl Sending for OutgoingMigration {
-    async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
+    async fn copy_changes(&self, rate_limit: Option<u64>) -> Result<(), Error> {
         // Divide the rate among all disks: a cancelled round may still be copying any of them.
-        let rate = rate.map(|rate| (rate / self.disks.len() as u64).max(1));
-        let copied = futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy_changes(rate))).await;
-        copied.map(drop).map_err(step_error(self.monitor.id, "send the changes of its disk"))
+        let rate_limit = rate_limit.map(|rate_limit| (rate_limit / self.disks.len() as u64).max(1));
+        let result =
+            futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy_changes(rate_limit))).await;
+        result.map(drop).map_err(step_error(self.monitor.id, "send the changes of its disk"))
     }
 
-    /// Does nothing: [`Self::paused`] sends the memory.
+    /// Does nothing: `wait_until_paused` sends the memory.
     async fn begin_memory(&self) -> Result<(), Error> {
         Ok(())
     }
