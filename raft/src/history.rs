@@ -4,12 +4,13 @@
 //!   entries   1 ... 480 481 ... 530                  lost members, and those with a longer log
 //!                     '--leap--> 1798251593000000 ...     the recovered member
 //! ```
-//! A forced recovery breaks the rule that every leader has all committed entries. So term and index leap beyond anything
-//! that the old group can have reached: other members get a snapshot in place of their logs, however long these are.
+//! A forced recovery breaks the rule that every leader has all committed entries. So the recovered member's term and
+//! index leap beyond anything that the old group can have reached. Other members then get a snapshot in place of their
+//! logs, however long those logs are.
 //!
-//! Terms alone would not protect the result. Members of the old group learn the new term from the first heartbeat, and
-//! could elect one of themselves with a higher one. Their messages are identified by the size of the gap, and never
-//! reach the engine.
+//! Terms alone would not protect the recovered state. Members of the old group learn the new term from the first
+//! heartbeat, and could elect one of themselves in a higher term. Their messages are recognised by the size of the gap,
+//! and never reach the consensus engine.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -22,29 +23,32 @@ use crate::types::{AppendRequest, LogId, VoteRequest};
 /// no voter this many terms ahead of its log.
 const RECOVERY_GAP: u64 = 1_000_000;
 
-/// The term or index at which a recovered member resumes. No group advances once per microsecond, so this also exceeds
-/// earlier recoveries, which an old backup does not record.
-pub(crate) fn leap_past_old_group(from: u64) -> u64 {
+/// Returns the term or index at which a recovered member resumes: at least the current time in microseconds. No group
+/// advances once per microsecond, so this also exceeds the values of earlier recoveries, which an old backup does not
+/// record.
+pub(crate) fn leap_past_old_group(previous_value: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or_default().max(from + Version::RECOVERY_GAP)
+    u64::try_from(now.as_micros()).unwrap_or_default().max(previous_value + Version::RECOVERY_GAP)
 }
 
-/// Whether an entry is from before a recovery that this member has `applied`.
+/// Whether an entry is from before a recovery that this member, whose last applied entry is `applied`, has gone
+/// through.
 pub(crate) fn predates_recovery(entry: Option<LogId>, applied: Version) -> bool {
     entry.is_some_and(|entry| entry.index().saturating_add(RECOVERY_GAP) < applied.0)
 }
 
 /// Whether the sender is a leader of the old group, from before a recovery.
 pub(crate) fn is_former_leader(request: &AppendRequest, applied: Version) -> bool {
-    let known = [request.prev_log_id, request.leader_commit, request.entries.last().map(|entry| entry.log_id)];
-    predates_recovery(known.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
+    let known_entries = [request.prev_log_id, request.leader_commit, request.entries.last().map(|entry| entry.log_id)];
+    predates_recovery(known_entries.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
 }
 
 /// Whether the candidate's log predates a recovery: one that this member has applied, or one whose term the candidate
 /// has learned.
 pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bool {
     let term = request.vote.leader_id.term;
-    let knows_recovery_term = |last: LogId| last.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
+    let knows_recovery_term =
+        |last_entry: LogId| last_entry.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
     predates_recovery(request.last_log_id, applied) || request.last_log_id.is_some_and(knows_recovery_term)
 }
 

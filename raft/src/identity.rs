@@ -1,8 +1,8 @@
 //! This member's identity: its id, its cluster, its key and certificates, in a directory of their own.
 //!
 //! The file with the ids is written last, after the log exists: a member with an identity has a log, and a host without
-//! an identity is uninitialized, whatever other files it has. A rotation of the CA changes the key and the certificates
-//! together, so from then on one file holds them.
+//! an identity is uninitialized, whatever other files it has. A rotation of the CA must change the key and the
+//! certificates together, so after a rotation a single file holds them all.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -27,7 +27,7 @@ pub struct NodeIdentity {
     pub certificate: String,
     /// PEM of the CA's certificate; during a rotation, of the old and the new one.
     pub ca_certificate: String,
-    /// What the member will present later in a rotation.
+    /// During a rotation of the CA: the key and certificate that the member will use next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<KeyAndCertificate>,
 }

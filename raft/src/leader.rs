@@ -1,5 +1,6 @@
-//! What the leader does for the group: it reconciles the group's membership with the state ([`crate::membership`]),
-//! raises the feature level once all members support it, and transfers leadership when its disk is full.
+//! The leader's housekeeping for the Raft group. In each round, the leader reconciles the group's membership with the
+//! state ([`crate::membership`]), raises the feature level once all members support it, and transfers leadership if its
+//! disk is full.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,13 +14,15 @@ use tracing::{info, warn};
 use crate::core::Core;
 use crate::membership;
 
-/// Shortest interval between transfers: several full disks must not pass leadership around in circles.
+/// Shortest interval between leadership transfers, so that several members with full disks do not keep passing
+/// leadership around.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the connections between followers are checked.
 const PRECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Longest interval between two rounds after a member has shut down. A new leader must first hear from the learners.
+/// Longest interval between two rounds after a member has announced its shutdown. Several rounds may be needed, because
+/// a new leader must first hear from the learners.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the leader's tasks. It exists on every member, and is idle while the member does not lead.
@@ -36,28 +39,28 @@ impl LeaderTasks {
     pub(crate) async fn run(self) -> Result<(), BoxError> {
         let mut leadership = self.core.published.leadership.subscribe();
         let mut settings = self.core.published.state.settings.subscribe();
-        let mut shutdowns = self.core.shutdown_notices.subscribe();
+        let mut shutdown_notices = self.core.shutdown_notices.subscribe();
         let mut last_transfer = None;
         let mut last_preconnect = None::<Instant>;
         loop {
-            if last_preconnect.is_none_or(|at| at.elapsed() > PRECONNECT_INTERVAL) {
+            if last_preconnect.is_none_or(|preconnected_at| preconnected_at.elapsed() > PRECONNECT_INTERVAL) {
                 last_preconnect = Some(Instant::now());
                 self.core.preconnect().await;
             }
             if leadership.borrow_and_update().is_mine {
                 settings.mark_unchanged();
                 let view = self.core.published.state.view.borrow().clone();
-                // Errors are logged where they happen; the next round starts from the situation it finds.
+                // Errors are logged where they happen. The next round starts again from the current state.
                 self.run_round(&view, &mut last_transfer).await;
             }
             let is_urgent = !self.core.shutdown_notices.current().is_empty();
             let interval = if is_urgent { self.interval.min(SHUTDOWN_INTERVAL) } else { self.interval };
-            // All arms are cancel-safe: they only say that it is time for another round.
+            // All arms are cancel-safe: they only signal that another round is due.
             tokio::select! {
                 () = self.core.stopping.cancelled() => return Ok(()),
-                changed = leadership.changed() => changed?,
-                changed = settings.changed() => changed?,
-                changed = shutdowns.changed() => changed?,
+                result = leadership.changed() => result?,
+                result = settings.changed() => result?,
+                result = shutdown_notices.changed() => result?,
                 () = tokio::time::sleep(interval) => {}
             }
         }
@@ -66,12 +69,12 @@ impl LeaderTasks {
     async fn run_round(&self, view: &StateView, last_transfer: &mut Option<Instant>) {
         membership::reconcile(&self.core, view).await;
         self.raise_feature_level(view).await;
-        if let Err(why) = self.core.log.check_space()
-            && last_transfer.is_none_or(|at| at.elapsed() > TRANSFER_INTERVAL)
+        if let Err(reason) = self.core.log.check_space()
+            && last_transfer.is_none_or(|transferred_at| transferred_at.elapsed() > TRANSFER_INTERVAL)
             && let Some(target) = self.core.transfer_target(view)
         {
             *last_transfer = Some(Instant::now());
-            warn!(why, target, "this leader cannot write its log: transferring leadership");
+            warn!(why = reason, target, "this leader cannot write its log: transferring leadership");
             if let Err(error) = self.core.raft.trigger().transfer_leader(target).await {
                 warn!(%error, "cannot transfer leadership");
             }
@@ -81,15 +84,16 @@ impl LeaderTasks {
     async fn raise_feature_level(&self, view: &StateView) {
         let Some(level) = reachable_level(view) else { return };
         info!(level, "all members support a higher feature level");
-        let raise = Command::Cluster(ClusterCommand::RaiseFeatureLevel { level });
-        if let Err(error) = self.cluster.propose(raise).await {
+        let command = Command::Cluster(ClusterCommand::RaiseFeatureLevel { level });
+        if let Err(error) = self.cluster.propose(command).await {
             warn!(%error, "cannot raise the feature level");
         }
     }
 }
 
-/// A level above the current one that all members and this program support.
+/// Returns the highest feature level that all members and this program support, if it is above the current one.
 fn reachable_level(view: &StateView) -> Option<u32> {
-    let announced = view.members.values().map(|m| m.announced.feature_level).min()?;
-    Some(announced.min(FEATURE_LEVEL)).filter(|level| *level > view.feature_level)
+    let lowest_announced_level = view.members.values().map(|m| m.announced.feature_level).min()?;
+    let level = lowest_announced_level.min(FEATURE_LEVEL);
+    (level > view.feature_level).then_some(level)
 }

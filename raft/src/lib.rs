@@ -17,19 +17,18 @@
 //! The leader replicates to the voters and a few learners. Further members are spare: learners relay the log to them.
 //!
 //! **Invariants.** Votes and entries are on disk before they are acknowledged. A term ends when its leader restarts.
-//! A refusal by apply is an answer, not a failure. One snapshot of the state is published per applied batch. A damaged
-//! log or snapshot is never served. Files with private parts of the state have mode 0600. A member has lost its vote
-//! before its removal enters the log. openraft's generic types stay inside this crate.
+//! When the state machine rejects a command, that is a normal result, not a failure. One view of the state is published
+//! per applied batch. A damaged log or snapshot is never served. Files with private parts of the state have mode 0600.
+//! A member has lost its vote before its removal enters the log. openraft's generic types stay inside this crate.
 //!
-//! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free it.
-//! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was
-//! never written), and commands are refused until the program is restarted. A lost leader is replaced in about half a
-//! second, and one whose disk hangs within five.
-//! A removed member is notified, and stops requesting votes. Without a majority nothing is committed, until an
-//! operator makes one [`Replica`] the only voter.
+//! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free
+//! space. Any other failed write stops the consensus engine (after a failed fsync, the next one may report success for
+//! data that was never written), and commands are refused until the program is restarted. A lost leader is replaced in
+//! about half a second, and a leader whose disk hangs within five seconds. A removed member is notified, and stops
+//! requesting votes. Without a majority nothing is committed, until an operator makes one [`Replica`] the only voter.
 //!
-//! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] and
-//! [`RaftCluster::serve_frames`] on its own.
+//! **Out of scope.** The meaning of commands, and the listener: `basaltd` serves [`RaftCluster::service`] and
+//! [`RaftCluster::serve_frames`] on its own listener.
 
 mod core;
 mod error;

@@ -23,34 +23,43 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let gauge = |name: &str, help: &str| -> prometheus::Result<IntGauge> {
+        let register_gauge = |name: &str, help: &str| -> prometheus::Result<IntGauge> {
             let gauge = IntGauge::new(name, help)?;
             registry.register(Box::new(gauge.clone()))?;
             Ok(gauge)
         };
-        let counter = |name: &str, help: &str| -> prometheus::Result<IntCounter> {
+        let register_counter = |name: &str, help: &str| -> prometheus::Result<IntCounter> {
             let counter = IntCounter::new(name, help)?;
             registry.register(Box::new(counter.clone()))?;
             Ok(counter)
         };
-        let seconds = |name: &str, help: &str| -> prometheus::Result<Histogram> {
+        let register_histogram = |name: &str, help: &str| -> prometheus::Result<Histogram> {
             let buckets = prometheus::exponential_buckets(0.000_1, 2.0, 16)?;
             let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets))?;
             registry.register(Box::new(histogram.clone()))?;
             Ok(histogram)
         };
         Ok(Metrics {
-            term: gauge("basalt_raft_term", "Current Raft term, as seen by this member.")?,
-            leader: gauge("basalt_raft_leader", "Node id of the leader; 0 when none is known.")?,
-            is_leader: gauge(
+            term: register_gauge("basalt_raft_term", "Current Raft term, as seen by this member.")?,
+            leader: register_gauge("basalt_raft_leader", "Node id of the leader; 0 when none is known.")?,
+            is_leader: register_gauge(
                 "basalt_raft_is_leader",
                 "1 when this member is the leader and a majority responds to it.",
             )?,
-            applied_index: gauge("basalt_raft_applied_index", "Index of the last entry applied on this member.")?,
-            last_log_index: gauge("basalt_raft_last_log_index", "Index of the last entry in this member's log.")?,
-            log_entries: gauge("basalt_raft_log_entries", "Entries in this member's log that are not purged.")?,
-            voters: gauge("basalt_raft_voters", "Members that vote.")?,
-            learners: gauge("basalt_raft_learners", "Non-voting members.")?,
+            applied_index: register_gauge(
+                "basalt_raft_applied_index",
+                "Index of the last entry applied on this member.",
+            )?,
+            last_log_index: register_gauge(
+                "basalt_raft_last_log_index",
+                "Index of the last entry in this member's log.",
+            )?,
+            log_entries: register_gauge(
+                "basalt_raft_log_entries",
+                "Entries in this member's log that are not purged.",
+            )?,
+            voters: register_gauge("basalt_raft_voters", "Members that vote.")?,
+            learners: register_gauge("basalt_raft_learners", "Non-voting members.")?,
             leader_changes: counter("basalt_raft_leader_changes_total", "Leader changes seen by this member.")?,
             snapshots: counter("basalt_raft_snapshots_total", "Snapshots written by this member.")?,
             snapshot_failures: counter("basalt_raft_snapshot_failures_total", "Snapshots that could not be written.")?,

@@ -1,4 +1,4 @@
-//! Settings of the group on this member.
+//! Settings of the Raft group on this member.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,8 +12,8 @@ pub struct Options {
     pub identity_dir: PathBuf,
     /// Heartbeat interval of a leader.
     pub heartbeat_interval: Duration,
-    /// A follower starts an election after `election_max` without a leader. If that fails, the next one follows after a
-    /// random time between these two.
+    /// A follower starts an election after `election_max` without a leader. If that election fails, the next one
+    /// follows after a random time between `election_min` and `election_max`.
     pub election_min: Duration,
     pub election_max: Duration,
     /// How long a proposal looks for a leader before it fails with `NoLeader`.
@@ -21,14 +21,16 @@ pub struct Options {
     /// How long to wait for a proposal that may be in the log, before it fails with `Unknown`. Like `leader_wait`, it
     /// counts from the last contact with a leader.
     pub commit_wait: Duration,
-    /// Number of entries applied between snapshots, and number kept behind a snapshot for members that lag.
+    /// Number of entries that are applied between two snapshots.
     pub snapshot_entries: u64,
+    /// Number of entries that are kept after a snapshot covers them, for members that lag.
     pub keep_entries: u64,
-    /// The same limits in bytes; whichever is reached first counts. Beyond four times `snapshot_bytes`, commands wait
-    /// until a snapshot has shortened the log.
+    /// Like `snapshot_entries`, in bytes; the limit that is reached first counts. Beyond four times this size, commands
+    /// wait until a snapshot has shortened the log.
     pub snapshot_bytes: u64,
+    /// Like `keep_entries`, in bytes.
     pub keep_bytes: u64,
-    /// Size of a log segment. Two are allocated on disk ahead of need, so that votes can be written on a full disk.
+    /// Size of a log segment. Two segments are allocated in advance, so that votes can be written on a full disk.
     pub segment_bytes: u64,
     /// Interval at which the leader reconciles the group with the members in the state.
     pub reconcile_interval: Duration,

@@ -4,8 +4,8 @@
 //!   CA (one per cluster, P-256) --signs--> node certificates: SAN node-<id>.basalt.internal, client and server
 //!   API certificate: self-signed, the same on every member, trusted by clients through its fingerprint
 //! ```
-//! Node-to-node traffic accepts only certificates of this CA, over TLS 1.3 only ([`crate::tls`]). A signing request only
-//! brings the public key: the signer decides the names, and ignores those in the request.
+//! Node-to-node traffic accepts only certificates of this CA, over TLS 1.3 only ([`crate::tls`]). A signing request
+//! contributes only the public key: the signer decides the names, and ignores those in the request.
 
 use basalt_model::ca_rotation::Authority;
 use basalt_model::secrets::Secrets;
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
-/// Why a key or certificate cannot be made or used.
+/// Why a key or certificate cannot be created or used. `what` names the key or certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot make {what}")]
@@ -48,50 +48,50 @@ impl std::fmt::Debug for KeyAndCertificate {
 
 /// Validity of certificates. Expiry revokes no access here: members are removed by id, clients by fingerprint.
 const VALIDITY_YEARS: i64 = 20;
-/// Clocks of new hosts may be behind.
+/// How far the start of a certificate's validity lies in the past, because the clocks of new hosts may be behind.
 const BACKDATE: Duration = Duration::days(2);
 
 /// Makes all keys of a new cluster. `api_names` are DNS names and addresses for the API certificate.
-pub fn make_secrets(cluster: uuid::Uuid, api_names: &[String]) -> Result<Secrets, Error> {
-    let ca = make_ca(cluster)?;
-    let api = make_api_certificate(api_names)?;
+pub fn make_secrets(cluster_id: uuid::Uuid, api_names: &[String]) -> Result<Secrets, Error> {
+    let ca = make_ca(cluster_id)?;
+    let api_certificate = make_api_certificate(api_names)?;
     Ok(Secrets {
         ca_certificate: ca.certificate,
         ca_key: ca.key,
-        api_certificate: api.certificate,
-        api_key: api.key,
+        api_certificate: api_certificate.certificate,
+        api_key: api_certificate.key,
         ..Secrets::default()
     })
 }
 
 /// Makes the CA of a cluster.
-pub fn make_ca(cluster: uuid::Uuid) -> Result<Authority, Error> {
-    let failed = |source| Error::Make { what: "the cluster's CA", source };
+pub fn make_ca(cluster_id: uuid::Uuid) -> Result<Authority, Error> {
+    let to_error = |source| Error::Make { what: "the cluster's CA", source };
     let key = new_key("the cluster's CA")?;
-    let mut params = certificate_params(Vec::new(), &format!("Basalt cluster {cluster}")).map_err(failed)?;
+    let mut params = certificate_params(Vec::new(), &format!("Basalt cluster {cluster_id}")).map_err(to_error)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key).map_err(failed)?;
+    let certificate = params.self_signed(&key).map_err(to_error)?;
     Ok(Authority { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
-/// Makes the API certificate: self-signed, with at least one DNS name, because clients written in Go check nothing
-/// else.
+/// Creates the self-signed API certificate. It gets at least one DNS name, because clients written in Go check only DNS
+/// names.
 pub fn make_api_certificate(names: &[String]) -> Result<KeyAndCertificate, Error> {
-    let failed = |source| Error::Make { what: "the API certificate", source };
+    let to_error = |source| Error::Make { what: "the API certificate", source };
     let key = new_key("the API certificate")?;
     let mut names = names.to_vec();
     if !names.iter().any(|n| n.parse::<std::net::IpAddr>().is_err()) {
         names.push("basalt.internal".to_owned());
     }
-    let mut params = certificate_params(names, "Basalt API").map_err(failed)?;
+    let mut params = certificate_params(names, "Basalt API").map_err(to_error)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let certificate = params.self_signed(&key).map_err(failed)?;
+    let certificate = params.self_signed(&key).map_err(to_error)?;
     Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
-/// A node's key, which never leaves the node, and the request for the signer.
+/// A node's key, which never leaves the node, and its certificate signing request. Both are in PEM format.
 #[derive(Clone)]
 pub struct NodeRequest {
     pub key: String,
@@ -106,10 +106,10 @@ impl std::fmt::Debug for NodeRequest {
 
 /// Makes a node's key and its signing request.
 pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
-    let failed = |source| Error::Make { what: "the node's signing request", source };
+    let to_error = |source| Error::Make { what: "the node's signing request", source };
     let key = new_key("the node's key")?;
-    let params = certificate_params(Vec::new(), name.as_str()).map_err(failed)?;
-    let csr = params.serialize_request(&key).and_then(|r| r.pem()).map_err(failed)?;
+    let params = certificate_params(Vec::new(), name.as_str()).map_err(to_error)?;
+    let csr = params.serialize_request(&key).and_then(|r| r.pem()).map_err(to_error)?;
     Ok(NodeRequest { key: key.serialize_pem(), csr })
 }
 
@@ -132,20 +132,20 @@ pub(crate) fn sign_node_with_validity(
     csr: &str,
     id: NodeId,
     name: &MemberName,
-    from: OffsetDateTime,
-    until: OffsetDateTime,
+    valid_from: OffsetDateTime,
+    valid_until: OffsetDateTime,
 ) -> Result<String, Error> {
-    let failed = |source| Error::Make { what: "the node's certificate", source };
+    let to_error = |source| Error::Make { what: "the node's certificate", source };
     let request = CertificateSigningRequestParams::from_pem(csr).map_err(Error::Request)?;
-    let ca_key = KeyPair::from_pem(&secrets.ca_key).map_err(failed)?;
-    let issuer = Issuer::from_ca_cert_pem(&secrets.ca_certificate, ca_key).map_err(failed)?;
-    let mut params = certificate_params(vec![node_dns_name(id)], name.as_str()).map_err(failed)?;
-    params.not_before = from;
-    params.not_after = until;
+    let ca_key = KeyPair::from_pem(&secrets.ca_key).map_err(to_error)?;
+    let issuer = Issuer::from_ca_cert_pem(&secrets.ca_certificate, ca_key).map_err(to_error)?;
+    let mut params = certificate_params(vec![node_dns_name(id)], name.as_str()).map_err(to_error)?;
+    params.not_before = valid_from;
+    params.not_after = valid_until;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;
-    Ok(params.signed_by(&request.public_key, &issuer).map_err(failed)?.pem())
+    Ok(params.signed_by(&request.public_key, &issuer).map_err(to_error)?.pem())
 }
 
 /// SHA-256 over the DER form of a certificate.
@@ -172,12 +172,12 @@ pub fn node_server_name(id: NodeId) -> ServerName<'static> {
     ServerName::try_from(node_dns_name(id)).expect("a DNS name of letters, digits and dots")
 }
 
-pub(crate) fn parse_certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, Error> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what })
+pub(crate) fn parse_certificate(pem: &str, description: &'static str) -> Result<CertificateDer<'static>, Error> {
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what: description })
 }
 
-fn new_key(what: &'static str) -> Result<KeyPair, Error> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Make { what, source })
+fn new_key(description: &'static str) -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Make { what: description, source })
 }
 
 fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rcgen::Error> {

@@ -1,4 +1,5 @@
-//! A member's copy of the replicated state, outside a running group: for backups, and to continue without a majority.
+//! A member's copy of the replicated state, read outside a running Raft group. It is used for backups, and to recover a
+//! cluster that has lost its majority.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::{Error, NodeIdentity, Options};
 /// How many member IDs a recovery skips. Members that joined after the copy was made then count as removed.
 const SKIPPED_MEMBER_IDS: u64 = 100;
 
-/// Everything that makes a host a member. Serialised in backups.
+/// The identity and the state that make a host a member. Serialised in backups.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Replica {
     pub identity: NodeIdentity,
@@ -20,8 +21,8 @@ pub struct Replica {
     pub term: u64,
     pub index: u64,
     pub voters: BTreeSet<NodeId>,
-    /// The state after the last entry, committed or not: a follower cannot determine which, and the leader may have
-    /// acknowledged it.
+    /// The state after the last entry, whether committed or not: a follower cannot tell whether an entry is committed,
+    /// and the leader may have acknowledged it.
     pub state: ClusterState,
 }
 

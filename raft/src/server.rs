@@ -45,20 +45,20 @@ impl RaftCluster {
 #[derive(Debug)]
 struct Service(Arc<RaftCluster>);
 
-/// How the replicated state classifies a caller.
+/// What the replicated state says about a caller.
 #[derive(Debug, PartialEq, Eq)]
 enum Caller {
     Trusted,
     Removed,
-    /// Its certificate belongs to another member.
+    /// The caller's certificate belongs to another member.
     WrongCertificate,
 }
 
-fn classify(view: &StateView, from: NodeId, certificate: &PeerCertificate) -> Caller {
-    match view.members.get(&from) {
-        Some(_) if view.is_certificate_of(from, certificate.0.as_str()) => Caller::Trusted,
+fn classify(view: &StateView, caller_id: NodeId, certificate: &PeerCertificate) -> Caller {
+    match view.members.get(&caller_id) {
+        Some(_) if view.is_certificate_of(caller_id, certificate.0.as_str()) => Caller::Trusted,
         Some(_) => Caller::WrongCertificate,
-        None if view.is_initialised() && from.0 < view.next_node => Caller::Removed,
+        None if view.is_initialised() && caller_id.0 < view.next_node => Caller::Removed,
         None => Caller::Trusted,
     }
 }
@@ -67,7 +67,7 @@ impl Service {
     fn authorize(
         &self,
         certificate: Option<&PeerCertificate>,
-        from: u64,
+        caller_id: u64,
         sender_level: u32,
     ) -> Result<Arc<Core>, Status> {
         let core = self.0.core().map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
@@ -75,11 +75,11 @@ impl Service {
             return Err(Status::unauthenticated("no certificate on this connection"));
         };
         let view = self.0.current_view();
-        match classify(&view, NodeId(from), certificate) {
+        match classify(&view, NodeId(caller_id), certificate) {
             Caller::Trusted => level::check(&view, sender_level).map(|()| core),
             // Until a removed member has left the Raft group, its vote may be needed to commit that change.
-            Caller::Removed if core.is_in_group(from) => level::check(&view, sender_level).map(|()| core),
-            Caller::Removed => Err(removed::removal_error(format!("member {from} was removed from the cluster"))),
+            Caller::Removed if core.is_in_group(caller_id) => level::check(&view, sender_level).map(|()| core),
+            Caller::Removed => Err(removed::removal_error(format!("member {caller_id} was removed from the cluster"))),
             Caller::WrongCertificate if self.may_lack_certificates() => {
                 level::check(&view, sender_level).map(|()| core)
             }
@@ -87,8 +87,8 @@ impl Service {
                 Err(Status::permission_denied("the certificate of this connection was replaced"))
             }
             Caller::WrongCertificate => {
-                warn!(from, fingerprint = %certificate.0, "rejected a call with the certificate of another member");
-                Err(Status::permission_denied(format!("the certificate does not belong to member {from}")))
+                warn!(from = caller_id, fingerprint = %certificate.0, "rejected a call with the certificate of another member");
+                Err(Status::permission_denied(format!("the certificate does not belong to member {caller_id}")))
             }
         }
     }
@@ -194,22 +194,22 @@ impl Raft for Service {
         if history::predates_recovery(meta.last_log_id, core.applied()) {
             return Err(history::former_history_error());
         }
-        let storage_error =
+        let to_storage_error =
             |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
-        let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(storage_error)?;
-        let mut received = 0u64;
+        let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(to_storage_error)?;
+        let mut received_bytes = 0u64;
         while let Some(chunk) = stream.message().await? {
             let Some(Part::Data(data)) = chunk.part else {
                 return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
-            received += data.len() as u64;
-            receiver.write(&data).map_err(storage_error)?;
+            received_bytes += data.len() as u64;
+            receiver.write(&data).map_err(to_storage_error)?;
         }
-        if received != head.length {
+        if received_bytes != head.length {
             return Err(Status::data_loss("the snapshot is truncated"));
         }
-        let finished = basalt_runtime::spawn_blocking("raft-snapshot-receive", move || receiver.finish()).await;
-        let snapshot = finished.map_err(|e| Status::internal(e.to_string()))?.map_err(storage_error)?;
+        let result = basalt_runtime::spawn_blocking("raft-snapshot-receive", move || receiver.finish()).await;
+        let snapshot = result.map_err(|e| Status::internal(e.to_string()))?.map_err(to_storage_error)?;
         encode_reply(
             &core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(engine_stopped_error)?,
         )
@@ -226,18 +226,19 @@ impl Raft for Service {
             // Any certificate of the CA can claim an id that was never assigned, and the log has the cluster's secrets.
             return Err(Status::failed_precondition(format!("member {} is not known here", follow_request.from)));
         }
-        let admit =
+        let check_access =
             move || service.authorize(certificate.as_ref(), follow_request.from, follow_request.sender_level).map(drop);
-        Ok(Response::new(Box::pin(relay::entry_stream(core, follow_request, admit))))
+        Ok(Response::new(Box::pin(relay::entry_stream(core, follow_request, check_access))))
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let core = self.authorize(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
-        let from = request.get_ref().from;
-        core.dialer.mark_urgent(from);
+        let caller_id = request.get_ref().from;
+        // The caller waits for the result of its proposal, so messages to it must not be delayed.
+        core.dialer.mark_urgent(caller_id);
         let reply = self.0.handle_forwarded_proposal(&core, request.into_inner()).await?;
-        // Again, in case the commit was slow.
-        core.dialer.mark_urgent(from);
+        // Mark the caller again, in case the commit was slow and the mark has expired.
+        core.dialer.mark_urgent(caller_id);
         Ok(Response::new(reply))
     }
 

@@ -1,4 +1,4 @@
-//! The log and the snapshot on disk, and the state machine between them.
+//! Storage of the Raft group: the log and the snapshot on disk, and the state machine to which the log is applied.
 
 mod content;
 pub(crate) mod latest;

@@ -1,10 +1,10 @@
 //! Proposals and linearizable reads, from any member.
 //!
-//! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains it (no
-//! leader, no connection, refused), it is retried until `leader_wait`. If the leader's answer is lost, this member looks
-//! for the proposal in the entries that it applies ([`crate::store::proposals`]), and resends it only once it cannot be
-//! committed any more. If that search times out, or below level 11, it ends with `Unknown`. No time limit runs while
-//! the leader is merely slow: see [`ContactTimeout`].
+//! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains the
+//! proposal (no leader, no connection, or a refusal), it is retried for up to `leader_wait`. If the leader's answer is
+//! lost, this member looks for the proposal in the entries that it applies ([`crate::store::proposals`]), and resends
+//! it only once the first attempt cannot be committed any more. If that search times out, or below feature level 11,
+//! the proposal fails with `Unknown`. No time limit runs while the leader is merely slow: see [`ContactTimeout`].
 
 use std::error::Error as _;
 use std::future::pending;
@@ -26,25 +26,28 @@ use crate::types::{LeaderId, Outcome, ProposalId, Request};
 
 /// Result of one attempt.
 pub(super) enum AttemptOutcome {
-    /// In the log at this index, with the answer of apply.
+    /// The command's log index, and the result of applying it. The index is 0 for a command that was rejected before it
+    /// entered the log.
     Answered(u64, Result<(), Rejected>),
-    /// Certainly not executed.
+    /// The command was certainly not executed, for this reason.
     NotExecuted(String),
+    /// The leader cannot store the command, for this reason.
     Storage(String),
+    /// The command may or may not have been executed.
     Unknown(String),
 }
 
 /// Delay between attempts, unless the leader changes first.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How much longer a caller waits for the leader's answer than the leader itself.
+/// How much longer a forwarding member waits for the leader's answer than the leader waits for the commit.
 const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 impl RaftCluster {
     pub(super) async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let answer = self.try_until_answered(&command).await;
         match &answer {
-            Ok(_) => self.metrics.commit_seconds.observe(began.elapsed().as_secs_f64()),
+            Ok(_) => self.metrics.commit_seconds.observe(started_at.elapsed().as_secs_f64()),
             Err(ProposeError::Rejected(_)) => {}
             Err(ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_)) => {
                 self.metrics.proposals_failed.inc();
@@ -54,7 +57,7 @@ impl RaftCluster {
     }
 
     async fn try_until_answered(&self, command: &Command) -> Result<Applied, ProposeError> {
-        let level = command.feature_level();
+        let feature_level = command.feature_level();
         let id = (self.current_view().feature_level >= LEVEL_11).then(rand::random::<ProposalId>);
         let request = Request::encode(command, id).map_err(|e| ProposeError::Storage(e.to_string()))?;
         if request.as_bytes().len() > MAX_COMMAND_BYTES {
@@ -65,68 +68,70 @@ impl RaftCluster {
         loop {
             leadership.mark_unchanged();
             let core = self.core()?;
-            check_feature_level(&self.current_view(), level)?;
-            let why = match self.attempt_proposal(&core, &request, level).await {
+            check_feature_level(&self.current_view(), feature_level)?;
+            let reason = match self.attempt_proposal(&core, &request, feature_level).await {
                 AttemptOutcome::Answered(index, answer) => {
                     self.wait_until_applied(&core, Version(index)).await.map_err(ProposeError::Unknown)?;
                     return answer.map(|()| Applied { version: Version(index) }).map_err(ProposeError::Rejected);
                 }
-                AttemptOutcome::Storage(why) => return Err(ProposeError::Storage(why)),
-                AttemptOutcome::Unknown(why) => return Err(ProposeError::Unknown(why)),
-                AttemptOutcome::NotExecuted(why) => why,
+                AttemptOutcome::Storage(reason) => return Err(ProposeError::Storage(reason)),
+                AttemptOutcome::Unknown(reason) => return Err(ProposeError::Unknown(reason)),
+                AttemptOutcome::NotExecuted(reason) => reason,
             };
             if time_limit.has_expired(core.expects_progress()) {
-                return Err(ProposeError::NoLeader(why));
+                return Err(ProposeError::NoLeader(reason));
             }
-            // A timeout is the normal case; the sender lives in self.
+            // A timeout is the normal case. The channel cannot close, because `self` owns its sender.
             let _ = timeout(RETRY_INTERVAL, leadership.changed()).await;
         }
     }
 
-    async fn attempt_proposal(&self, core: &Core, request: &Request, level: u32) -> AttemptOutcome {
+    async fn attempt_proposal(&self, core: &Core, request: &Request, feature_level: u32) -> AttemptOutcome {
         let Some(leader) = core.leader_id() else { return AttemptOutcome::NotExecuted("no leader is known".into()) };
         let search = request.id().map(|id| self.published.state.proposals.begin_search(id, leader));
         let attempt = if leader.node_id == core.identity.node_id.0 {
             self.write(core, request.clone(), leader).await
         } else {
-            self.forward(core, leader, request, level).await
+            self.forward(core, leader, request, feature_level).await
         };
-        let AttemptOutcome::Unknown(why) = attempt else { return attempt };
-        let Some(mut search) = search else { return AttemptOutcome::Unknown(why) };
+        let AttemptOutcome::Unknown(reason) = attempt else { return attempt };
+        let Some(mut search) = search else { return AttemptOutcome::Unknown(reason) };
         let outcome = core.wait_with_leader(self.options.leader_wait, search.outcome());
         match core.stopping.run_until_cancelled(outcome).await.flatten().flatten() {
             Some(ProposalOutcome::Applied(index, answer)) => AttemptOutcome::Answered(index, answer),
             Some(ProposalOutcome::Lost) => AttemptOutcome::NotExecuted("the leader has changed".into()),
-            None => AttemptOutcome::Unknown(why),
+            None => AttemptOutcome::Unknown(reason),
         }
     }
 
-    /// Writes on this member, which believes that it is that `leader`.
+    /// Writes a request to the log of this member, which believes that it is the leader `leader`.
     async fn write(&self, core: &Core, request: Request, leader: LeaderId) -> AttemptOutcome {
         match core.check_admission(&request) {
             Ok(()) => {}
-            Err(Refusal::NoSpace(why)) => return AttemptOutcome::Storage(why),
+            Err(Refusal::NoSpace(reason)) => return AttemptOutcome::Storage(reason),
             Err(Refusal::Backlog) => {
                 return AttemptOutcome::NotExecuted("too many changes are waiting for a snapshot or a majority".into());
             }
         }
-        let _without_vote = match self.demote_removed_member(core, &request).await {
+        let _demotion_guard = match self.demote_removed_member(core, &request).await {
             Ok(guard) => guard,
             Err(attempt) => return attempt,
         };
-        let writing = core.batcher.write(request, leader);
-        let Some(written) = core.wait_with_leader(self.options.commit_wait, writing).await else {
+        let pending_write = core.batcher.write(request, leader);
+        let Some(result) = core.wait_with_leader(self.options.commit_wait, pending_write).await else {
             return AttemptOutcome::Unknown("no quorum confirmed it in time".into());
         };
-        match written {
-            Ok(written) => match written.data {
-                Outcome(Some(answer)) => AttemptOutcome::Answered(written.log_id.index(), answer.map(drop)),
+        match result {
+            Ok(response) => match response.data {
+                Outcome(Some(answer)) => AttemptOutcome::Answered(response.log_id.index(), answer.map(drop)),
                 Outcome(None) => {
                     AttemptOutcome::Unknown("the engine returned a response for a different entry type".into())
                 }
             },
             Err(RaftError::APIError(error)) => match error {
-                ClientWriteError::ForwardToLeader(to) => AttemptOutcome::NotExecuted(not_leader_message(to.reason)),
+                ClientWriteError::ForwardToLeader(forward) => {
+                    AttemptOutcome::NotExecuted(not_leader_message(forward.reason))
+                }
                 ClientWriteError::LogEntryDiscarded(_) => {
                     AttemptOutcome::Unknown("the leader changed in the meantime".into())
                 }
@@ -139,7 +144,7 @@ impl RaftCluster {
         }
     }
 
-    async fn forward(&self, core: &Core, leader_id: LeaderId, request: &Request, level: u32) -> AttemptOutcome {
+    async fn forward(&self, core: &Core, leader_id: LeaderId, request: &Request, feature_level: u32) -> AttemptOutcome {
         let leader = leader_id.node_id;
         let address = core.address(leader);
         let mut client = match core.dialer.client(leader, &address, Purpose::Proposal) {
@@ -149,7 +154,7 @@ impl RaftCluster {
         let message = ProposeRequest {
             from: core.identity.node_id.0,
             command: request.as_bytes().clone(),
-            feature_level: level,
+            feature_level,
             sender_level: FEATURE_LEVEL,
             term: Some(leader_id.term),
         };
@@ -160,27 +165,27 @@ impl RaftCluster {
                 core.dialer.report_failure(leader, &status);
                 outcome_of_status(leader, &status)
             }
-            Err(why) => AttemptOutcome::Unknown(why),
+            Err(reason) => AttemptOutcome::Unknown(reason),
         }
     }
 
     /// Waits until this member has applied `version`.
     async fn wait_until_applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
-        let mut applied = self.published.state.applied.subscribe();
+        let mut applied_version = self.published.state.applied.subscribe();
         let fetch = async {
-            // Boxed: it is large, and only spare members use it.
+            // The future is boxed, because it is large and only spare members use it.
             Box::pin(core.fetch_from_leader(version)).await;
             pending().await
         };
-        let reached = async {
-            // The fetch may be dropped: its entries also come through the relay.
+        let version_reached = async {
+            // The fetch may be dropped: its entries also arrive through the member that relays the log.
             tokio::select! {
                 biased;
-                found = async { applied.wait_for(|applied| *applied >= version).await.map(drop) } => found,
+                result = async { applied_version.wait_for(|applied_version| *applied_version >= version).await.map(drop) } => result,
                 never = fetch => never,
             }
         };
-        match core.wait_with_leader(self.options.commit_wait, reached).await {
+        match core.wait_with_leader(self.options.commit_wait, version_reached).await {
             Some(Ok(())) => Ok(self.current_view()),
             Some(Err(_)) => Err("this member has stopped".into()),
             None => Err(format!("it is in the log at {version}, but was not applied here in time")),
@@ -198,10 +203,11 @@ impl RaftCluster {
         let attempt = match (check_feature_level(&self.current_view(), proposal.feature_level), leader) {
             (Err(rejected), _) => AttemptOutcome::Answered(0, Err(rejected)),
             (Ok(()), Some(leader)) if leader.node_id == core.identity.node_id.0 => {
-                let addressed = LeaderId { term: proposal.term.unwrap_or(leader.term), ..leader };
-                self.write(core, Request::from_wire(proposal.command), addressed).await
+                let addressed_leader = LeaderId { term: proposal.term.unwrap_or(leader.term), ..leader };
+                self.write(core, Request::from_wire(proposal.command), addressed_leader).await
             }
-            // One hop only: a member that does not lead says so, and the caller looks for the leader again.
+            // A proposal is forwarded only once. A member that does not lead refuses it, and the caller looks for the
+            // leader again.
             (Ok(()), _) => AttemptOutcome::NotExecuted("this member is not the leader".into()),
         };
         let leader = leader.map(|leader| leader.node_id);
@@ -214,8 +220,8 @@ impl RaftCluster {
             AttemptOutcome::NotExecuted(reason) => {
                 (0, Answer::NotLeader(NotLeader { leader: leader.unwrap_or(0), reason }))
             }
-            AttemptOutcome::Storage(why) => (0, Answer::Storage(why)),
-            AttemptOutcome::Unknown(why) => (0, Answer::Unknown(why)),
+            AttemptOutcome::Storage(reason) => (0, Answer::Storage(reason)),
+            AttemptOutcome::Unknown(reason) => (0, Answer::Unknown(reason)),
         };
         Ok(ProposeReply { index, outcome: Some(outcome) })
     }
@@ -228,8 +234,8 @@ impl RaftCluster {
             let core = self.core().map_err(|refusal| ReadError(refusal.to_string()))?;
             match core.request_read_index(self.options.commit_wait).await {
                 Ok(index) => return self.wait_until_applied(&core, Version(index)).await.map_err(ReadError),
-                Err(why) if time_limit.has_expired(core.expects_progress()) => return Err(ReadError(why)),
-                // A timeout is the normal case; the sender lives in self.
+                Err(reason) if time_limit.has_expired(core.expects_progress()) => return Err(ReadError(reason)),
+                // A timeout is the normal case. The channel cannot close, because `self` owns its sender.
                 Err(_) => drop(timeout(RETRY_INTERVAL, leadership.changed()).await),
             }
         }
@@ -261,9 +267,9 @@ fn outcome_of_reply(reply: ProposeReply) -> AttemptOutcome {
             Ok(rejected) => AttemptOutcome::Answered(reply.index, Err(rejected)),
             Err(error) => AttemptOutcome::Unknown(format!("cannot decode the rejection: {error}")),
         },
-        Some(Answer::NotLeader(not)) => AttemptOutcome::NotExecuted(not.reason),
-        Some(Answer::Storage(why)) => AttemptOutcome::Storage(why),
-        Some(Answer::Unknown(why)) => AttemptOutcome::Unknown(why),
+        Some(Answer::NotLeader(not_leader)) => AttemptOutcome::NotExecuted(not_leader.reason),
+        Some(Answer::Storage(reason)) => AttemptOutcome::Storage(reason),
+        Some(Answer::Unknown(reason)) => AttemptOutcome::Unknown(reason),
         None => AttemptOutcome::Unknown("the leader's response is empty".into()),
     }
 }
@@ -271,8 +277,13 @@ fn outcome_of_reply(reply: ProposeReply) -> AttemptOutcome {
 /// A failed call was certainly not executed if the peer refused it beforehand, or if no connection was made.
 fn outcome_of_status(leader: u64, status: &Status) -> AttemptOutcome {
     let text = format!("member {leader}: {}", status.message());
-    let refused = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::FailedPrecondition);
-    if refused || was_never_sent(status) { AttemptOutcome::NotExecuted(text) } else { AttemptOutcome::Unknown(text) }
+    let was_refused =
+        matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::FailedPrecondition);
+    if was_refused || was_never_sent(status) {
+        AttemptOutcome::NotExecuted(text)
+    } else {
+        AttemptOutcome::Unknown(text)
+    }
 }
 
 fn was_never_sent(status: &Status) -> bool {

@@ -1,4 +1,5 @@
-//! Removing a member: it must have lost its vote before the removal enters the log ([`crate::membership`]).
+//! Proposes the removal of a member, which must have lost its vote before the removal enters the log
+//! ([`crate::membership`]).
 //!
 //! A leader transfers leadership before it is removed. The proposal is then forwarded to the next leader, and a
 //! response may be lost in transit. Unlike other commands, a removal may be sent twice: ids are never reused.
@@ -31,18 +32,20 @@ pub(super) fn removed_member(command: &Command) -> Option<NodeId> {
 impl RaftCluster {
     pub(super) async fn propose_removal(&self, id: NodeId, command: Command) -> Result<Applied, ProposeError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
-        let mut sent_before = false;
+        let mut was_sent_before = false;
         loop {
             let answer = self.propose_command(command.clone()).await;
-            let done = || Ok(Applied { version: self.current_view().version });
+            let success = || Ok(Applied { version: self.current_view().version });
             match answer {
                 // A member that removes itself may be cut off before its own state shows the removal.
-                Err(_) if *self.removed().borrow() && self.identity().is_some_and(|me| me.node_id == id) => {
-                    return done();
+                Err(_)
+                    if *self.removed().borrow() && self.identity().is_some_and(|identity| identity.node_id == id) =>
+                {
+                    return success();
                 }
-                Err(ProposeError::Rejected(Rejected::NotFound { .. })) if sent_before => return done(),
+                Err(ProposeError::Rejected(Rejected::NotFound { .. })) if was_sent_before => return success(),
                 Err(ProposeError::Unknown(_)) if Instant::now() < deadline => {
-                    sent_before = true;
+                    was_sent_before = true;
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Ok(_) | Err(_) => return answer,
@@ -50,8 +53,8 @@ impl RaftCluster {
         }
     }
 
-    /// On the leader: if `request` removes a member, waits until that member has lost its vote. It cannot regain it
-    /// while the guard is held.
+    /// On the leader: if `request` removes a member, waits until that member has lost its vote. The member cannot
+    /// regain its vote while the returned guard is held.
     pub(super) async fn demote_removed_member<'a>(
         &self,
         core: &'a Core,
@@ -67,7 +70,7 @@ impl RaftCluster {
                 return Err(AttemptOutcome::NotExecuted("the leader is changing".into()));
             }
             let view = self.current_view();
-            // A removal that apply will refuse must not cost the member its vote.
+            // A removal that the state machine will refuse must not cost the member its vote.
             if ClusterState::clone(&view).apply(&command).is_err() {
                 return Ok(None);
             }

@@ -1,4 +1,5 @@
-//! The follower's side of a connection that speaks [`crate::transport::frames`].
+//! The follower's side of a connection on which the leader sends entries and heartbeats in the protocol of
+//! [`crate::transport::frames`].
 
 use std::io;
 use std::os::fd::AsFd;
@@ -40,10 +41,10 @@ impl RaftCluster {
                 return;
             }
         };
-        let serving = core.thread.spawn("raft-frames", serve(Service(self), Arc::clone(&core), stream));
+        let serve_task = core.thread.spawn("raft-frames", serve(Service(self), Arc::clone(&core), stream));
         // Dropping the task closes the connection.
-        if let Some(ended) = core.stopping.run_until_cancelled(serving.join()).await
-            && let Err(error) = ended.map_err(io::Error::other).and_then(|ended| ended)
+        if let Some(result) = core.stopping.run_until_cancelled(serve_task.join()).await
+            && let Err(error) = result.map_err(io::Error::other).and_then(|result| result)
         {
             debug!(%error, "cannot serve a connection from the leader");
         }
@@ -53,7 +54,8 @@ impl RaftCluster {
 async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStream>) -> io::Result<()> {
     let (socket, session) = stream.get_mut();
     let certificate = peer_fingerprint(session.peer_certificates()).map(PeerCertificate);
-    // A socket wakes the runtime that registered it. A duplicate is registered with this thread's.
+    // A socket wakes the runtime that registered it. So the socket is replaced by a duplicate that is registered with
+    // this thread's runtime.
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     let mut frames = Frames::new(stream.into())?;
     let refusal = process_frames(&service, &core, certificate.as_ref(), &mut frames).await.err();
@@ -61,8 +63,8 @@ async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStrea
     Ok(())
 }
 
-/// Passes messages to the engine and sends its answers, until it rejects one. The error is the refusal of the first
-/// message that was not passed on.
+/// Passes messages to the consensus engine and sends its answers, until the engine rejects a message. The error is the
+/// refusal of the first message that was not passed on.
 async fn process_frames(
     service: &Service,
     core: &Core,
@@ -71,7 +73,8 @@ async fn process_frames(
 ) -> Result<(), Status> {
     let (requests, queue) = mpsc::channel(MAX_UNANSWERED_MESSAGES);
     let mut answers = pin!(core.raft.stream_append(ReceiverStream::new(queue)));
-    // A refusal replaces the sender. That closes the channel, so the engine's answers end after the outstanding ones.
+    // After a refusal, `requests` holds the error instead of the sender. That closes the channel, so the engine's
+    // answers end after the outstanding ones.
     let mut requests = Ok(requests);
     loop {
         // Both arms are cancel-safe.
@@ -88,8 +91,8 @@ async fn process_frames(
             message = frames.receive::<Message>(), if requests.is_ok() => {
                 requests = requests.and_then(|requests| {
                     let (_, message) = service.authorize_message(certificate, message?)?;
-                    let too_many = |_| Status::resource_exhausted(format!("more than {MAX_UNANSWERED_MESSAGES} messages are unanswered"));
-                    requests.try_send(core.decode_append_request(message.content())?).map_err(too_many)?;
+                    let too_many_error = |_| Status::resource_exhausted(format!("more than {MAX_UNANSWERED_MESSAGES} messages are unanswered"));
+                    requests.try_send(core.decode_append_request(message.content())?).map_err(too_many_error)?;
                     Ok(requests)
                 });
             }
@@ -102,7 +105,7 @@ async fn close(mut frames: Frames, refusal: Option<Status>) {
         let code = status.code().into();
         let message = status.message().to_owned();
         let refusal = Refusal { code, message, removed: removed::is_removal_error(&status) };
-        // If that fails, the caller sees the connection end.
+        // If the refusal cannot be queued, the caller sees the connection end.
         let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });
     }
     let _ = timeout(CLOSE_TIMEOUT, frames.close()).await;

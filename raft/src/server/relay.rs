@@ -1,4 +1,4 @@
-//! Relays the log to a spare member: the other side of `core::follow`.
+//! Relays the log to a spare member. The spare member's side is in `core::follow`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,68 +13,80 @@ use crate::transport::convert::encode;
 use crate::transport::proto::{FollowReply, FollowRequest};
 use crate::types::{AppendRequest, LogId, Vote};
 
-/// Shortest interval between two messages to a member that is up to date: a message costs more than many entries.
+/// Shortest interval between two messages to a member that is up to date. Entries are batched, because each message has
+/// a high fixed cost.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval grows by this much for each member that the relay serves, up to `MAX_INTERVAL`.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_micros(1500);
 const MAX_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The replies to one request. `admit` is asked before each of them, as the member may be removed meanwhile.
+/// Returns the stream of replies to one request. `check_access` is called before each reply, because the member may be
+/// removed meanwhile.
 pub(super) fn entry_stream(
     core: Arc<Core>,
     follow_request: FollowRequest,
-    admit: impl Fn() -> Result<(), Status> + Send + Sync,
+    check_access: impl Fn() -> Result<(), Status> + Send + Sync,
 ) -> impl Stream<Item = Result<FollowReply, Status>> + Send {
-    let subscription =
-        Subscription { relayable: core.relay_position.subscribe(), core, follow_request, admit, reply_times: None };
+    let subscription = Subscription {
+        relay_position_changes: core.relay_position.subscribe(),
+        core,
+        follow_request,
+        check_access,
+        reply_times: None,
+    };
     stream::unfold(Some(subscription), async |subscription| {
         let mut subscription = subscription?;
         let reply = subscription.next().await;
-        let until = subscription.follow_request.until;
-        let continues = reply.as_ref().is_ok_and(|reply| until.is_none_or(|until| reply.last < until));
-        Some((reply, continues.then_some(subscription)))
+        let last_index = subscription.follow_request.until;
+        let has_more = reply.as_ref().is_ok_and(|reply| last_index.is_none_or(|last_index| reply.last < last_index));
+        Some((reply, has_more.then_some(subscription)))
     })
 }
 
 struct Subscription<F> {
     core: Arc<Core>,
-    relayable: watch::Receiver<Option<(Vote, LogId)>>,
+    /// The vote for the leader and the last applied entry, up to which this member may relay the log.
+    relay_position_changes: watch::Receiver<Option<(Vote, LogId)>>,
     /// The member's request; its field `after` advances with each reply.
     follow_request: FollowRequest,
-    admit: F,
-    /// When the last reply was sent, and when the next entries may be; `None` if a reply is due at once.
+    check_access: F,
+    /// When the last reply was sent, and when the next entries may be sent; `None` if a reply is due at once.
     reply_times: Option<(Instant, Instant)>,
 }
 
 impl<F: Fn() -> Result<(), Status>> Subscription<F> {
     async fn next(&mut self) -> Result<FollowReply, Status> {
-        if let Some((sent, due)) = self.reply_times {
+        if let Some((sent_at, due_at)) = self.reply_times {
             // A member counts its state as stale after an election timeout without a message.
-            let heartbeat = sent + self.core.election_max * 2 / 5;
+            let heartbeat_at = sent_at + self.core.election_max * 2 / 5;
             if self.follow_request.until.is_none() {
-                sleep_until(due.min(heartbeat)).await;
+                sleep_until(due_at.min(heartbeat_at)).await;
             }
-            let after = self.follow_request.after;
-            let more = self.relayable.wait_for(|now| now.is_some_and(|(_, last)| last.index() > after));
-            let _ = timeout_at(heartbeat, more).await;
+            let sent_index = self.follow_request.after;
+            let new_entries = self
+                .relay_position_changes
+                .wait_for(|position| position.is_some_and(|(_, last_entry)| last_entry.index() > sent_index));
+            let _ = timeout_at(heartbeat_at, new_entries).await;
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             // Read before the check, so that no entry after a member's removal is sent to it.
-            let relayable = *self.relayable.borrow();
+            let relay_position = *self.relay_position_changes.borrow();
             self.check_may_relay()?;
-            match relayable {
-                Some((vote, last)) if self.core.has_working_leader() => return self.build_reply(vote, last.index()),
+            match relay_position {
+                Some((vote, last_entry)) if self.core.has_working_leader() => {
+                    return self.build_reply(vote, last_entry.index());
+                }
                 // Wait briefly for a leader: otherwise all spare members would reconnect during each election.
-                _ if begun.elapsed() < self.core.election_max * 2 => sleep(MIN_INTERVAL).await,
+                _ if started_at.elapsed() < self.core.election_max * 2 => sleep(MIN_INTERVAL).await,
                 _ => return Err(Status::unavailable("this member has no contact with a leader")),
             }
         }
     }
 
     fn check_may_relay(&self) -> Result<(), Status> {
-        (self.admit)()?;
-        let why = if self.core.stopping.is_cancelled() {
+        (self.check_access)()?;
+        let reason = if self.core.stopping.is_cancelled() {
             "this member is stopping"
         } else if self.core.is_in_group(self.follow_request.from) {
             // A voter that followed a relay would not notice that it has lost its leader.
@@ -85,28 +97,28 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         } else {
             return Ok(());
         };
-        Err(Status::failed_precondition(why))
+        Err(Status::failed_precondition(reason))
     }
 
-    fn build_reply(&mut self, vote: Vote, committed: u64) -> Result<FollowReply, Status> {
-        let Some((previous, entries)) =
-            self.core.log.entries_after(self.follow_request.after.min(committed), committed)
+    fn build_reply(&mut self, vote: Vote, committed_index: u64) -> Result<FollowReply, Status> {
+        let Some((previous_id, entries)) =
+            self.core.log.entries_after(self.follow_request.after.min(committed_index), committed_index)
         else {
             self.core.lag_notices.add(self.follow_request.from);
             return Err(Status::out_of_range("the entries were purged"));
         };
-        let last = entries.last().map_or(previous, |entry| entry.log_id);
-        self.follow_request.after = self.follow_request.after.max(last.index());
-        let served = u32::try_from(self.core.relay_position.receiver_count()).unwrap_or(u32::MAX);
+        let last_id = entries.last().map_or(previous_id, |entry| entry.log_id);
+        self.follow_request.after = self.follow_request.after.max(last_id.index());
+        let subscriber_count = u32::try_from(self.core.relay_position.receiver_count()).unwrap_or(u32::MAX);
         // An empty heartbeat must not delay the next entries.
         let pause = if entries.is_empty() {
             Duration::ZERO
         } else {
-            (INTERVAL_PER_MEMBER * served).clamp(MIN_INTERVAL, MAX_INTERVAL)
+            (INTERVAL_PER_MEMBER * subscriber_count).clamp(MIN_INTERVAL, MAX_INTERVAL)
         };
         let now = Instant::now();
-        self.reply_times = (last.index() == committed).then_some((now, now + pause));
-        let request = AppendRequest { vote, prev_log_id: Some(previous), entries, leader_commit: Some(last) };
+        self.reply_times = (last_id.index() == committed_index).then_some((now, now + pause));
+        let request = AppendRequest { vote, prev_log_id: Some(previous_id), entries, leader_commit: Some(last_id) };
         Ok(FollowReply { body: encode(&request)?, last: self.follow_request.after })
     }
 }

@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
     for _ in 1..ATTEMPTS {
         match try_read(dir) {
-            Ok(read) => return Ok(read),
+            Ok(latest) => return Ok(latest),
             Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }
@@ -26,16 +26,16 @@ pub(crate) fn read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
 }
 
 fn try_read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
-    // The log first: entries leave it only after the snapshot has them.
+    // Read the log before the snapshot: entries are purged from the log only after the snapshot has them.
     let log = replay::read_content(dir)?;
     let (mut meta, mut state) = snapshot::load(dir)?.unwrap_or_default();
-    let saved = meta.last_log_id;
+    let snapshot_log_id = meta.last_log_id;
     let gap_error = || Error::damaged(dir, "the snapshot is missing or older than the log");
-    if log.hard_state.purged > saved {
+    if log.hard_state.purged > snapshot_log_id {
         return Err(gap_error());
     }
-    for entry in log.entries().iter().filter(|entry| Some(entry.log_id) > saved) {
-        if entry.log_id.index() != meta.last_log_id.map_or(0, |last| last.index() + 1) {
+    for entry in log.entries().iter().filter(|entry| Some(entry.log_id) > snapshot_log_id) {
+        if entry.log_id.index() != meta.last_log_id.map_or(0, |last_id| last_id.index() + 1) {
             return Err(gap_error());
         }
         match &entry.payload {
@@ -45,8 +45,8 @@ fn try_read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
                 // A rejected command is a normal outcome, and the same on every member.
                 let _ = state.apply(&command);
             }
-            EntryPayload::Membership(group) => {
-                meta.last_membership = StoredMembership::new(Some(entry.log_id), group.clone());
+            EntryPayload::Membership(membership) => {
+                meta.last_membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
         }
         meta.last_log_id = Some(entry.log_id);
