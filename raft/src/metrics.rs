@@ -60,16 +60,22 @@ impl Metrics {
             )?,
             voters: register_gauge("basalt_raft_voters", "Members that vote.")?,
             learners: register_gauge("basalt_raft_learners", "Non-voting members.")?,
-            leader_changes: counter("basalt_raft_leader_changes_total", "Leader changes seen by this member.")?,
-            snapshots: counter("basalt_raft_snapshots_total", "Snapshots written by this member.")?,
-            snapshot_failures: counter("basalt_raft_snapshot_failures_total", "Snapshots that could not be written.")?,
-            proposals_failed: counter(
+            leader_changes: register_counter(
+                "basalt_raft_leader_changes_total",
+                "Leader changes seen by this member.",
+            )?,
+            snapshots: register_counter("basalt_raft_snapshots_total", "Snapshots written by this member.")?,
+            snapshot_failures: register_counter(
+                "basalt_raft_snapshot_failures_total",
+                "Snapshots that could not be written.",
+            )?,
+            proposals_failed: register_counter(
                 "basalt_raft_proposals_failed_total",
                 "Proposals from this member that were not acknowledged (rejections by apply are responses and \
                  are not counted).",
             )?,
-            commit_seconds: seconds("basalt_raft_commit_seconds", "Time from proposal to local apply.")?,
-            fsync_seconds: seconds("basalt_raft_fsync_seconds", "Time to write and sync one group commit.")?,
+            commit_seconds: register_histogram("basalt_raft_commit_seconds", "Time from proposal to local apply.")?,
+            fsync_seconds: register_histogram("basalt_raft_fsync_seconds", "Time to write and sync one group commit.")?,
         })
     }
 }
