@@ -107,8 +107,8 @@ impl Device {
     /// The table of abilities grows with releases, so apply must not call this: members of different versions would
     /// disagree. The API calls it before it proposes a command, and the agent before it starts a guest.
     pub fn check_engine(&self, engine: Engine) -> Result<(), InvalidKey> {
-        match self.requirement().filter(|need| !engine.abilities().contains(&need.ability)) {
-            Some(need) => Err(key_error(need.key, need.refusal)),
+        match self.requirement().filter(|requirement| !engine.abilities().contains(&requirement.ability)) {
+            Some(requirement) => Err(key_error(requirement.key, requirement.refusal)),
             None => Ok(()),
         }
     }
@@ -210,18 +210,18 @@ const TYPES: &[DeviceType] = &[
 impl DeviceType {
     fn of(properties: &Properties) -> Result<&'static DeviceType, InvalidKey> {
         let name = properties.get("type").ok_or_else(|| key_error("type", "is missing"))?;
-        let known = TYPES.iter().find(|known| known.name == name);
-        known.ok_or_else(|| key_error("type", format!("device type {name:?} is not supported")))
+        let device_type = TYPES.iter().find(|device_type| device_type.name == name);
+        device_type.ok_or_else(|| key_error("type", format!("device type {name:?} is not supported")))
     }
 
     /// Returns the table entry for a key. Unlike in the configuration of objects, a wildcard entry such as `user.*`
     /// also matches its bare prefix, because the first releases accepted that.
     fn entry(&self, key: &str) -> Option<&'static Entry> {
-        let covers = |entry: &&Entry| match entry.name.strip_suffix('*') {
+        let matches_key = |entry: &&Entry| match entry.name.strip_suffix('*') {
             Some(prefix) => key.starts_with(prefix),
             None => entry.name == key,
         };
-        self.keys?.iter().find(covers)
+        self.keys?.iter().find(matches_key)
     }
 }
 
@@ -237,25 +237,26 @@ pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     (kind.parse)(properties)
 }
 
-/// Parses a device that a user has just written, and checks that all members know it at this feature level. `present`
-/// is the device that it replaces, if any. Unchanged values are not validated, because an earlier release may have
-/// accepted more.
-pub fn validate(properties: &Properties, present: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
+/// Parses a device that a user has just written, and checks that all members know it at this feature level.
+/// `old_config` is the device that it replaces, if any. Unchanged values are not validated, because an earlier release
+/// may have accepted values that are invalid in this one.
+pub fn validate(properties: &Properties, old_config: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
     let device = parse(properties)?;
     let kind = DeviceType::of(properties)?;
-    let present = present.filter(|present| present.get("type") == properties.get("type"));
-    let is_new = |key: &str| present.is_none_or(|present| present.get(key) != properties.get(key));
+    let old_config = old_config.filter(|old_config| old_config.get("type") == properties.get("type"));
+    let is_new = |key: &str| old_config.is_none_or(|old_config| old_config.get(key) != properties.get(key));
     for (key, value) in properties.iter().filter(|(key, _)| is_new(key)) {
         if let Some(entry) = kind.entry(key) {
             entry.accepts(value, level).map_err(|why| key_error(key, why))?;
         }
     }
     if level >= LEVEL_9 {
-        let before = present.and_then(|present| Some(legacy_mistakes(&parse(present).ok()?, present)));
-        let before = before.unwrap_or_default();
-        let mut now = legacy_mistakes(&device, properties).into_iter();
-        if let Some(wrong) = now.find(|wrong| is_new(&wrong.key) || !before.contains(wrong)) {
-            return Err(wrong);
+        let old_mistakes =
+            old_config.and_then(|old_config| Some(legacy_mistakes(&parse(old_config).ok()?, old_config)));
+        let old_mistakes = old_mistakes.unwrap_or_default();
+        let mut mistakes = legacy_mistakes(&device, properties).into_iter();
+        if let Some(mistake) = mistakes.find(|mistake| is_new(&mistake.key) || !old_mistakes.contains(mistake)) {
+            return Err(mistake);
         }
     }
     if bus_since(properties) > level {
@@ -297,12 +298,12 @@ fn bus_since(properties: &Properties) -> u32 {
 
 /// Returns the lowest feature level at which all members accept these devices.
 pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
-    let of = |properties: &Properties| {
+    let level_of = |properties: &Properties| {
         let kind = DeviceType::of(properties).ok()?;
-        let keys = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
-        keys.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
+        let key_level = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
+        key_level.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
     };
-    devices.values().filter_map(of).max().unwrap_or_default()
+    devices.values().filter_map(level_of).max().unwrap_or_default()
 }
 
 fn key_error(key: &str, why: impl ToString) -> InvalidKey {

@@ -19,63 +19,64 @@ const RESOLVED_RETENTION_SECS: u64 = 24 * 3600;
 const REPLICATION_GRACE_SECS: u64 = 300;
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
-pub fn find_problems(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMap<Cause, String> {
-    let mut found = BTreeMap::new();
+pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) -> BTreeMap<Cause, String> {
+    let mut problems = BTreeMap::new();
     for member in state.members.values().filter(|m| m.health != Health::Online) {
         let entity = format!("/1.0/cluster/members/{}", member.name);
         let cause = Cause { kind: Kind::OfflineMember, project: None, entity, node: Some(member.id) };
-        found.insert(cause, format!("Member {} does not answer", member.name));
+        problems.insert(cause, format!("Member {} does not answer", member.name));
     }
     for pool in state.pools.values() {
         for (node, status) in &pool.status {
             let PoolStatus::Failed { reason } = status else { continue };
             let entity = format!("/1.0/storage-pools/{}", pool.name);
             let cause = Cause { kind: Kind::PoolUnavailable, project: None, entity, node: Some(*node) };
-            found.insert(cause, reason.clone());
+            problems.insert(cause, reason.clone());
         }
     }
     for instance in state.instances.values() {
         let failure = instance_failure(instance);
         let unusable_addresses = fixed::unusable_address_warnings(state, instance);
         let is_deferred = failure.as_ref().is_some_and(Reason::is_deferred) && unusable_addresses.is_empty();
-        let why: Vec<String> = failure.iter().map(Reason::to_string).chain(unusable_addresses).collect();
-        if why.is_empty() {
+        let message: Vec<String> = failure.iter().map(Reason::to_string).chain(unusable_addresses).collect();
+        if message.is_empty() {
             continue;
         }
         let entity = format!("/1.0/instances/{}", instance.name);
         let node = instance.placement.owner().map(|(node, _)| node);
         let project = Some(instance.project.clone());
-        let why = why.join("; ");
-        let waits = state.feature_level >= LEVEL_10 && instance.runs() && is_deferred;
-        let kind = if waits { Kind::DeferredChange } else { Kind::InstanceFailure };
-        found.insert(Cause { kind, project, entity, node }, why);
+        let message = message.join("; ");
+        let is_deferred_change = state.feature_level >= LEVEL_10 && instance.runs() && is_deferred;
+        let kind = if is_deferred_change { Kind::DeferredChange } else { Kind::InstanceFailure };
+        problems.insert(Cause { kind, project, entity, node }, message);
     }
-    let online = voters.iter().filter(|node| state.is_online(**node)).count();
-    if state.members.len() >= 3 && online < 3 {
+    let online_voters = voters.iter().filter(|node| state.is_online(**node)).count();
+    if state.members.len() >= 3 && online_voters < 3 {
         let cause = Cause { kind: Kind::LowVoters, project: None, entity: "/1.0/cluster".into(), node: None };
-        let next = "one more failure stops the cluster. Bring back or replace the offline members";
-        found.insert(cause, format!("Only {online} voting members answer: {next}"));
+        let advice = "one more failure stops the cluster. Bring back or replace the offline members";
+        problems.insert(cause, format!("Only {online_voters} voting members answer: {advice}"));
     }
-    add_image_replicas(state, at, &mut found);
-    add_backup_failures(state, &mut found);
-    add_lost_disks(state, &mut found);
-    add_incomplete_copies(state, &mut found);
-    add_traffic_limits(state, &mut found);
-    crate::exposed_keys::add_warnings(state, &mut found);
-    found
+    add_image_replicas(state, now, &mut problems);
+    add_backup_failures(state, &mut problems);
+    add_lost_disks(state, &mut problems);
+    add_incomplete_copies(state, &mut problems);
+    add_traffic_limits(state, &mut problems);
+    crate::exposed_keys::add_warnings(state, &mut problems);
+    problems
 }
 
-/// Keeps the warnings about incomplete copies open while their originals exist. The sender resolves them.
-fn add_incomplete_copies(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+/// Keeps the warnings about incomplete standby copies open while their original volumes exist. The member that sends
+/// the copy resolves them.
+fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
         if is_open && state.volume(VolumeId(warning.id.0)).is_some() {
-            found.insert(warning.cause.clone(), warning.message.clone());
+            problems.insert(warning.cause.clone(), warning.message.clone());
         }
     }
 }
 
-fn add_traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for project in state.projects.values() {
         let effect = match traffic::action(project) {
             None => continue,
@@ -87,14 +88,15 @@ fn add_traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>)
         let entity = format!("/1.0/projects/{}", project.name);
         let cause = Cause { kind: Kind::TrafficLimit, project: Some(name.clone()), entity, node: None };
         let advice = "raise the limit, or wait for the next month";
-        found.insert(cause, format!("Project {name} has reached limits.traffic{effect}: {advice}"));
+        problems.insert(cause, format!("Project {name} has reached limits.traffic{effect}: {advice}"));
     }
 }
 
 /// Adds a warning for each disk that a member has kept after a failover. It takes up space until a user deletes it.
-fn add_lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
-    let kept = state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
-    for volume in kept {
+fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+    let abandoned_volumes =
+        state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
+    for volume in abandoned_volumes {
         let Some(member) = state.members.get(&volume.owner) else { continue };
         let project = Some(volume.project.clone());
         let entity = format!("/1.0/{COLLECTION}/{}", volume.path());
@@ -102,12 +104,12 @@ fn add_lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         let name = &volume.name;
         let pool = &volume.pool;
         let member = &member.name;
-        let what = describe_original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
+        let original = describe_original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
         let message = format!(
-            "Storage volume {name} has {what} as it was on {member} before another member took over: look for \
+            "Storage volume {name} has {original} as it was on {member} before another member took over: look for \
              missing data, then use `basalt storage volume delete {pool} {name}`"
         );
-        found.insert(cause, message);
+        problems.insert(cause, message);
     }
 }
 
@@ -118,7 +120,7 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
     let is_root = state
         .instances
         .values()
-        .any(|one| one.name.as_str() == name && state.volume_project(&one.project) == lost_disk.project);
+        .any(|instance| instance.name.as_str() == name && state.volume_project(&instance.project) == lost_disk.project);
     let mut volumes =
         state.volumes.values().filter(|one| one.pool == lost_disk.pool && one.project == lost_disk.project);
     let Some(volume) = volumes.find(|one| one.name.as_str() == name) else {
@@ -126,12 +128,12 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
     };
     // The users of this project see the warning, and must not learn the names of instances in other projects.
     let user = state.instances_using(volume).find(|user| user.project == lost_disk.project);
-    let of = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
-    (!is_root).then(|| format!("volume {name}{of}"))
+    let user_suffix = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
+    (!is_root).then(|| format!("volume {name}{user_suffix}"))
 }
 
 /// Adds warnings for failed scheduled backups and failed trial restores.
-fn add_backup_failures(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for ((volume, backup_target), series) in state.series.iter() {
         let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
         let Some(volume) = state.volume(*volume) else { continue };
@@ -139,26 +141,28 @@ fn add_backup_failures(state: &ClusterState, found: &mut BTreeMap<Cause, String>
         let entity = volume.path();
         let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
         // Backups of one volume may have failed in several targets, which share one warning.
-        let reported = found.entry(cause).or_default();
-        let separator = if reported.is_empty() { "" } else { "; " };
-        reported.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
+        let message = problems.entry(cause).or_default();
+        let separator = if message.is_empty() { "" } else { "; " };
+        message.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
     }
     for backup_target in state.backup_targets.values() {
-        let failed = state.failed_trials(backup_target);
-        let Some((verified, others)) = failed.split_first() else { continue };
-        let others: String = others.iter().take(10).map(|other| format!("; so has that of {}", other.what)).collect();
-        let Some(why) = &verified.failed else { continue };
+        let failed_trials = state.failed_trials(backup_target);
+        let Some((first_trial, other_trials)) = failed_trials.split_first() else { continue };
+        let other_failures: String =
+            other_trials.iter().take(10).map(|trial| format!("; so has that of {}", trial.what)).collect();
+        let Some(why) = &first_trial.failed else { continue };
         let entity = format!("/1.0/backup-targets/{}", backup_target.name);
         let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
-        found.insert(cause, format!("The trial restore of {} has failed: {why}{others}", verified.what));
+        problems.insert(cause, format!("The trial restore of {} has failed: {why}{other_failures}", first_trial.what));
     }
 }
 
 fn instance_failure(instance: &Instance) -> Option<Reason> {
     match (&instance.placement, instance.current_report()) {
         (Placement::Unplaced { refused: Some(why) }, _) => Some(why.as_str().into()),
-        // A running guest has a reason if part of its configuration could not be applied, but also if it refused to
-        // stop; the user who requested the stop already got that error.
+        // The report of a running guest has a failure reason if part of its configuration could not be applied, but
+        // also if the guest refused to stop. The second case is no warning: the user who requested the stop already got
+        // the error.
         (Placement::On { .. }, Some(report)) => match (report.phase, instance.run.intent) {
             // The guest should be running, as its user or `boot.autostart` requires: see `Report::starts_by_itself`.
             (Phase::Stopped, Intent::Running | Intent::Stopped) => report.reason.clone(),
@@ -169,47 +173,47 @@ fn instance_failure(instance: &Instance) -> Option<Reason> {
     }
 }
 
-fn add_image_replicas(state: &ClusterState, at: Timestamp, found: &mut BTreeMap<Cause, String>) {
-    let online = state.members.keys().filter(|node| state.is_online(**node)).count();
-    let wanted = state.image_replicas().min(online);
+fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTreeMap<Cause, String>) {
+    let online_members = state.members.keys().filter(|node| state.is_online(**node)).count();
+    let required_copies = state.image_replicas().min(online_members);
     // New images are still being copied.
-    for image in state.images.values().filter(|image| at > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
+    for image in state.images.values().filter(|image| now > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
         let online_copies = image.holders.iter().filter(|node| state.is_online(**node)).count();
-        if online_copies < wanted {
+        if online_copies < required_copies {
             let entity = format!("/1.0/images/{}", image.fingerprint);
             // Images of the default project concern all projects.
             let project = Some(&image.project).filter(|project| !project.is_default()).cloned();
             let cause = Cause { kind: Kind::ImageReplicas, project, entity, node: None };
-            found.insert(cause, format!("It is on {online_copies} reachable members; {wanted} are wanted"));
+            problems.insert(cause, format!("It is on {online_copies} reachable members; {required_copies} are wanted"));
         }
     }
 }
 
-/// Returns the commands that make the recorded warnings match `found`, limited to the causes that `is_responsible`
+/// Returns the commands that make the recorded warnings match `problems`, limited to the causes that `is_responsible`
 /// accepts. Empty if nothing has changed.
 pub fn update_commands(
     state: &ClusterState,
-    found: &BTreeMap<Cause, String>,
+    problems: &BTreeMap<Cause, String>,
     is_responsible: impl Fn(&Cause) -> bool,
-    at: Timestamp,
+    now: Timestamp,
     mut new_id: impl FnMut() -> WarningId,
 ) -> Vec<WarningCommand> {
     let mut commands = Vec::new();
-    let existing: BTreeMap<&Cause, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
-    for (cause, message) in found.iter().filter(|(cause, _)| is_responsible(cause)) {
-        let same = |w: &&Warning| w.status != Status::Resolved && w.message == *message;
-        if existing.get(cause).is_none_or(|w| !same(w)) {
-            let id = existing.get(cause).map_or_else(&mut new_id, |w| w.id);
-            commands.push(WarningCommand::Raise { id, cause: cause.clone(), message: message.clone(), at });
+    let existing_warnings: BTreeMap<&Cause, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
+    for (cause, message) in problems.iter().filter(|(cause, _)| is_responsible(cause)) {
+        let is_up_to_date = |w: &&Warning| w.status != Status::Resolved && w.message == *message;
+        if existing_warnings.get(cause).is_none_or(|w| !is_up_to_date(w)) {
+            let id = existing_warnings.get(cause).map_or_else(&mut new_id, |w| w.id);
+            commands.push(WarningCommand::Raise { id, cause: cause.clone(), message: message.clone(), at: now });
         }
     }
-    for (cause, warning) in existing {
-        if !is_responsible(cause) || found.contains_key(cause) {
+    for (cause, warning) in existing_warnings {
+        if !is_responsible(cause) || problems.contains_key(cause) {
             continue;
         }
         match warning.status {
-            Status::New | Status::Acknowledged => commands.push(WarningCommand::Resolve { id: warning.id, at }),
-            Status::Resolved if at > warning.last_seen.plus_secs(RESOLVED_RETENTION_SECS) => {
+            Status::New | Status::Acknowledged => commands.push(WarningCommand::Resolve { id: warning.id, at: now }),
+            Status::Resolved if now > warning.last_seen.plus_secs(RESOLVED_RETENTION_SECS) => {
                 commands.push(WarningCommand::Remove(warning.id));
             }
             Status::Resolved => {}

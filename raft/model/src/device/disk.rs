@@ -101,8 +101,12 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         };
     }
     if !is_absolute_without_parent(source) {
-        let or = if path.is_none() { format!(", {AGENT_SOURCE} or {CLOUD_INIT_SOURCE}") } else { String::new() };
-        return Err(key_error(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
+        let alternatives =
+            if path.is_none() { format!(", {AGENT_SOURCE} or {CLOUD_INIT_SOURCE}") } else { String::new() };
+        return Err(key_error(
+            SOURCE.name(),
+            format!("must be an absolute path of the host, free of ..{alternatives}"),
+        ));
     }
     // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();

@@ -22,7 +22,7 @@ pub enum DiskBus {
     VirtioBlk,
     Nvme,
     Usb,
-    /// The controller on the board, for which nearly every system has a driver.
+    /// The SATA controller of the emulated chipset, for which nearly every guest OS has a driver.
     Sata,
 }
 
@@ -70,15 +70,15 @@ impl DiskIo {
 /// Returns why a file cannot be a disk, if it is an image in a format other than raw. Only its name identifies the
 /// format: a guest can make the content of a raw image look like anything.
 pub fn non_raw_image_error(source: &Path) -> Option<String> {
-    let ending = source.extension()?;
-    let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;
+    let extension = source.extension()?;
+    let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| extension.eq_ignore_ascii_case(format))?;
     Some(format!("the VM would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
 }
 
 /// Refuses `io.bus` and `io.cache` for a mounted directory or file, which the guest does not see as a block device.
 pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
-    let set = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
-    match set.into_iter().find(|(_, value)| value.is_some()) {
+    let io_keys = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
+    match io_keys.into_iter().find(|(_, value)| value.is_some()) {
         Some((key, _)) if path.is_some_and(|path| path != "/") => {
             Err(key_error(key, "is only for disks of virtual machines: they have no path, or /"))
         }

@@ -13,6 +13,7 @@ pub struct DiskLimits {
     /// Number of read requests.
     pub reads: Option<u64>,
     pub written_bytes: Option<u64>,
+    /// Number of write requests.
     pub writes: Option<u64>,
 }
 
@@ -22,9 +23,9 @@ impl DiskLimits {
         if TYPE.of(properties).is_none() {
             return DiskLimits::default();
         }
-        let both = LIMITS_MAX.of(properties);
-        let (read_bytes, reads) = split(both.or(LIMITS_READ.of(properties)));
-        let (written_bytes, writes) = split(both.or(LIMITS_WRITE.of(properties)));
+        let max_rate = LIMITS_MAX.of(properties);
+        let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(properties)));
+        let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(properties)));
         DiskLimits { read_bytes, reads, written_bytes, writes }
     }
 
@@ -34,7 +35,7 @@ impl DiskLimits {
     }
 }
 
-/// Splits a rate into bytes and requests.
+/// Returns a rate as bytes per second and requests per second. At most one of them is set.
 fn split(rate: Option<DiskRate>) -> (Option<u64>, Option<u64>) {
     match rate {
         Some(DiskRate::Bytes(bytes)) => (Some(bytes), None),

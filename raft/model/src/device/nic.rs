@@ -76,13 +76,13 @@ impl Nic {
 
     /// Returns the lowest feature level at which all members know such interfaces.
     pub(super) fn since(&self) -> u32 {
-        let is_new = match self.parent {
+        let needs_level_10 = match self.parent {
             Parent::Network(_) | Parent::Bridge(_) => self.filter.disabled_address_key().is_some(),
             Parent::PointToPoint | Parent::Routed(_) => self.rates != Rates::default(),
             Parent::Macvlan(_) => !self.vlans.is_default(),
             Parent::Ipvlan(_) | Parent::Physical(_) => false,
         };
-        if is_new {
+        if needs_level_10 {
             LEVEL_10
         } else if self.filter.overrules_mac() {
             LEVEL_9
@@ -151,6 +151,7 @@ pub struct ManagedSettings {
     pub external_routes: Vec<IpNet>,
     /// Access control lists, in addition to those of the network.
     pub acls: Vec<AclName>,
+    /// Actions and logging for traffic that no rule matches.
     pub defaults: Defaults,
 }
 
@@ -195,10 +196,10 @@ pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
 }
 
 fn parse_rates(properties: &Properties) -> Result<Rates, InvalidKey> {
-    let both = nic::LIMITS_MAX.checked(properties)?;
+    let max_rate = nic::LIMITS_MAX.checked(properties)?;
     Ok(Rates {
-        ingress: both.or(nic::LIMITS_INGRESS.checked(properties)?),
-        egress: both.or(nic::LIMITS_EGRESS.checked(properties)?),
+        ingress: max_rate.or(nic::LIMITS_INGRESS.checked(properties)?),
+        egress: max_rate.or(nic::LIMITS_EGRESS.checked(properties)?),
         priority: nic::LIMITS_PRIORITY.checked(properties)?,
     })
 }
@@ -217,20 +218,23 @@ fn parse_filter(properties: &Properties) -> Result<Filter, InvalidKey> {
 }
 
 fn parse_managed_settings(properties: &Properties) -> Result<ManagedSettings, InvalidKey> {
-    let subnets = |key: &OptionalKey<Vec<IpNet>>, v4: bool| {
+    let parse_subnets = |key: &OptionalKey<Vec<IpNet>>, is_ipv4: bool| {
         let nets = parse_networks(key.text(properties).unwrap_or_default()).map_err(|e| key_error(key.name(), e))?;
-        match nets.iter().find(|net| net.addr().is_ipv4() != v4 || net.trunc() != **net) {
-            Some(net) => Err(key_error(key.name(), format!("{net} is not a subnet of IPv{}", if v4 { 4 } else { 6 }))),
+        match nets.iter().find(|net| net.addr().is_ipv4() != is_ipv4 || net.trunc() != **net) {
+            Some(net) => {
+                Err(key_error(key.name(), format!("{net} is not a subnet of IPv{}", if is_ipv4 { 4 } else { 6 })))
+            }
             None => Ok(nets),
         }
     };
-    let both = |v4, v6| Ok([subnets(v4, true)?, subnets(v6, false)?].concat());
+    let parse_routes =
+        |ipv4_key, ipv6_key| Ok([parse_subnets(ipv4_key, true)?, parse_subnets(ipv6_key, false)?].concat());
     let (acls, defaults) = acl::parse_assignment(properties)?;
     Ok(ManagedSettings {
         acls,
         defaults,
-        routes: both(&nic::IPV4_ROUTES, &nic::IPV6_ROUTES)?,
-        external_routes: both(&nic::IPV4_ROUTES_EXTERNAL, &nic::IPV6_ROUTES_EXTERNAL)?,
+        routes: parse_routes(&nic::IPV4_ROUTES, &nic::IPV6_ROUTES)?,
+        external_routes: parse_routes(&nic::IPV4_ROUTES_EXTERNAL, &nic::IPV6_ROUTES_EXTERNAL)?,
     })
 }
 

@@ -32,6 +32,7 @@ pub struct UsbFilter {
     pub product: Option<HardwareId>,
     pub serial: Option<String>,
     pub bus: Option<u16>,
+    /// Device number on the bus.
     pub number: Option<u16>,
     /// Whether the VM cannot start without it.
     pub required: bool,
@@ -45,9 +46,9 @@ pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
 };
 
 pub(super) fn parse_pci(properties: &Properties) -> Result<Device, InvalidKey> {
-    let missing =
+    let missing_error =
         || key_error(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
-    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(properties)?.ok_or_else(missing)?)))
+    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(properties)?.ok_or_else(missing_error)?)))
 }
 
 pub(super) fn parse_gpu(properties: &Properties) -> Result<Device, InvalidKey> {

@@ -1,9 +1,8 @@
-//! Paths at which a container can have a directory or file of its member.
-//!
-//! LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and finally cgroups and terminals. A disk in place of
-//! one of the former would break the container, and one in place of the latter would be hidden. In `/dev`, anything
-//! else can be added. In `/proc` and `/sys`, no file or directory can be created: a disk must be mounted over an
-//! existing one.
+//! Checks the paths at which a container can mount a directory or file of its member.
+//! \n LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and finally cgroups and terminals. A disk mounted
+//! over `/dev`, `/proc` or `/sys` would break the container, and a disk at the path of a cgroup or terminal would be
+//! hidden. Any other path can be added in `/dev`. In `/proc` and `/sys`, no file or directory can be created: a disk
+//! must be mounted over an existing one.
 
 /// Files and directories that kernels have in `/proc`. A disk may replace them, as lxcfs does, or hide them.
 #[rustfmt::skip] // a list of words
@@ -24,14 +23,14 @@ const SYS_ENTRIES: &[&str] =
 pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
     let components = path_components(path);
     // If the source is the same path on the host, the kernel provides that path in the container too.
-    let is_same = || path_components(source) == components;
+    let is_same_as_source = || path_components(source) == components;
     match components[..] {
         [] => Err("/ is for the root disk, which has no source".into()),
         ["dev" | "proc" | "sys"] | ["dev", "console" | "ptmx" | "pts", ..] | ["sys", "fs", "cgroup", ..] => {
             Err(format!("the container has its own {path}: choose another path"))
         }
         ["proc", name, ..] if is_process(name) => Err(format!("{path} belongs to a process: choose another path")),
-        ["proc", name, ..] if !PROC_ENTRIES.contains(&name) && !is_same() => {
+        ["proc", name, ..] if !PROC_ENTRIES.contains(&name) && !is_same_as_source() => {
             Err(format!("{path} cannot be created: choose an existing path in /proc, or one elsewhere"))
         }
         ["sys", name, ..] if !SYS_ENTRIES.contains(&name) => {

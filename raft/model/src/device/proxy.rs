@@ -18,7 +18,7 @@ pub use endpoint::{Endpoint, Ports, Socket};
 /// Relays traffic between sockets on the host and sockets in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proxy {
-    /// The side that listens. The other one connects.
+    /// The side that listens. The other side connects.
     #[serde(default)]
     pub bind: Side,
     pub listen: Endpoint,
@@ -89,13 +89,14 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     }
     check_ports(&listen, &connect, nat)?;
     let is_file = matches!(&listen, Endpoint::Unix(path) if path.starts_with('/'));
-    let of_file = [UID.text(properties), GID.text(properties), MODE.text(properties)];
-    let named = [UID.name(), GID.name(), MODE.name()].into_iter().zip(of_file).find(|(_, value)| value.is_some());
-    if !is_file && let Some((key, _)) = named {
+    let file_settings = [UID.text(properties), GID.text(properties), MODE.text(properties)];
+    let first_file_setting =
+        [UID.name(), GID.name(), MODE.name()].into_iter().zip(file_settings).find(|(_, value)| value.is_some());
+    if !is_file && let Some((key, _)) = first_file_setting {
         return Err(key_error(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
     }
-    let tells_client = PROXY_PROTOCOL.checked(properties)?;
-    if tells_client && !matches!(connect, Endpoint::Tcp(_)) {
+    let uses_proxy_protocol = PROXY_PROTOCOL.checked(properties)?;
+    if uses_proxy_protocol && !matches!(connect, Endpoint::Tcp(_)) {
         return Err(key_error(PROXY_PROTOCOL.name(), "is only for connections to tcp"));
     }
     Ok(Device::Proxy(Proxy {
@@ -106,58 +107,64 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         gid: GID.checked(properties)?,
         mode: MODE.checked(properties)?,
         connects_as: (SECURITY_UID.checked(properties)?, SECURITY_GID.checked(properties)?),
-        tells_client,
+        tells_client: uses_proxy_protocol,
         nat,
     }))
 }
 
 /// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
 fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
-    let Some(from) = listen.ports().map(|ports| ports.ip) else {
+    let Some(listen_ip) = listen.ports().map(|ports| ports.ip) else {
         return Err(key_error(LISTEN.name(), "must be tcp or udp with nat=true"));
     };
-    let Some(to) = connect.ports().map(|ports| ports.ip) else {
+    let Some(connect_ip) = connect.ports().map(|ports| ports.ip) else {
         return Err(key_error(CONNECT.name(), "must be tcp or udp with nat=true"));
     };
-    if from.is_unspecified() || from.is_loopback() || from.is_multicast() {
-        return Err(key_error(LISTEN.name(), format!("must be one address of the member with nat=true, not {from}")));
+    if listen_ip.is_unspecified() || listen_ip.is_loopback() || listen_ip.is_multicast() {
+        return Err(key_error(
+            LISTEN.name(),
+            format!("must be one address of the member with nat=true, not {listen_ip}"),
+        ));
     }
-    if from.is_ipv4() != to.is_ipv4() {
-        return Err(key_error(CONNECT.name(), format!("must be of the same family as {from} with nat=true")));
+    if listen_ip.is_ipv4() != connect_ip.is_ipv4() {
+        return Err(key_error(CONNECT.name(), format!("must be of the same family as {listen_ip} with nat=true")));
     }
     if BIND.checked(properties)? != "host" {
         return Err(key_error(BIND.name(), "must be host with nat=true"));
     }
-    let useless = [
+    let ineffective_keys = [
         PROXY_PROTOCOL.checked(properties)?.then_some(PROXY_PROTOCOL.name()),
         SECURITY_UID.text(properties).map(|_| SECURITY_UID.name()),
         SECURITY_GID.text(properties).map(|_| SECURITY_GID.name()),
     ];
-    match useless.into_iter().flatten().next() {
+    match ineffective_keys.into_iter().flatten().next() {
         Some(key) => Err(key_error(key, "has no effect with nat=true: the instance sees the client itself")),
         None => Ok(()),
     }
 }
 
-/// Checks that each port leads to one port, and that there are not too many.
+/// Checks that each listen port maps to exactly one connect port, and that there are not too many ports.
 fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), InvalidKey> {
-    let from = listen.socket_count();
-    let to = connect.socket_count();
-    let ranges = |endpoint: &Endpoint| endpoint.ports().map(|ports| ports.ranges.clone());
+    let listen_count = listen.socket_count();
+    let connect_count = connect.socket_count();
+    let ranges_of = |endpoint: &Endpoint| endpoint.ports().map(|ports| ports.ranges.clone());
     // One firewall rule covers a whole range if the ports stay the same, or all map to one port.
-    let is_simple = nat && (to == 1 || ranges(listen) == ranges(connect));
-    if from > MAX_PORTS && !is_simple {
-        return Err(key_error(LISTEN.name(), format!("has {from} ports, but a proxy can have only {MAX_PORTS}")));
-    }
-    if to != 1 && to != from {
+    let needs_one_rule = nat && (connect_count == 1 || ranges_of(listen) == ranges_of(connect));
+    if listen_count > MAX_PORTS && !needs_one_rule {
         return Err(key_error(
-            CONNECT.name(),
-            format!("has {to} ports for the {from} of listen: give as many, or one"),
+            LISTEN.name(),
+            format!("has {listen_count} ports, but a proxy can have only {MAX_PORTS}"),
         ));
     }
-    let mut taken = BTreeSet::new();
+    if connect_count != 1 && connect_count != listen_count {
+        return Err(key_error(
+            CONNECT.name(),
+            format!("has {connect_count} ports for the {listen_count} of listen: give as many, or one"),
+        ));
+    }
+    let mut listen_ports = BTreeSet::new();
     let ranges = listen.ports().into_iter().flat_map(|ports| &ports.ranges);
-    match ranges.flat_map(|(first, last)| *first..=*last).find(|port| !taken.insert(*port)) {
+    match ranges.flat_map(|(first, last)| *first..=*last).find(|port| !listen_ports.insert(*port)) {
         Some(port) => Err(key_error(LISTEN.name(), format!("has port {port} twice"))),
         None => Ok(()),
     }

@@ -5,6 +5,6 @@ use basalt_schema::keys::tpm::TYPE;
 
 use super::Requirement;
 
-/// A TPM needs an engine that emulates hardware, which are the engines that can attach drives.
+/// A TPM needs an engine that emulates hardware. Those are the same engines that can attach drives.
 pub(super) const TPM_REQUIREMENT: Requirement =
     Requirement { ability: Ability::Drives, key: TYPE.name(), refusal: "only virtual machines can have a TPM" };

@@ -51,13 +51,13 @@ impl Gateway {
     /// Reads `key`. The member is a gateway only if it routes the packets of the interface.
     pub(super) fn parse(key: &Key<String>, properties: &Properties, is_routed: bool) -> Result<Self, InvalidKey> {
         let text = key.checked(properties)?;
-        let is_of_key = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
+        let has_key_family = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
         match (text.as_str(), text.parse::<IpAddr>()) {
             ("none", _) => Ok(Gateway::None),
             ("auto", _) if is_routed => Ok(Gateway::Member),
             // `auto` is the default, and means no gateway in mode `l2`.
             ("auto", _) if key.text(properties).is_none() => Ok(Gateway::None),
-            (_, Ok(ip)) if !is_routed && is_of_key(ip) => Ok(Gateway::Address(ip)),
+            (_, Ok(ip)) if !is_routed && has_key_family(ip) => Ok(Gateway::Address(ip)),
             _ if is_routed => {
                 Err(key_error(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2"))
             }

@@ -1,4 +1,5 @@
-//! What an interface is attached to: a managed `network`, or what `nictype` and `parent` say.
+//! What a network interface is attached to: either a managed `network`, or the host interface that `nictype` and
+//! `parent` specify.
 
 use basalt_schema::engine::Ability;
 use basalt_schema::id::NetworkName;
@@ -91,8 +92,8 @@ impl Parent {
                 return Err(key_error(nic::NETWORK.name(), why));
             }
         };
-        let useless = properties.iter().find(|(key, value)| !value.is_empty() && !parent.accepts_key(key));
-        let Some((key, _)) = useless else { return Ok(parent) };
+        let unsupported_entry = properties.iter().find(|(key, value)| !value.is_empty() && !parent.accepts_key(key));
+        let Some((key, _)) = unsupported_entry else { return Ok(parent) };
         let why = match nic::NICTYPE.text(properties) {
             Some(nictype) if VLAN_KEYS.contains(&key.as_str()) => {
                 format!("does not work with nictype={nictype}: create the VLAN's interface, and name that as parent")
@@ -133,7 +134,7 @@ impl Parent {
 
     /// Whether interfaces with this parent accept `key`. On networks and bridges, further checks depend on the network.
     fn accepts_key(&self, key: &str) -> bool {
-        let more = match self {
+        let type_keys = match self {
             Parent::Network(_) => return !GATEWAY_AND_MODE_KEYS.contains(&key) && !VLAN_KEYS.contains(&key),
             Parent::Bridge(_) => return !GATEWAY_AND_MODE_KEYS.contains(&key),
             Parent::PointToPoint => POINT_TO_POINT_KEYS,
@@ -143,7 +144,7 @@ impl Parent {
             Parent::Routed(_) => ROUTED_KEYS,
         };
         let is_rate = self.has_host_peer() && RATE_KEYS.contains(&key);
-        COMMON_KEYS.contains(&key) || more.contains(&key) || is_rate || nic::USER.wildcard_part(key).is_some()
+        COMMON_KEYS.contains(&key) || type_keys.contains(&key) || is_rate || nic::USER.wildcard_part(key).is_some()
     }
 
     pub(super) fn reference(&self) -> Reference<'_> {
@@ -200,10 +201,10 @@ impl Parent {
     }
 }
 
-/// Returns the host interface that the key `parent` names. `need` is the explanation if it is missing.
-fn parse_parent_interface(properties: &Properties, need: &str) -> Result<String, InvalidKey> {
+/// Returns the host interface that the key `parent` names. `explanation` is added to the error if the key is missing.
+fn parse_parent_interface(properties: &Properties, explanation: &str) -> Result<String, InvalidKey> {
     let name = nic::PARENT.text(properties);
-    validate_interface_name(name.ok_or_else(|| key_error(nic::PARENT.name(), format!("is missing: {need}")))?)
+    validate_interface_name(name.ok_or_else(|| key_error(nic::PARENT.name(), format!("is missing: {explanation}")))?)
 }
 
 /// Validates an interface name by the kernel's rules, because it is written into an engine's configuration.

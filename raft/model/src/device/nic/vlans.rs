@@ -52,14 +52,14 @@ pub(super) fn host_link_name(parent: String, properties: &Properties) -> Result<
 
 /// Parses VLANs such as `10,20-29`.
 fn parse_vlan_ids(text: &str) -> Result<BTreeSet<u16>, String> {
-    let range = |part: &str| {
+    let parse_range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let ends = first.trim().parse::<u16>().ok().zip(last.trim().parse::<u16>().ok());
         let range = ends.filter(|(first, last)| 0 < *first && first <= last && *last <= MAX_VLAN_ID);
         let range = range.map(|(first, last)| first..=last);
         range.ok_or_else(|| format!("{part:?} is not a VLAN (1 to {MAX_VLAN_ID}), or a range such as 20-29"))
     };
-    let ranges: Vec<_> = text.split(',').map(range).collect::<Result<_, String>>()?;
+    let ranges: Vec<_> = text.split(',').map(parse_range).collect::<Result<_, String>>()?;
     Ok(ranges.into_iter().flatten().collect())
 }
 

@@ -65,13 +65,13 @@ impl Endpoint {
 
     /// Returns the sockets, in the order of their ports in the text.
     pub fn sockets(&self) -> Vec<Socket> {
-        let each = |ports: &Ports, socket: fn(SocketAddr) -> Socket| -> Vec<Socket> {
+        let to_sockets = |ports: &Ports, make_socket: fn(SocketAddr) -> Socket| -> Vec<Socket> {
             let numbers = ports.ranges.iter().flat_map(|(first, last)| *first..=*last);
-            numbers.map(|port| socket(SocketAddr::new(ports.ip, port))).collect()
+            numbers.map(|port| make_socket(SocketAddr::new(ports.ip, port))).collect()
         };
         match self {
-            Endpoint::Tcp(ports) => each(ports, Socket::Tcp),
-            Endpoint::Udp(ports) => each(ports, Socket::Udp),
+            Endpoint::Tcp(ports) => to_sockets(ports, Socket::Tcp),
+            Endpoint::Udp(ports) => to_sockets(ports, Socket::Udp),
             Endpoint::Unix(path) => vec![Socket::Unix(path.clone())],
         }
     }
@@ -81,17 +81,17 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not tcp:ADDRESS:PORTS, udp:ADDRESS:PORTS, unix:/path or unix:@name");
-        let ports = |address: &str| -> Result<Ports, String> {
+        let invalid = || format!("{text:?} is not tcp:ADDRESS:PORTS, udp:ADDRESS:PORTS, unix:/path or unix:@name");
+        let parse_ip_and_ports = |address: &str| -> Result<Ports, String> {
             let parts = address.rsplit_once(':').and_then(|(ip, list)| Some((parse_ip(ip)?, list)));
-            let (ip, list) = parts.ok_or_else(wrong)?;
+            let (ip, list) = parts.ok_or_else(invalid)?;
             Ok(Ports { ip, ranges: parse::parse_ports(list)? })
         };
         match text.split_once(':') {
-            Some(("tcp", address)) => ports(address).map(Endpoint::Tcp),
-            Some(("udp", address)) => ports(address).map(Endpoint::Udp),
+            Some(("tcp", address)) => parse_ip_and_ports(address).map(Endpoint::Tcp),
+            Some(("udp", address)) => parse_ip_and_ports(address).map(Endpoint::Udp),
             Some(("unix", path)) if is_socket(path) => Ok(Endpoint::Unix(path.to_owned())),
-            Some(_) | None => Err(wrong()),
+            Some(_) | None => Err(invalid()),
         }
     }
 }
@@ -105,9 +105,9 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 }
 
 fn is_socket(path: &str) -> bool {
-    let named = path.strip_prefix('@').is_some_and(|name| !name.is_empty());
+    let is_abstract = path.strip_prefix('@').is_some_and(|name| !name.is_empty());
     let is_file = is_absolute_without_parent(path) && !path.ends_with('/');
-    (named || is_file) && path.len() <= MAX_SOCKET_PATH_BYTES && !path.contains(char::is_control)
+    (is_abstract || is_file) && path.len() <= MAX_SOCKET_PATH_BYTES && !path.contains(char::is_control)
 }
 
 impl TryFrom<Stored> for Endpoint {
@@ -117,7 +117,7 @@ impl TryFrom<Stored> for Endpoint {
         match stored {
             Stored::Text(text) => text.parse(),
             Stored::Single(parts) => {
-                let parts = parts.iter().map(|(kind, place)| format!("{}:{place}", kind.to_lowercase()));
+                let parts = parts.iter().map(|(kind, address)| format!("{}:{address}", kind.to_lowercase()));
                 parts.collect::<String>().parse()
             }
         }
@@ -146,8 +146,8 @@ impl fmt::Display for Ports {
             IpAddr::V4(ip) => write!(f, "{ip}:")?,
             IpAddr::V6(ip) => write!(f, "[{ip}]:")?,
         }
-        for (at, (first, last)) in self.ranges.iter().enumerate() {
-            let comma = if at > 0 { "," } else { "" };
+        for (index, (first, last)) in self.ranges.iter().enumerate() {
+            let comma = if index > 0 { "," } else { "" };
             if first == last { write!(f, "{comma}{first}")? } else { write!(f, "{comma}{first}-{last}")? }
         }
         Ok(())
