@@ -17,7 +17,7 @@ pub(crate) enum Command {
     /// Add a device
     Add {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         name: String,
         /// Type of the device: disk, nic, ... For VMs, pci, gpu and usb are experimental
         #[arg(value_name = "TYPE")]
@@ -29,24 +29,24 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
     },
     /// Print devices as YAML
     Show {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
     },
     /// Print the value of a device key
     Get {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         name: String,
         key: String,
     },
     /// Set device keys
     Set {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         name: String,
         #[arg(required = true, value_name = "KEY=VALUE")]
         pairs: Vec<String>,
@@ -54,7 +54,7 @@ pub(crate) enum Command {
     /// Unset a device key
     Unset {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         name: String,
         key: String,
     },
@@ -62,14 +62,14 @@ pub(crate) enum Command {
     #[command(visible_alias = "rm")]
     Remove {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         #[arg(required = true)]
         names: Vec<String>,
     },
     /// Copy a profile device into an instance and override its keys
     Override {
         #[arg(value_name = "INSTANCE")]
-        owner: String,
+        parent_name: String,
         name: String,
         #[arg(value_name = "KEY=VALUE")]
         pairs: Vec<String>,
@@ -85,28 +85,28 @@ pub(crate) enum DeviceParent {
 
 /// Changes the placeholder `INSTANCE` to `PROFILE` in the help of a command.
 pub(crate) fn use_profile_placeholder(argument: clap::Arg) -> clap::Arg {
-    let is_owner = argument.get_id().as_str() == "owner";
-    if is_owner { argument.value_name("PROFILE") } else { argument }
+    let is_parent_name = argument.get_id().as_str() == "parent_name";
+    if is_parent_name { argument.value_name("PROFILE") } else { argument }
 }
 
-pub(crate) async fn run(context: &Context, command: Command, owner: DeviceParent) -> Result<()> {
+pub(crate) async fn run(context: &Context, command: Command, parent_kind: DeviceParent) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { owner: owner_name } => {
-            let devices = read(&client, owner, &owner_name).await?;
+        Command::List { parent_name } => {
+            let devices = read(&client, parent_kind, &parent_name).await?;
             devices.keys().try_for_each(output::print_line)
         }
-        Command::Show { owner: owner_name } => {
-            output::print(&output::to_yaml(&read(&client, owner, &owner_name).await?)?)
+        Command::Show { parent_name } => {
+            output::print(&output::to_yaml(&read(&client, parent_kind, &parent_name).await?)?)
         }
-        Command::Get { owner: owner_name, name, key } => {
-            let devices = read(&client, owner, &owner_name).await?;
+        Command::Get { parent_name, name, key } => {
+            let devices = read(&client, parent_kind, &parent_name).await?;
             output::print_line(find(&devices, &name)?.get(&key).map_or("", String::as_str))
         }
-        Command::Add { owner: owner_name, name, kind, pairs } => {
+        Command::Add { parent_name, name, kind, pairs } => {
             let mut device = pairs::parse(&pairs)?;
             device.insert("type".to_owned(), kind);
-            change(&client, owner, &owner_name, |devices| {
+            change(&client, parent_kind, &parent_name, |devices| {
                 if devices.contains_key(&name) {
                     bail!("device {name} already exists");
                 }
@@ -115,52 +115,52 @@ pub(crate) async fn run(context: &Context, command: Command, owner: DeviceParent
             })
             .await
         }
-        Command::Set { owner: owner_name, name, pairs } => {
+        Command::Set { parent_name, name, pairs } => {
             let pairs = pairs::parse_set_arguments(&pairs)?;
-            change(&client, owner, &owner_name, |devices| {
+            change(&client, parent_kind, &parent_name, |devices| {
                 find_mut(devices, &name)?.extend(pairs);
                 Ok(())
             })
             .await
         }
-        Command::Unset { owner: owner_name, name, key } => {
-            change(&client, owner, &owner_name, |devices| {
-                let removed = find_mut(devices, &name)?.remove(&key);
-                removed.map(drop).with_context(|| format!("device {name} has no key {key}"))
+        Command::Unset { parent_name, name, key } => {
+            change(&client, parent_kind, &parent_name, |devices| {
+                let old_value = find_mut(devices, &name)?.remove(&key);
+                old_value.map(drop).with_context(|| format!("device {name} has no key {key}"))
             })
             .await
         }
-        Command::Remove { owner: owner_name, names } => {
-            change(&client, owner, &owner_name, |devices| {
+        Command::Remove { parent_name, names } => {
+            change(&client, parent_kind, &parent_name, |devices| {
                 names.iter().try_for_each(|name| {
                     devices.remove(name).map(drop).with_context(|| format!("there is no device {name}"))
                 })
             })
             .await
         }
-        Command::Override { owner: owner_name, name, pairs } => {
-            override_device(&client, owner, &owner_name, name, pairs::parse(&pairs)?).await
+        Command::Override { parent_name, name, pairs } => {
+            override_device(&client, parent_kind, &parent_name, name, pairs::parse(&pairs)?).await
         }
     }
 }
 
 async fn override_device(
     client: &Client,
-    owner: DeviceParent,
-    owner_name: &str,
+    parent_kind: DeviceParent,
+    parent_name: &str,
     name: String,
     pairs: Map,
 ) -> Result<()> {
-    if owner == DeviceParent::Profile {
+    if parent_kind == DeviceParent::Profile {
         bail!("only instances can override devices from profiles");
     }
-    let inherited =
-        client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?.value.expanded_devices;
-    let mut device = find(&inherited, &name)?.clone();
+    let expanded_devices =
+        client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?.value.expanded_devices;
+    let mut device = find(&expanded_devices, &name)?.clone();
     device.extend(pairs);
-    change(client, owner, owner_name, |devices| {
+    change(client, parent_kind, parent_name, |devices| {
         if devices.contains_key(&name) {
-            bail!("{owner_name} already has its own device {name}: use `device set`");
+            bail!("{parent_name} already has its own device {name}: use `device set`");
         }
         devices.insert(name, device);
         Ok(())
@@ -168,36 +168,41 @@ async fn override_device(
     .await
 }
 
-async fn read(client: &Client, owner: DeviceParent, owner_name: &str) -> Result<Devices> {
-    Ok(match owner {
+async fn read(client: &Client, parent_kind: DeviceParent, parent_name: &str) -> Result<Devices> {
+    Ok(match parent_kind {
         DeviceParent::Instance => {
-            client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?.value.devices
+            client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?.value.devices
         }
-        DeviceParent::Profile => client.object::<Profile>(owner_name).await?.value.devices,
+        DeviceParent::Profile => client.object::<Profile>(parent_name).await?.value.devices,
     })
 }
 
 /// Changes the devices of an instance or profile.
 pub(super) async fn change(
     client: &Client,
-    owner: DeviceParent,
-    owner_name: &str,
+    parent_kind: DeviceParent,
+    parent_name: &str,
     change: impl Clone + FnOnce(&mut Devices) -> Result<()>,
 ) -> Result<()> {
-    retry_on_conflict(async || match owner {
+    retry_on_conflict(async || match parent_kind {
         DeviceParent::Instance => {
-            let mut current = client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?;
-            change.clone()(&mut current.value.devices)?;
+            let mut tagged_parent =
+                client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?;
+            change.clone()(&mut tagged_parent.value.devices)?;
             Ok(client
-                .replace_instance(owner_name, &put_instance::writable_fields(current.value), current.etag.as_deref())
+                .replace_instance(
+                    parent_name,
+                    &put_instance::writable_fields(tagged_parent.value),
+                    tagged_parent.etag.as_deref(),
+                )
                 .await?)
         }
         DeviceParent::Profile => {
-            let current = client.object::<Profile>(owner_name).await?;
-            let Profile { description, config, mut devices, .. } = current.value;
+            let tagged_parent = client.object::<Profile>(parent_name).await?;
+            let Profile { description, config, mut devices, .. } = tagged_parent.value;
             change.clone()(&mut devices)?;
             let put = profile::Put { description: Some(description), config: Some(config), devices: Some(devices) };
-            Ok(client.replace_object::<Profile>(owner_name, &put, current.etag.as_deref()).await?)
+            Ok(client.replace_object::<Profile>(parent_name, &put, tagged_parent.etag.as_deref()).await?)
         }
     })
     .await

@@ -96,7 +96,7 @@ const COMMAND_COLLECTIONS: &[(&str, &str)] = &[
 const OWN_OBJECT_ARGUMENTS: [&str; 13] = [
     "name",
     "names",
-    "owner",
+    "parent_name",
     "source",
     "filters",
     "zone",
@@ -125,7 +125,7 @@ pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
         let known = ARGUMENT_COLLECTIONS.iter().find(|(known, _)| *known == id).map(|(_, collection)| *collection);
         let is_path = id == "paths";
         // In device commands, `name` is a device, which is not in the collection.
-        let is_device_name = path.contains(" device ") && id != "owner";
+        let is_device_name = path.contains(" device ") && id != "parent_name";
         let is_own = OWN_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !is_device_name;
         match known.or(if is_own { command_collection } else { None }) {
             Some(collection) => argument.add(ArgValueCompleter::new(NameCompleter {

@@ -62,7 +62,7 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
     let directory = PrivateDirectory::new()?;
     let socket = directory.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    let address = format!("{unix}{}", socket.display());
+    let address = format!("{unix_prefix}{}", socket.display());
     let viewer = start_viewer(programs, &address)?;
     if viewer.is_none() {
         output::eprint_line(install_advice);

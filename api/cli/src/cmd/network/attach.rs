@@ -12,7 +12,7 @@ pub(crate) struct Attach {
     network: String,
     /// Name of the instance or profile
     #[arg(value_name = "INSTANCE")]
-    owner: String,
+    parent_name: String,
     /// Name of the new device [default: the name of the network]
     device: Option<String>,
     /// Name of the interface in the guest [default: the next free one]
@@ -24,18 +24,18 @@ pub(crate) struct Detach {
     network: String,
     /// Name of the instance or profile
     #[arg(value_name = "INSTANCE")]
-    owner: String,
+    parent_name: String,
     /// Name of the device [default: the only one on this network]
     device: Option<String>,
 }
 
-pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -> Result<()> {
+pub(super) async fn attach(client: &Client, args: Attach, parent_kind: DeviceParent) -> Result<()> {
     let name = args.device.unwrap_or_else(|| args.network.clone());
     let mut nic = Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), args.network)]);
     nic.extend(args.interface.map(|interface| ("name".to_owned(), interface)));
-    device::change(client, owner, &args.owner, |devices| {
+    device::change(client, parent_kind, &args.parent_name, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: choose a different name for the new one", args.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", args.parent_name);
         }
         devices.insert(name, nic);
         Ok(())
@@ -43,8 +43,8 @@ pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -
     .await
 }
 
-pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -> Result<()> {
-    device::change(client, owner, &args.owner, |devices| {
+pub(super) async fn detach(client: &Client, args: Detach, parent_kind: DeviceParent) -> Result<()> {
+    device::change(client, parent_kind, &args.parent_name, |devices| {
         let name = find_device_name(devices, &args)?;
         devices.remove(&name);
         Ok(())
@@ -53,7 +53,7 @@ pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -
 }
 
 fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
-    let Detach { network, owner, device } = args;
+    let Detach { network, parent_kind, device } = args;
     let on_network = devices.iter().filter(|(name, keys)| {
         keys.get("network") == Some(network) && device.as_ref().is_none_or(|device| device == *name)
     });
@@ -74,7 +74,8 @@ mod tests {
         let nic = |network: &str| Map::from([("network".to_owned(), network.to_owned())]);
         let devices = Devices::from([("a".into(), nic("lan")), ("b".into(), nic("wan")), ("c".into(), nic("wan"))]);
         let found = |network: &str, device: Option<&str>| {
-            let wanted = Detach { network: network.into(), owner: "c1".into(), device: device.map(str::to_owned) };
+            let wanted =
+                Detach { network: network.into(), parent_name: "c1".into(), device: device.map(str::to_owned) };
             find_device_name(&devices, &wanted).ok()
         };
         assert_eq!(found("lan", None).as_deref(), Some("a"));

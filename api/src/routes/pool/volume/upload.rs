@@ -19,8 +19,8 @@ pub(super) async fn post(call: HttpCall, pool: &Pool) -> Outcome {
         "iso" if !is_iso_backup(&call).await? => upload_iso(call, pool).await,
         "" | "backup" | "iso" => {
             let name = prefixed_utf8_header(&call.headers, "name")?.to_owned();
-            backup_file::receive(&call, |file, upload_complete| {
-                import::restore((*call).clone(), pool, name, file, upload_complete)
+            backup_file::receive(&call, |file, received_bytes| {
+                import::restore((*call).clone(), pool, name, file, received_bytes)
             })
             .await
         }

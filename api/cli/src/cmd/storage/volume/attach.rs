@@ -13,7 +13,7 @@ pub(crate) struct Attach {
     volume: String,
     /// Name of the instance or profile
     #[arg(value_name = "INSTANCE")]
-    owner: String,
+    parent_name: String,
     /// Name of the new device [default: derived from the volume name]
     device: Option<String>,
     /// Mount path in the instance, such as /srv/data; not needed for block volumes
@@ -26,7 +26,7 @@ pub(crate) struct Detach {
     volume: String,
     /// Name of the instance or profile
     #[arg(value_name = "INSTANCE")]
-    owner: String,
+    parent_name: String,
     /// Name of the device [default: the only one with this volume]
     device: Option<String>,
 }
@@ -50,14 +50,14 @@ fn device_name(volume: &str) -> String {
     if name.is_empty() { "volume".to_owned() } else { name }
 }
 
-pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -> Result<()> {
+pub(super) async fn attach(client: &Client, args: Attach, parent_kind: DeviceParent) -> Result<()> {
     let (name, path) = args.name_and_path();
     let keys: [(&str, &str); 3] = [("type", "disk"), ("pool", &args.pool), ("source", &args.volume)];
     let keys = keys.into_iter().chain(path.map(|path| ("path", path)));
     let disk: Map = keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    device::change(client, owner, &args.owner, |devices| {
+    device::change(client, parent_kind, &args.parent_name, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: choose a different name for the new one", args.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", args.parent_name);
         }
         devices.insert(name, disk);
         Ok(())
@@ -65,8 +65,8 @@ pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -
     .await
 }
 
-pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -> Result<()> {
-    device::change(client, owner, &args.owner, |devices| {
+pub(super) async fn detach(client: &Client, args: Detach, parent_kind: DeviceParent) -> Result<()> {
+    device::change(client, parent_kind, &args.parent_name, |devices| {
         let name = find_device_name(devices, &args)?;
         devices.remove(&name);
         Ok(())
@@ -75,7 +75,7 @@ pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -
 }
 
 fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
-    let Detach { pool, volume, owner, device } = args;
+    let Detach { pool, volume, parent_kind, device } = args;
     // The source of a device may be a subdirectory: `VOLUME/PATH`.
     let is_in_volume = |source: &String| source.split('/').next() == Some(volume.as_str());
     let matching = devices.iter().filter(|(name, keys)| {
@@ -100,7 +100,7 @@ mod tests {
         let place = |device: Option<&str>, path: Option<&str>| {
             let device = device.map(str::to_owned);
             let path = path.map(str::to_owned);
-            let wanted = Attach { pool: "p".into(), volume: "data".into(), owner: "c1".into(), device, path };
+            let wanted = Attach { pool: "p".into(), volume: "data".into(), parent_name: "c1".into(), device, path };
             let (name, path) = wanted.name_and_path();
             (name, path.map(str::to_owned))
         };
@@ -138,8 +138,11 @@ mod tests {
         ]);
         let found = |pool: &str, volume: &str, device: Option<&str>| {
             let device = device.map(str::to_owned);
-            find_device_name(&devices, &Detach { pool: pool.into(), volume: volume.into(), owner: "c1".into(), device })
-                .ok()
+            find_device_name(
+                &devices,
+                &Detach { pool: pool.into(), volume: volume.into(), parent_name: "c1".into(), device },
+            )
+            .ok()
         };
         assert_eq!(found("p", "data", None).as_deref(), Some("a"));
         assert_eq!(found("p", "more", Some("c")).as_deref(), Some("c"));
