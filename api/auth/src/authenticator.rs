@@ -21,13 +21,14 @@ use password::Hasher;
 pub struct Authenticator {
     pub(crate) hasher: Hasher,
     pub(crate) delays: LoginDelays,
-    /// Login links that were created on the unix socket while the cluster had no quorum, and the logins started with
-    /// them.
+    /// One-time login links that were created on the unix socket while the cluster had no quorum, and the logins
+    /// started with them.
     memory: Mutex<MemoryStore>,
 }
 
 #[derive(Debug, Default)]
 struct MemoryStore {
+    /// The logins and links, in the same structure as in the replicated state, so that the same commands apply.
     access: Access,
     /// Dropping an entry ends the open streams of its login.
     login_watchers: BTreeMap<LoginId, watch::Sender<()>>,
@@ -49,8 +50,9 @@ impl Authenticator {
         ]
     }
 
-    pub(crate) fn find<T>(&self, view: &StateView, get: impl Fn(&Logins) -> Option<T>) -> Option<(LoginStore, T)> {
-        self.logins_by_store(view).into_iter().find_map(|(store, logins)| Some((store, get(&logins)?)))
+    /// Returns the first result of `lookup` in the two stores, with the store that it came from.
+    pub(crate) fn find<T>(&self, view: &StateView, lookup: impl Fn(&Logins) -> Option<T>) -> Option<(LoginStore, T)> {
+        self.logins_by_store(view).into_iter().find_map(|(store, logins)| Some((store, lookup(&logins)?)))
     }
 
     pub(crate) async fn apply(&self, service: &Service, store: LoginStore, command: LoginCommand) -> Result<(), Error> {
@@ -62,8 +64,8 @@ impl Authenticator {
         for command in [LoginCommand::DropExpired { at: clock::now() }, command] {
             AccessCommand::Login(command).apply(&mut memory.access, &*view)?;
         }
-        let MemoryStore { access, login_watchers: watched } = &mut *memory;
-        watched.retain(|id, _| access.logins.open.get(id).is_some());
+        let MemoryStore { access, login_watchers } = &mut *memory;
+        login_watchers.retain(|id, _| access.logins.open.get(id).is_some());
         Ok(())
     }
 
@@ -86,12 +88,12 @@ pub(crate) async fn propose_login_command(service: &Service, command: LoginComma
 /// The credential is missing, and there is no quorum.
 pub(crate) async fn find_or_ask_quorum<T>(
     service: &Service,
-    find: impl Fn(&StateView) -> Option<T>,
+    lookup: impl Fn(&StateView) -> Option<T>,
 ) -> Result<Option<T>, Error> {
     let view = service.latest_view();
-    match find(&view) {
-        None if view.is_initialised() => Ok(find(&service.confirmed_view().await?)),
-        found => Ok(found),
+    match lookup(&view) {
+        None if view.is_initialised() => Ok(lookup(&service.confirmed_view().await?)),
+        credential => Ok(credential),
     }
 }
 

@@ -21,28 +21,28 @@ fn compute_etag(group: &Group) -> String {
 }
 
 fn to_wire(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
-    let access = &call.view.access;
+    let access_state = &call.view.access;
     let mut identities = BTreeMap::<String, Vec<String>>::new();
-    for member in access.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id)) {
+    for member in access_state.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id)) {
         identities.entry(member.id.method.as_str().into()).or_default().push(member.id.id.clone());
     }
     let may_inspect_server = call.caller.rights.has_on_server(Need::Inspect);
-    let mapped =
-        access.provider_groups.iter().filter(|(_, mapping)| may_inspect_server && mapping.groups.contains(name));
+    let mapped_provider_groups =
+        access_state.provider_groups.iter().filter(|(_, mapping)| may_inspect_server && mapping.groups.contains(name));
     wire::Group {
         name: name.to_string(),
         description: group.description.clone(),
         permissions: group.permissions.iter().map(permission::to_wire).collect(),
         identities,
-        identity_provider_groups: mapped.map(|(name, _)| name.clone()).collect(),
+        identity_provider_groups: mapped_provider_groups.map(|(name, _)| name.clone()).collect(),
     }
 }
 
 /// Returns the groups that the caller may see: those that it may inspect or manage, and its own.
 fn visible_groups(call: &Call) -> impl Iterator<Item = (&AuthGroupName, &Group)> {
-    let own = call.caller.id().map(|id| call.view.access.groups_of(&id)).unwrap_or_default();
+    let caller_groups = call.caller.id().map(|id| call.view.access.groups_of(&id)).unwrap_or_default();
     let groups = call.view.access.groups.iter();
-    groups.filter(move |(name, group)| own.contains(*name) || reach::may_inspect(call, &group.permissions))
+    groups.filter(move |(name, group)| caller_groups.contains(*name) || reach::may_inspect(call, &group.permissions))
 }
 
 fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName, &'a Group), Error> {
@@ -60,8 +60,8 @@ fn find_manageable<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName,
     Ok((name, group))
 }
 
-fn parse_permissions(call: &Call, given: &[wire::Permission]) -> Result<BTreeSet<Permission>, Error> {
-    given.iter().map(|given| permission::parse(call, given)).collect()
+fn parse_permissions(call: &Call, wire_permissions: &[wire::Permission]) -> Result<BTreeSet<Permission>, Error> {
+    wire_permissions.iter().map(|wire_permission| permission::parse(call, wire_permission)).collect()
 }
 
 pub async fn list(call: Call) -> ListResult<wire::Group> {
@@ -78,8 +78,8 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let description = body.description;
     let permissions = parse_permissions(&call, &body.permissions)?;
     let location = url(&name);
-    let add = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
-    call.propose(Command::Access(add)).await?;
+    let command = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
+    call.propose(Command::Access(command)).await?;
     call.publish_event("auth-group-created", location.clone(), None);
     outcome::created(&location)
 }
@@ -113,9 +113,9 @@ async fn update(
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let name = find_manageable(&call, &name)?.0.clone();
-    let to = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let location = url(&to);
-    call.propose(Command::Access(AccessCommand::RenameGroup { name, to })).await?;
+    let new_name = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let location = url(&new_name);
+    call.propose(Command::Access(AccessCommand::RenameGroup { name, to: new_name })).await?;
     call.publish_event("auth-group-renamed", location.clone(), None);
     outcome::created(&location)
 }

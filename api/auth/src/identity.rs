@@ -22,9 +22,15 @@ pub fn url(id: &IdentityId) -> String {
 fn lxd_type_name(method: Method, certificate: Option<&Certificate>, record: Option<&Identity>) -> &'static str {
     match (method, certificate) {
         (Method::Tls, None) => "Client certificate (pending)",
-        (Method::Tls, Some(trusted)) if trusted.kind == CertificateKind::Metrics => "Metrics certificate",
-        (Method::Tls, Some(trusted)) if !trusted.restricted => "Client certificate (unrestricted)",
-        (Method::Tls, Some(trusted)) if trusted.projects.is_empty() && record.is_some() => "Client certificate",
+        (Method::Tls, Some(certificate_record)) if certificate_record.kind == CertificateKind::Metrics => {
+            "Metrics certificate"
+        }
+        (Method::Tls, Some(certificate_record)) if !certificate_record.restricted => {
+            "Client certificate (unrestricted)"
+        }
+        (Method::Tls, Some(certificate_record)) if certificate_record.projects.is_empty() && record.is_some() => {
+            "Client certificate"
+        }
         (Method::Tls, Some(_)) => "Client certificate (restricted)",
         (Method::Oidc, _) => "OIDC client",
         (Method::Local, _) => "Local user",
@@ -37,7 +43,7 @@ fn lxd_type_name(method: Method, certificate: Option<&Certificate>, record: Opti
 pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
     let record = view.access.identities.get(id);
     let certificate = certificate(view, id);
-    let mut shown = wire::Identity {
+    let mut wire_identity = wire::Identity {
         authentication_method: id.method.as_str().into(),
         kind: lxd_type_name(id.method, certificate, record).into(),
         id: id.id.clone(),
@@ -45,48 +51,50 @@ pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
         tls_certificate: certificate.map(basalt_service::certificate::public_pem).unwrap_or_default(),
         ..wire::Identity::default()
     };
-    let Some(record) = record else { return shown };
-    shown.groups = record.groups.iter().map(ToString::to_string).collect();
-    shown.disabled = record.disabled;
-    // The record of a certificate may be younger than the certificate.
-    shown.created_at = (id.method != Method::Tls).then(|| clock::text(record.created_at));
+    let Some(record) = record else { return wire_identity };
+    wire_identity.groups = record.groups.iter().map(ToString::to_string).collect();
+    wire_identity.disabled = record.disabled;
+    // The identity record of a certificate may have been created later than the certificate was trusted, so its time is
+    // not shown.
+    wire_identity.created_at = (id.method != Method::Tls).then(|| clock::text(record.created_at));
     match &record.credential {
         Credential::Tls => {}
-        Credential::Oidc(user) => shown.provider_groups = Some(user.provider_groups.iter().cloned().collect()),
+        Credential::Oidc(user) => wire_identity.provider_groups = Some(user.provider_groups.iter().cloned().collect()),
         Credential::Local(user) => {
-            shown.has_password = Some(user.password_hash.is_some());
-            shown.has_totp = Some(user.totp_secret.is_some());
+            wire_identity.has_password = Some(user.password_hash.is_some());
+            wire_identity.has_totp = Some(user.totp_secret.is_some());
         }
         Credential::Bearer(token) => {
-            shown.expires_at = Some(clock::text(token.expires_at));
-            shown.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
-            shown.maker = token.maker.as_ref().map(ToString::to_string);
-            let is_refused = |maker: &IdentityId| view.access.rights(maker, &**view, clock::now()).is_none();
+            wire_identity.expires_at = Some(clock::text(token.expires_at));
+            wire_identity.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
+            wire_identity.maker = token.maker.as_ref().map(ToString::to_string);
+            let is_refused = |creator: &IdentityId| view.access.rights(creator, &**view, clock::now()).is_none();
             if view.access.awaits_login(id, &**view, clock::now()) {
-                shown.maker_logged_out = Some(true);
+                wire_identity.maker_logged_out = Some(true);
             } else if token.maker.as_ref().is_some_and(is_refused) {
-                shown.maker_disabled = Some(true);
+                wire_identity.maker_disabled = Some(true);
             }
         }
     }
-    shown
+    wire_identity
 }
 
-fn compute_etag(shown: &wire::Identity) -> String {
-    etag::of(&(&shown.groups, shown.disabled))
+fn compute_etag(wire_identity: &wire::Identity) -> String {
+    etag::of(&(&wire_identity.groups, wire_identity.disabled))
 }
 
 pub async fn list(call: Call, method: Option<Method>) -> ListResult<wire::Identity> {
-    let listed = all_identity_ids(&call.view)
+    let visible_ids = all_identity_ids(&call.view)
         .into_iter()
         .filter(|id| method.is_none_or(|m| m == id.method) && reach::may_see(&call, id));
-    Ok(listed.map(|id| (url(&id), to_wire(&call.view, &id))).collect())
+    Ok(visible_ids.map(|id| (url(&id), to_wire(&call.view, &id))).collect())
 }
 
 pub async fn get(call: Call, method: Method, name: String) -> ObjectResult<wire::Identity> {
-    let shown = to_wire(&call.view, &reach::find_identity_where(&call, method, &name, |id| reach::may_see(&call, id))?);
-    let tag = compute_etag(&shown);
-    outcome::with_etag(shown, &tag)
+    let wire_identity =
+        to_wire(&call.view, &reach::find_identity_where(&call, method, &name, |id| reach::may_see(&call, id))?);
+    let tag = compute_etag(&wire_identity);
+    outcome::with_etag(wire_identity, &tag)
 }
 
 /// Replaces the groups of an identity, or adds to them.
@@ -98,9 +106,9 @@ pub async fn update(
     replaces_groups: bool,
 ) -> Outcome {
     let id = reach::find_manageable_identity(&call, method, &name)?;
-    let shown = to_wire(&call.view, &id);
-    call.check_etag(|| compute_etag(&shown))?;
-    if !body.tls_certificate.is_empty() && body.tls_certificate.trim() != shown.tls_certificate.trim() {
+    let wire_identity = to_wire(&call.view, &id);
+    call.check_etag(|| compute_etag(&wire_identity))?;
+    if !body.tls_certificate.is_empty() && body.tls_certificate.trim() != wire_identity.tls_certificate.trim() {
         return Err(Error::invalid("tls_certificate", "is replaced with PATCH /1.0/certificates/FINGERPRINT"));
     }
     let record = call.view.access.identities.get(&id);
@@ -108,20 +116,25 @@ pub async fn update(
     if !replaces_groups || body.groups.is_none() {
         groups.extend(record.into_iter().flat_map(|record| record.groups.iter().cloned()));
     }
-    if !groups.is_empty() && certificate(&call.view, &id).is_some_and(|known| known.kind == CertificateKind::Metrics) {
+    if !groups.is_empty()
+        && certificate(&call.view, &id)
+            .is_some_and(|certificate_record| certificate_record.kind == CertificateKind::Metrics)
+    {
         return Err(Error::invalid(
             "groups",
             "a metrics certificate has none: change its type with `basalt trust edit`",
         ));
     }
     let location = url(&id);
-    let disabled = body.disabled.unwrap_or(shown.disabled);
+    let is_disabled = body.disabled.unwrap_or(wire_identity.disabled);
     let command = match record {
         // The caller's right to change the identity was checked against this generation.
-        Some(record) => AccessCommand::UpdateIdentity { id, expect: Some(record.generation), groups, disabled },
+        Some(record) => {
+            AccessCommand::UpdateIdentity { id, expect: Some(record.generation), groups, disabled: is_disabled }
+        }
         None => AccessCommand::AddIdentity(Box::new(Identity {
-            disabled,
-            ..tls::new_identity_record(id, shown.name, groups)
+            disabled: is_disabled,
+            ..tls::new_identity_record(id, wire_identity.name, groups)
         })),
     };
     call.propose(Command::Access(command)).await?;

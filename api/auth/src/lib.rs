@@ -4,7 +4,7 @@
 //!   basalt_api --Call, typed request--> group, identity, ... --> commands of `basalt_model::access`
 //! ```
 //!
-//! **Invariants.** Nobody grants more than they have: see [`reach`].
+//! **Invariants.** No caller can grant rights that it does not have: see [`reach`].
 //!
 //! **Failure.** A request that is interrupted grants nothing, or all that it was to grant.
 

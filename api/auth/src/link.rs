@@ -1,4 +1,5 @@
-//! One-time links. The secret is the fragment of the URL, so a browser does not send it until the page does.
+//! One-time links that log a user in or let a user choose a password. The secret is in the fragment of the URL, so a
+//! browser does not send it with the request for the page; the page submits it.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use basalt_types::login as wire;
 use crate::authenticator::{Authenticator, LoginStore, find_or_ask_quorum, propose_login_command};
 use crate::token;
 
-/// Lifetimes of links, in seconds.
+/// Lifetimes in seconds of a link that a caller requests for itself, of one that ends a login at the identity provider,
+/// and of an invitation to choose a password.
 const OWN_LINK_LIFETIME: u64 = 5 * 60;
 const PROVIDER_LINK_LIFETIME: u64 = 60;
 const INVITATION_LIFETIME: u64 = 24 * 3600;
@@ -48,7 +50,7 @@ impl UnsavedLink {
     }
 
     pub(crate) fn into_wire(self, call: &Call, store: LoginStore) -> wire::Link {
-        // The public name may lead to another member, which does not know a link in this one's memory.
+        // The public URL may lead to another member, which does not know a link in this member's memory.
         let public_url =
             if store == LoginStore::Cluster { keys::cluster::CORE_WEB_URL.of(&call.view.config) } else { None };
         let fingerprint = if public_url.is_none() { pem_fingerprint(&call.view.secrets.api_certificate) } else { None };
@@ -66,31 +68,31 @@ impl UnsavedLink {
 pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Error> {
     let identity = token::require_credential_creator(call)?;
     let is_on_unix_socket = identity.method == Method::Unix && call.caller.principal.login.is_none();
-    let mut new = UnsavedLink::new(identity, Source::Link);
-    new.link.login_until = call.caller.rights.until;
+    let mut new_link = UnsavedLink::new(identity, Source::Link);
+    new_link.link.login_until = call.caller.rights.until;
     if !is_on_unix_socket {
         call.caller.clone().revalidate(&call.confirmed_view().await?)?;
-        propose_login_command(call, new.add_command()).await?;
-        return Ok(new.into_wire(call, LoginStore::Cluster));
+        propose_login_command(call, new_link.add_command()).await?;
+        return Ok(new_link.into_wire(call, LoginStore::Cluster));
     }
     if call.tasks.cluster.raft_status().leader.is_some() {
-        match tokio::time::timeout(QUORUM_TIMEOUT, propose_login_command(call, new.add_command())).await {
-            Ok(Ok(())) => return Ok(new.into_wire(call, LoginStore::Cluster)),
+        match tokio::time::timeout(QUORUM_TIMEOUT, propose_login_command(call, new_link.add_command())).await {
+            Ok(Ok(())) => return Ok(new_link.into_wire(call, LoginStore::Cluster)),
             Ok(Err(Error::Unavailable(_))) | Err(_) => {}
             Ok(Err(error)) => return Err(error),
         }
         // The proposal may still be committed, so the link in memory needs a different secret.
-        new.secret = random_secret();
+        new_link.secret = random_secret();
     }
-    auth.apply(call, LoginStore::Memory, new.add_command()).await?;
-    Ok(new.into_wire(call, LoginStore::Memory))
+    auth.apply(call, LoginStore::Memory, new_link.add_command()).await?;
+    Ok(new_link.into_wire(call, LoginStore::Memory))
 }
 
 /// Makes a link for a user whom the identity provider has just authenticated, and returns its secret.
 pub async fn create_for_provider_user(service: &Service, identity: IdentityId) -> Result<String, Error> {
-    let new = UnsavedLink::new(identity, Source::Oidc);
-    propose_login_command(service, new.add_command()).await?;
-    Ok(new.secret)
+    let new_link = UnsavedLink::new(identity, Source::Oidc);
+    propose_login_command(service, new_link.add_command()).await?;
+    Ok(new_link.secret)
 }
 
 /// Returns the purpose and identity of a link, without consuming it.
@@ -110,8 +112,9 @@ pub(crate) async fn find(
     hash: &Fingerprint,
     now: Timestamp,
 ) -> Result<(LoginStore, Link), Error> {
-    let found = find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.links.get(hash).cloned())).await?;
-    found.filter(|(_, link)| now < link.expires_at).ok_or_else(|| {
+    let stored_link =
+        find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.links.get(hash).cloned())).await?;
+    stored_link.filter(|(_, link)| now < link.expires_at).ok_or_else(|| {
         Error::Forbidden("this link has expired or was used already: ask for a new one, or run `basalt web`".into())
     })
 }

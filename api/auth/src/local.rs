@@ -1,4 +1,5 @@
-//! Local users. An administrator creates and resets them by link, and never learns a password.
+//! Local users, who log in with a password. An administrator creates or resets a user by passing on a one-time link,
+//! and never learns the password.
 
 pub mod account;
 pub(crate) mod totp;
@@ -49,11 +50,11 @@ pub async fn reset(call: Call, name: String, body: UserReset) -> ObjectResult<Li
     Ok(link)
 }
 
-/// Deletes the tokens that a user made, and with them their descendants.
+/// Deletes the tokens that a user has created, which also deletes the tokens that were created with those.
 async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
     let view = call.latest_view();
-    let own_tokens = view.access.identities.values().filter(|token| token.creator() == Some(user));
-    let tokens: Vec<IdentityId> = own_tokens.map(|token| token.id.clone()).collect();
+    let user_tokens = view.access.identities.values().filter(|token| token.creator() == Some(user));
+    let tokens: Vec<IdentityId> = user_tokens.map(|token| token.id.clone()).collect();
     for token in tokens {
         let url = format!("/1.0/auth/identities/{token}");
         match call.propose(Command::Access(AccessCommand::RemoveIdentity(token))).await {
@@ -66,16 +67,19 @@ async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
 }
 
 async fn reset_and_invite(call: &Call, user: IdentityId, resets_totp: bool) -> ObjectResult<Link> {
-    let new = link::UnsavedLink::new(user, Source::Password);
-    propose_login_command(call, LoginCommand::Reset { hash: new.hash(), link: new.link.clone(), totp: resets_totp })
-        .await?;
-    Ok((new.into_wire(call, LoginStore::Cluster), None))
+    let new_link = link::UnsavedLink::new(user, Source::Password);
+    propose_login_command(
+        call,
+        LoginCommand::Reset { hash: new_link.hash(), link: new_link.link.clone(), totp: resets_totp },
+    )
+    .await?;
+    Ok((new_link.into_wire(call, LoginStore::Cluster), None))
 }
 
 /// Returns the credentials of a local user that is enabled.
 pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<&'a Local> {
     match &view.access.identities.get(user).filter(|identity| !identity.disabled)?.credential {
-        Credential::Local(local) => Some(local),
+        Credential::Local(credentials) => Some(credentials),
         Credential::Tls | Credential::Oidc(_) | Credential::Bearer(_) => None,
     }
 }
@@ -87,10 +91,12 @@ pub(crate) async fn verify_password(
     stored_credentials: Option<&Local>,
     password: &str,
 ) -> Result<Local, Error> {
-    let matches =
-        auth.hasher.verify(stored_credentials.and_then(|local| local.password_hash.clone()), password).await?;
+    let is_correct = auth
+        .hasher
+        .verify(stored_credentials.and_then(|credentials| credentials.password_hash.clone()), password)
+        .await?;
     match stored_credentials {
-        Some(local) if matches => Ok(local.clone()),
+        Some(credentials) if is_correct => Ok(credentials.clone()),
         Some(_) | None => Err(wrong_password_error()),
     }
 }
@@ -99,7 +105,8 @@ pub(crate) fn wrong_password_error() -> Error {
     Error::Forbidden("the name or the password is wrong".into())
 }
 
-/// Counts an attempt at a user's password or code as a failure of `subject` and of the caller's address, until it succeeds.
+/// Begins an attempt to check a user's password or TOTP code. Until it succeeds, the attempt counts as a failure of the
+/// caller's address and of `subject`, the name under which the user's failures are counted.
 pub(crate) fn begin_password_attempt<'a>(
     call: &Call,
     auth: &'a Authenticator,

@@ -1,4 +1,5 @@
-//! Delays after failed attempts, by name and by address, in the memory of each member.
+//! Delays login attempts after failures. Each member counts the failures in its own memory, per user name and per
+//! client address.
 //!
 //! An attempt counts as a failure from its start, so concurrent requests get no more attempts than consecutive ones.
 
@@ -18,13 +19,14 @@ const MAX_ENTRIES: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum FailureKey {
-    /// A hash, since callers choose the length of a name.
+    /// The hash of a user name. A hash has a fixed size, whereas callers choose the length of a name.
     Name(Fingerprint),
     Address(IpAddr),
 }
 
 impl FailureKey {
-    /// Returns the number of failures with which delays begin. Many users can share an address.
+    /// Returns the number of failures after which delays begin. It is higher for an address, which many users can
+    /// share.
     fn threshold(&self) -> u32 {
         match self {
             FailureKey::Name(_) => 5,
@@ -59,12 +61,12 @@ impl LoginDelays {
         let keys: Vec<FailureKey> =
             std::iter::once(FailureKey::Name(hash_secret(name))).chain(address.map(address_key)).collect();
         let mut entries = self.0.lock();
-        let remaining = |key: &FailureKey| {
+        let remaining_delay_of = |key: &FailureKey| {
             let failures = entries.get(key)?;
             let delay = Duration::from_secs(1 << failures.count.checked_sub(key.threshold())?.min(16));
             (failures.last_failure_at + delay.min(MAX_DELAY)).checked_duration_since(now).filter(|wait| !wait.is_zero())
         };
-        if let Some(wait) = keys.iter().filter_map(remaining).max() {
+        if let Some(wait) = keys.iter().filter_map(remaining_delay_of).max() {
             let seconds = wait.as_millis().div_ceil(1000);
             return Err(Error::TooManyRequests(format!("too many failed attempts: try again in {seconds} s")));
         }
@@ -75,16 +77,16 @@ impl LoginDelays {
             let Some(key) = fewest_failures.map(|(key, _)| key.clone()) else { break };
             entries.remove(&key);
         }
-        let count = |key: FailureKey| {
+        let count_failure = |key: FailureKey| {
             let failures = entries.entry(key.clone()).or_insert(Failures { count: 0, last_failure_at: now });
             failures.count = failures.count.saturating_add(1);
             (key, std::mem::replace(&mut failures.last_failure_at, now))
         };
-        Ok(CountedAttempt { delays: self, keys: keys.into_iter().map(count).collect() })
+        Ok(CountedAttempt { delays: self, keys: keys.into_iter().map(count_failure).collect() })
     }
 }
 
-/// One IPv6 host usually has a whole /64.
+/// Returns the key of a client address. IPv6 addresses are counted per /64, because one host usually has a whole /64.
 fn address_key(address: IpAddr) -> FailureKey {
     FailureKey::Address(match address {
         IpAddr::V4(_) => address,

@@ -49,16 +49,17 @@ impl Hasher {
     pub(crate) async fn verify(&self, hash: Option<Secret>, password: &str) -> Result<bool, Error> {
         let Some(hash) = hash else { return self.hash(password).await.map(|_| false) };
         let password = password.to_owned();
-        let matches = move |hash: PasswordHash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
-        self.run_with_permit(move || PasswordHash::new(&hash.0).is_ok_and(matches)).await
+        let matches_password =
+            move |hash: PasswordHash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
+        self.run_with_permit(move || PasswordHash::new(&hash.0).is_ok_and(matches_password)).await
     }
 
     async fn run_with_permit<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let waited = tokio::time::timeout(QUEUE_TIMEOUT, self.0.clone().acquire_owned()).await;
-        let busy = || Error::TooManyRequests("too many logins at the same time: try again".into());
-        let permit = waited.ok().and_then(Result::ok).ok_or_else(busy)?;
-        // The thread holds the permit, because it continues if the client disconnects.
-        let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
-        done.map_err(|error| Error::Internal(error.to_string()))
+        let acquisition = tokio::time::timeout(QUEUE_TIMEOUT, self.0.clone().acquire_owned()).await;
+        let busy_error = || Error::TooManyRequests("too many logins at the same time: try again".into());
+        let permit = acquisition.ok().and_then(Result::ok).ok_or_else(busy_error)?;
+        // The blocking task holds the permit, because that task continues even if the client disconnects.
+        let result = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+        result.map_err(|error| Error::Internal(error.to_string()))
     }
 }

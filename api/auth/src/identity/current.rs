@@ -1,4 +1,4 @@
-//! The caller, and what it may do.
+//! Shows the caller its own identity and effective permissions. A `Need` is one right that a request can require.
 
 use std::collections::BTreeSet;
 
@@ -31,21 +31,22 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     })
 }
 
-/// Returns the effective permissions of an identity. For a token, these are the permissions that both it and all of its
-/// creators have.
+/// Returns the effective permissions of an identity. For a token, these are the permissions that it shares with every
+/// identity in its chain of creators.
 fn effective_permissions_of(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
     let access = &call.view.access;
-    let chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::creator));
-    let granted = chain.flat_map(|id| access.permissions(id, &*call.view));
-    let mut effective: BTreeSet<Permission> =
-        granted.filter(|permission| has_permission(&call.caller.rights, permission)).collect();
-    if effective.contains(&Permission::ADMIN) {
-        effective.retain(|permission| *permission == Permission::ADMIN);
+    let creator_chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::creator));
+    let granted_permissions = creator_chain.flat_map(|id| access.permissions(id, &*call.view));
+    let mut effective_permissions: BTreeSet<Permission> =
+        granted_permissions.filter(|permission| has_permission(&call.caller.rights, permission)).collect();
+    if effective_permissions.contains(&Permission::ADMIN) {
+        effective_permissions.retain(|permission| *permission == Permission::ADMIN);
     }
-    effective
+    effective_permissions
 }
 
-fn has_permission(rights: &Rights, Permission { project, role }: &Permission) -> bool {
+fn has_permission(rights: &Rights, permission: &Permission) -> bool {
+    let Permission { project, role } = permission;
     match (project, role) {
         (Some(project), _) => role.needs().iter().all(|need| rights.has_in_project(need, project)),
         (None, Role::ProjectManager) => rights.has_anywhere(Need::Tenancy),

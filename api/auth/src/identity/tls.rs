@@ -1,5 +1,5 @@
-//! Certificates whose rights come only from groups. Each is a restricted certificate without a project, so a request
-//! that is interrupted before the groups are stored grants nothing.
+//! Creates TLS identities: client certificates whose rights come only from groups. Each is stored as a restricted
+//! certificate without a project, so a request that is interrupted before the groups are stored grants nothing.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,8 @@ pub(super) fn new_identity_record(id: IdentityId, name: String, groups: BTreeSet
     Identity { id, name, groups, disabled: false, created_at, generation, credential: Credential::Tls }
 }
 
-/// Returns the command that removes a certificate or a pending one, with its record.
+/// Returns the command that removes the certificate of a TLS identity or, if the identity is pending, revokes its trust
+/// token. Either also removes the identity record.
 pub(super) fn removal_command(id: &IdentityId) -> Result<Command, Error> {
     Ok(Command::Identity(match Fingerprint::new(id.id.as_str()) {
         Ok(fingerprint) => IdentityCommand::RemoveCertificate(fingerprint),
@@ -65,14 +66,15 @@ pub async fn create(call: Call, body: TlsPost) -> Result<CreatedIdentity, Error>
         (IdentityId::new(Method::Tls, stored_token.id), Some(token))
     } else {
         let post = Post { name: body.name.clone(), certificate: body.certificate, restricted: true, ..Post::default() };
-        let added = certificate::record_from_request(&call, &post)?;
-        let id = IdentityId::new(Method::Tls, &added.fingerprint);
-        call.propose(Command::Identity(IdentityCommand::AddCertificate(added))).await?;
+        let certificate_record = certificate::record_from_request(&call, &post)?;
+        let id = IdentityId::new(Method::Tls, &certificate_record.fingerprint);
+        call.propose(Command::Identity(IdentityCommand::AddCertificate(certificate_record))).await?;
         (id, None)
     };
-    let add = AccessCommand::AddIdentity(Box::new(new_identity_record(id.clone(), body.name, groups)));
-    if let Err(error) = call.propose(Command::Access(add)).await {
-        // If this fails too, what remains has no rights, and `basalt trust` removes it.
+    let command = AccessCommand::AddIdentity(Box::new(new_identity_record(id.clone(), body.name, groups)));
+    if let Err(error) = call.propose(Command::Access(command)).await {
+        // If the removal fails too, the remaining certificate or token has no rights, and can be removed with `basalt
+        // trust`.
         let _ = call.propose(removal_command(&id)?).await;
         return Err(error);
     }

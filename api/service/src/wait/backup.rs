@@ -16,20 +16,21 @@ use crate::operation::OperationHandle;
 /// The owner could not create the backup, or is offline.
 pub async fn created_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
-        let gone = || Some(Err(Error::Refused("the backup was deleted meanwhile, or its volume was replaced".into())));
-        let Some(backup) = view.backups.get(&(volume, id)) else { return gone() };
+        let deleted_result =
+            || Some(Err(Error::Refused("the backup was deleted meanwhile, or its volume was replaced".into())));
+        let Some(backup) = view.backups.get(&(volume, id)) else { return deleted_result() };
         match &backup.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
             Stage::Pending => owner_offline_error(view, volume).map(Err),
-            Stage::Deleting | Stage::Receiving | Stage::Former => gone(),
+            Stage::Deleting | Stage::Receiving | Stage::Former => deleted_result(),
         }
     })
     .await;
     if outcome.is_err() && tasks.view().backups.contains_key(&(volume, id)) {
         // If this fails, the leader removes the record after a while.
-        let delete = Command::Backup(BackupCommand::Delete { volume, id });
-        if let Err(error) = tasks.propose(delete).await {
+        let command = Command::Backup(BackupCommand::Delete { volume, id });
+        if let Err(error) = tasks.propose(command).await {
             tracing::warn!(backup = %id, %error, "cannot delete a backup that failed");
         }
     }
@@ -47,8 +48,8 @@ pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Resu
     .await
 }
 
-/// Waits until an instance whose content comes from outside exists. `delivery` brings the content. Deletes the instance
-/// if that fails.
+/// Waits until an instance that is imported from a backup or from another server exists. `delivery` is the future that
+/// transfers its content. Deletes the instance if the transfer or the creation fails.
 ///
 /// # Errors
 /// The content could not be delivered, or the instance could not be made of it.
@@ -65,7 +66,7 @@ pub async fn unpacked_or_delete(
     created(tasks, id, handle).await
 }
 
-/// Deletes an instance or a storage volume that was restored, and cannot be kept.
+/// Deletes a restored instance or storage volume that must not be kept.
 pub async fn delete_restored(tasks: &TaskContext, id: VolumeId) {
     if tasks.view().instances.contains_key(&InstanceId(id.0)) {
         return delete_failed_instance(tasks, InstanceId(id.0)).await;

@@ -7,7 +7,7 @@ use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// Waits for the end of the run with this id.
+/// Waits until the backup with this id has been stored in `backup_target`, or has failed.
 ///
 /// # Errors
 /// The backup could not be created, or the owner is offline.
@@ -17,21 +17,22 @@ pub async fn saved(
     backup_target: &BackupTargetName,
     id: SnapshotId,
 ) -> Result<(), Error> {
-    let key = (volume, backup_target.clone());
+    let series_key = (volume, backup_target.clone());
     until(tasks, |view| {
-        let refused = |why: String| Some(Err(Error::Refused(why)));
-        let Some(series) = view.series.get(&key) else {
-            return refused(
+        let fail_with = |why: String| Some(Err(Error::Refused(why)));
+        let Some(series) = view.series.get(&series_key) else {
+            return fail_with(
                 "the backup source was moved or deleted meanwhile, or the backup target was deleted".into(),
             );
         };
         if series.current == Some(id) {
             return owner_offline_error(view, volume).map(Err);
         }
-        match series.last.as_ref().filter(|last| last.id == id).map(|last| &last.failed) {
+        match series.last.as_ref().filter(|last_attempt| last_attempt.id == id).map(|last_attempt| &last_attempt.failed)
+        {
             Some(None) => Some(Ok(())),
-            Some(Some(why)) => refused(format!("Failed backing up: {why}")),
-            None => refused("a newer backup was made meanwhile".into()),
+            Some(Some(why)) => fail_with(format!("Failed backing up: {why}")),
+            None => fail_with("a newer backup was made meanwhile".into()),
         }
     })
     .await

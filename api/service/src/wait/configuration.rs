@@ -16,7 +16,7 @@ use crate::error::Error;
 pub enum Outcome {
     /// The change is applied, or the guest is not running.
     Applied,
-    /// The owner has not got to the change yet. The text says when it will.
+    /// The owner has not processed the change yet. The text says when it will.
     Delayed(String),
     /// The owner cannot apply the change, or only at the next start.
     Unapplied(Reason),
@@ -33,11 +33,11 @@ pub async fn config_applied(
     generation: Generation,
     max_wait: Duration,
 ) -> Result<Outcome, Error> {
-    let delayed = |owner: &Member, when: &str| {
+    let delayed_outcome = |owner: &Member, condition: &str| {
         let name = &owner.name;
-        Outcome::Delayed(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
+        Outcome::Delayed(format!("saved, but not yet applied on {name}: it applies when the member {condition}"))
     };
-    let applied = until(tasks, |view| {
+    let owner_report = until(tasks, |view| {
         let Some((instance, owner)) = find_instance_and_owner(view, id) else { return Some(Ok(Outcome::Applied)) };
         let Some(report) = instance.current_report() else { return Some(Ok(Outcome::Applied)) };
         match report.phase {
@@ -46,55 +46,66 @@ pub async fn config_applied(
                 None => Outcome::Applied,
                 Some(why) => Outcome::Unapplied(why.clone()),
             })),
-            Phase::Running | Phase::Frozen if !view.is_online(owner.id) => Some(Ok(delayed(owner, "is back online"))),
+            Phase::Running | Phase::Frozen if !view.is_online(owner.id) => {
+                Some(Ok(delayed_outcome(owner, "is back online")))
+            }
             Phase::Running | Phase::Frozen => None,
         }
     });
-    match tokio::time::timeout(max_wait, applied).await {
+    match tokio::time::timeout(max_wait, owner_report).await {
         Ok(outcome) => outcome,
         Err(_) => Ok(match find_instance_and_owner(&tasks.view(), id) {
-            Some((_, owner)) => delayed(owner, "has finished its other work"),
+            Some((_, owner)) => delayed_outcome(owner, "has finished its other work"),
             None => Outcome::Applied,
         }),
     }
 }
 
-/// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
-pub fn was_reported_before(reason: &Reason, before: &Instance) -> bool {
-    reason.problems().iter().all(|problem| was_reported(problem, before))
+/// Whether the owner had already reported every problem in `reason` for `old_instance`. If so, no later change caused
+/// them.
+pub fn was_reported_before(reason: &Reason, old_instance: &Instance) -> bool {
+    reason.problems().iter().all(|problem| was_reported(problem, old_instance))
 }
 
-fn was_reported(problem: &Problem, before: &Instance) -> bool {
-    let Some(reported) = before.current_report().and_then(|report| report.reason.as_ref()) else { return false };
+fn was_reported(problem: &Problem, old_instance: &Instance) -> bool {
+    let Some(old_reason) = old_instance.current_report().and_then(|report| report.reason.as_ref()) else {
+        return false;
+    };
     // Compare suffixes, because the first problem may have an introductory prefix.
-    reported.problems().iter().any(|old| problem.text.ends_with(&old.text) || old.text.ends_with(&problem.text))
+    old_reason
+        .problems()
+        .iter()
+        .any(|old_problem| problem.text.ends_with(&old_problem.text) || old_problem.text.ends_with(&problem.text))
 }
 
-/// Omits from an outcome what the owner had already reported in the state `before`, except for keys and devices that
-/// `after` has changed. A refusal with nothing new is kept intact: it may block any change to the guest.
-pub fn omit_old_problems(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
+/// Omits from an outcome the problems that the owner had already reported for `old_instance`, except those about keys
+/// and devices that `new_spec` changes. If all problems are old and one is a refusal, the outcome is returned
+/// unchanged, because that refusal may block any change to the guest.
+pub fn omit_old_problems(outcome: Outcome, old_instance: &Instance, new_spec: &Spec) -> Outcome {
     let Outcome::Unapplied(reason) = &outcome else { return outcome };
-    let old = &before.spec;
-    if old.profiles != after.profiles {
+    let old_spec = &old_instance.spec;
+    if old_spec.profiles != new_spec.profiles {
         return outcome;
     }
-    let keys = old.config.keys().chain(after.config.keys());
-    let devices = old.devices.keys().chain(after.devices.keys());
-    let changed: Vec<&String> = keys
-        .filter(|key| old.config.get(*key) != after.config.get(*key))
-        .chain(devices.filter(|name| old.devices.get(*name) != after.devices.get(*name)))
+    let keys = old_spec.config.keys().chain(new_spec.config.keys());
+    let devices = old_spec.devices.keys().chain(new_spec.devices.keys());
+    let changed_names: Vec<&String> = keys
+        .filter(|key| old_spec.config.get(*key) != new_spec.config.get(*key))
+        .chain(devices.filter(|name| old_spec.devices.get(*name) != new_spec.devices.get(*name)))
         .collect();
-    match without_old_problems(reason, before, &changed) {
-        Some(new) => Outcome::Unapplied(new),
+    match without_old_problems(reason, old_instance, &changed_names) {
+        Some(new_reason) => Outcome::Unapplied(new_reason),
         None if reason.is_deferred() => Outcome::Applied,
         None => outcome,
     }
 }
 
-/// Omits from a reason what the owner had already reported in the state `before`, except for the `changed` keys and
-/// devices. Returns `None` if nothing is left.
-pub fn without_old_problems(reason: &Reason, before: &Instance, changed: &[&String]) -> Option<Reason> {
-    reason.filter(|problem| !was_reported(problem, before) || changed.iter().any(|name| mentions(&problem.text, name)))
+/// Omits from a reason the problems that the owner had already reported for `old_instance`, except those that mention a
+/// key or device in `changed_names`. Returns `None` if no problem is left.
+pub fn without_old_problems(reason: &Reason, old_instance: &Instance, changed_names: &[&String]) -> Option<Reason> {
+    reason.filter(|problem| {
+        !was_reported(problem, old_instance) || changed_names.iter().any(|name| mentions(&problem.text, name))
+    })
 }
 
 /// Whether a text contains the name of a key or a device as a whole word: `cd2` does not match `cd`.

@@ -33,20 +33,22 @@ impl Cutover {
         self.committed_at.get_or_insert(now);
     }
 
-    /// Returns the operation's metadata for a guest that runs again `now`: the downtime and, after a restart, its parts.
+    /// Returns the operation's metadata for a guest that resumed running at `now`: the downtime and, after a restart,
+    /// the duration of each phase.
     pub(super) fn metadata(&self, now: Instant) -> Option<Map<String, Value>> {
-        let begun = self.begun_at?;
-        let committed = self.committed_at?;
-        let mut spans = vec![("downtime_ms", now - begun)];
+        let begun_at = self.begun_at?;
+        let committed_at = self.committed_at?;
+        let mut durations = vec![("downtime_ms", now - begun_at)];
         if self.is_restart {
-            // A stage that was too short to be seen took no time.
-            let stopped = self.stopped_at.unwrap_or(committed);
-            spans.push(("shutdown_ms", stopped - begun));
-            spans.push(("last_copy_ms", committed - stopped));
-            spans.push(("start_ms", now - committed));
+            // A stage that was too short to be observed counts as zero.
+            let stopped_at = self.stopped_at.unwrap_or(committed_at);
+            durations.push(("shutdown_ms", stopped_at - begun_at));
+            durations.push(("last_copy_ms", committed_at - stopped_at));
+            durations.push(("start_ms", now - committed_at));
         }
-        let millis = spans.into_iter().map(|(key, took)| (key, u64::try_from(took.as_millis()).unwrap_or(u64::MAX)));
-        Some(millis.map(|(key, took)| (key.to_owned(), took.into())).collect())
+        let durations_ms =
+            durations.into_iter().map(|(key, duration)| (key, u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+        Some(durations_ms.map(|(key, millis)| (key.to_owned(), millis.into())).collect())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Waits until others have taken over the instances of a fenced member.
+//! Waits until other members have taken over the instances of a fenced member.
 
 use std::time::{Duration, Instant};
 
@@ -18,28 +18,30 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailoverResult {
     pub id: InstanceId,
-    /// Its new owner.
+    /// The member that has taken over the instance, if any.
     pub new_owner: Option<NodeId>,
     /// The reason why the instance has no new owner, or does not run there.
     pub reason: Option<String>,
 }
 
-/// Waits until the outcome is known for the instances that were placed on `node`. `lost` lists them, each with its
+/// Waits until the outcome is known for the instances that were placed on `fenced_member`. `lost_instances` lists them, each with its
 /// highest epoch before the member was fenced. Instances deleted meanwhile are omitted.
 ///
 /// # Errors
 /// There is no quorum.
 pub async fn taken_over(
     tasks: &TaskContext,
-    node: NodeId,
-    lost: &[(InstanceId, Epoch)],
+    fenced_member: NodeId,
+    lost_instances: &[(InstanceId, Epoch)],
     handle: &OperationHandle,
 ) -> Result<Vec<FailoverResult>, Error> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     until(tasks, |view| {
-        let existing = lost.iter().filter_map(|(id, epoch)| Some((view.instances.get(id)?, *epoch)));
-        let results = existing
-            .map(|(instance, epoch)| failover_result(view, node, instance, epoch, begun.elapsed() >= DECISION_TIMEOUT));
+        let existing_instances =
+            lost_instances.iter().filter_map(|(id, epoch)| Some((view.instances.get(id)?, *epoch)));
+        let results = existing_instances.map(|(instance, epoch)| {
+            failover_result(view, fenced_member, instance, epoch, started_at.elapsed() >= DECISION_TIMEOUT)
+        });
         match results.collect::<Result<Vec<FailoverResult>, String>>() {
             Ok(results) => Some(Ok(results)),
             Err(progress) => {
@@ -51,39 +53,43 @@ pub async fn taken_over(
     .await
 }
 
-/// Returns the failover result of the instance, or, as the error, a progress text while it is pending.
+/// Returns the failover result of the instance or, while that is pending, a progress text as the error.
+/// `epoch_before_fence` is the instance's highest epoch before the fence. `is_decision_overdue` means that the leader
+/// has had enough time to choose a new owner.
 fn failover_result(
     view: &StateView,
-    node: NodeId,
+    fenced_member: NodeId,
     instance: &Instance,
-    highest_epoch: Epoch,
-    is_decided: bool,
+    epoch_before_fence: Epoch,
+    is_decision_overdue: bool,
 ) -> Result<FailoverResult, String> {
     let name = &instance.name;
-    if let Some((to, _)) = instance.placement.owner().filter(|(owner, _)| *owner != node) {
-        if !instance.is_settled() && view.is_online(to) {
+    if let Some((new_member, _)) = instance.placement.owner().filter(|(owner, _)| *owner != fenced_member) {
+        if !instance.is_settled() && view.is_online(new_member) {
             return Err(format!("Starting {name}"));
         }
         let is_down = instance.run.intent == Intent::Running && !instance.runs();
-        let reason = || instance.current_report()?.reason_text();
-        let why = is_down.then(|| reason().unwrap_or_else(|| "it did not start there".into()));
-        return Ok(FailoverResult { id: instance.id, new_owner: Some(to), reason: why });
+        let reported_reason = || instance.current_report()?.reason_text();
+        let why = is_down.then(|| reported_reason().unwrap_or_else(|| "it did not start there".into()));
+        return Ok(FailoverResult { id: instance.id, new_owner: Some(new_member), reason: why });
     }
-    if let Some(to) = instance.placement.moving().and_then(|moving| view.members.get(&moving.to?)) {
-        return Err(format!("Bringing {name} to {}", to.name));
+    if let Some(new_member) = instance.placement.moving().and_then(|current_move| view.members.get(&current_move.to?)) {
+        return Err(format!("Bringing {name} to {}", new_member.name));
     }
-    let stays = |why: String| Ok(FailoverResult { id: instance.id, new_owner: None, reason: Some(why) });
+    let not_taken_over = |why: String| Ok(FailoverResult { id: instance.id, new_owner: None, reason: Some(why) });
     if view.takeover_candidates(instance).is_empty() {
-        return stays("no other member has a copy of it".into());
+        return not_taken_over("no other member has a copy of it".into());
     }
     // Unless the epoch has risen since the fence, a recorded failure belongs to an earlier move.
-    let was_tried = instance.pending.highest_epoch > highest_epoch;
+    let was_tried = instance.pending.highest_epoch > epoch_before_fence;
     let failure = if was_tried { instance.pending.move_failed.as_ref() } else { None };
     match failure {
-        Some(why) => stays(why.to_string()),
-        None if !view.is_fenced(node) => stays("its member is back online".into()),
-        None if !is_decided => Err("Choosing other members".into()),
-        None => stays(reported_refusal(view, instance).unwrap_or_else(|| "no other member has taken over yet".into())),
+        Some(why) => not_taken_over(why.to_string()),
+        None if !view.is_fenced(fenced_member) => not_taken_over("its member is back online".into()),
+        None if !is_decision_overdue => Err("Choosing other members".into()),
+        None => not_taken_over(
+            reported_refusal(view, instance).unwrap_or_else(|| "no other member has taken over yet".into()),
+        ),
     }
 }
 
@@ -92,7 +98,6 @@ fn reported_refusal(view: &StateView, instance: &Instance) -> Option<String> {
     let project = Some(instance.project.clone());
     let entity = format!("/1.0/instances/{}", instance.name);
     let cause = Cause { kind: Kind::Failover, project, entity, node: None };
-    let reported =
-        view.warnings.values().find(|reported| reported.cause == cause && reported.status != Status::Resolved);
-    reported.map(|reported| reported.message.clone())
+    let warning = view.warnings.values().find(|warning| warning.cause == cause && warning.status != Status::Resolved);
+    warning.map(|warning| warning.message.clone())
 }

@@ -12,35 +12,36 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The content could not be replaced, or the owner is offline.
-pub async fn ended(tasks: &TaskContext, id: VolumeId, number: u64) -> Result<(), Error> {
+pub async fn ended(tasks: &TaskContext, id: VolumeId, job_number: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(volume) = view.volume(id).filter(|volume| volume.stage() != Stage::Deleting) else {
             return Some(Err(Error::Refused("the instance or storage volume was deleted meanwhile".into())));
         };
-        if volume.job().is_some_and(|job| job.number == number) {
+        if volume.job().is_some_and(|job| job.number == job_number) {
             return deferred_request_error(view, id).map(Err);
         }
         // A custom disk is resized after its restore, and that can fail too.
         let unchanged_note = if volume.instance().is_some() { ", which stays as it was" } else { "" };
-        let failed = |why| Error::Refused(format!("Failed replacing the content of {volume}{unchanged_note}: {why}"));
-        Some(volume.job_failure(number).map(failed).map_or(Ok(()), Err))
+        let job_error =
+            |why| Error::Refused(format!("Failed replacing the content of {volume}{unchanged_note}: {why}"));
+        Some(volume.job_failure(job_number).map(job_error).map_or(Ok(()), Err))
     })
     .await
 }
 
-/// Like [`ended`], for a refresh whose content `delivery` brings from outside the cluster.
+/// Like [`ended`], for a refresh from outside the cluster. `delivery` is the future that transfers the content.
 ///
 /// # Errors
-/// Also if the delivery fails.
+/// As for `ended`, or the transfer fails.
 pub async fn received(
     tasks: &TaskContext,
     id: VolumeId,
-    number: u64,
+    job_number: u64,
     delivery: impl Future<Output = Result<(), PortError>>,
 ) -> Result<(), Error> {
-    let delivered = delivery.await;
+    let delivery_result = delivery.await;
     // Even after a failure, no other job can start until the owner has reported this one.
-    let ended = ended(tasks, id, number).await;
-    delivered?;
-    ended
+    let job_result = ended(tasks, id, job_number).await;
+    delivery_result?;
+    job_result
 }

@@ -5,9 +5,11 @@ use basalt_model::instance::{Instance, Intent, LiveStage, Move};
 use basalt_model::{StateView, Timestamp};
 
 /// Returns the progress of a move.
-pub(super) fn migration_text(view: &StateView, moving: &Move) -> String {
-    let Some(member) = moving.to.and_then(|node| view.members.get(&node)) else { return "Looking for a member".into() };
-    match moving.stage() {
+pub(super) fn migration_text(view: &StateView, current_move: &Move) -> String {
+    let Some(member) = current_move.to.and_then(|node| view.members.get(&node)) else {
+        return "Looking for a member".into();
+    };
+    match current_move.stage() {
         None => format!("Copying to {}", member.name),
         Some(LiveStage::Copying) => format!("Copying to {} while it runs", member.name),
         Some(LiveStage::Stopping) => "Stopping the instance".into(),
@@ -19,17 +21,17 @@ pub(super) fn migration_text(view: &StateView, moving: &Move) -> String {
 
 /// Returns the progress of the evacuation or restore ordered at `ordered_at`.
 pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option<String> {
-    let under_way =
+    let active_evacuation_of =
         |i: &Instance| i.pending.evacuation.as_ref().filter(|t| t.order == ordered_at && t.is_in_progress()).cloned();
-    let (instance, trip) = view.instances.values().find_map(|i| Some((i, under_way(i)?)))?;
+    let (instance, evacuation) = view.instances.values().find_map(|i| Some((i, active_evacuation_of(i)?)))?;
     let name = format!("{:?} in project {:?}", instance.name.as_str(), instance.project.as_str());
-    Some(match (instance.placement.moving(), trip.stage) {
-        (Some(moving), _) => match moving.to.and_then(|node| view.members.get(&node)) {
+    Some(match (instance.placement.moving(), evacuation.stage) {
+        (Some(current_move), _) => match current_move.to.and_then(|node| view.members.get(&node)) {
             Some(member) => format!("Migrating {name} to {}", member.name),
             None => format!("Migrating {name}"),
         },
         (None, Stage::Arrived) => format!("Starting {name}"),
-        // Nobody has asked the guest to stop.
+        // The guest was not asked to stop, so it is migrated while it runs.
         (None, Stage::Leaving { moves: true, .. } | Stage::Returning) if instance.run.intent != Intent::Stopped => {
             format!("Migrating {name}")
         }
@@ -39,11 +41,11 @@ pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option
 
 /// Lists the instances that could not be moved as ordered at `ordered_at`, with the reasons.
 pub(super) fn evacuation_failures(view: &StateView, ordered_at: Timestamp) -> Option<String> {
-    let failed = |i: &Instance| {
-        let trip = i.pending.evacuation.as_ref().filter(|trip| trip.order == ordered_at)?;
-        Some(format!("{}: {}", i.name, trip.failed.as_ref()?))
+    let describe_failure = |i: &Instance| {
+        let evacuation = i.pending.evacuation.as_ref().filter(|evacuation| evacuation.order == ordered_at)?;
+        Some(format!("{}: {}", i.name, evacuation.failed.as_ref()?))
     };
-    let mut all: Vec<String> = view.instances.values().filter_map(failed).collect();
-    all.sort();
-    (!all.is_empty()).then(|| all.join("; "))
+    let mut failures: Vec<String> = view.instances.values().filter_map(describe_failure).collect();
+    failures.sort();
+    (!failures.is_empty()).then(|| failures.join("; "))
 }

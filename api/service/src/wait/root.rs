@@ -15,7 +15,8 @@ use crate::operation::OperationHandle;
 /// Metadata key in which clients look for progress.
 const PROGRESS_KEY: &str = "fs_progress";
 
-/// Waits until a move has ended. Returns metadata on the downtime, if the move was `is_live`.
+/// Waits until the move that gives the instance `new_epoch` has ended. For a move of a running instance (`is_live`),
+/// returns metadata on the downtime.
 ///
 /// # Errors
 /// The instance was not moved, or is not running on the target. The error says where it is, and in which state.
@@ -27,19 +28,21 @@ pub async fn moved(
     handle: &OperationHandle,
 ) -> Result<Option<Map<String, Value>>, Error> {
     let mut cutover = Cutover::default();
-    let moved = until(tasks, |view| {
+    let move_end = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        if let Some(moving) = instance.placement.moving().filter(|moving| moving.target_epoch == new_epoch) {
-            if let Some(stage) = moving.stage().filter(|stage| *stage != LiveStage::Copying) {
+        if let Some(current_move) =
+            instance.placement.moving().filter(|current_move| current_move.target_epoch == new_epoch)
+        {
+            if let Some(stage) = current_move.stage().filter(|stage| *stage != LiveStage::Copying) {
                 if !cutover.has_begun() {
                     handle.forbid_cancel();
                 }
                 cutover.record_stage(stage, Instant::now());
             }
-            handle.set_progress(PROGRESS_KEY, progress::migration_text(view, moving));
-            // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
+            handle.set_progress(PROGRESS_KEY, progress::migration_text(view, current_move));
+            // An unreachable owner is not a failure: either it comes back, or the other member of the move aborts it.
             return None;
         }
         let (owner, epoch) = instance.placement.owner()?;
@@ -77,7 +80,7 @@ pub async fn moved(
         // A VM that stays paused has no downtime.
         Some(Ok(if instance.run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
     });
-    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), moved).await
+    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), move_end).await
 }
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
@@ -87,12 +90,12 @@ fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Err
         Some(why) => why.to_string(),
         None => "the move was aborted".to_owned(),
     };
-    let whereabouts = if is_online {
+    let location_text = if is_online {
         format!("It is {} on {member}", state_word(instance))
     } else {
         format!("It stays on {member}, which is offline. {}", describe_offline_state(instance))
     };
-    Error::Refused(format!("Failed moving instance: {why}. {whereabouts}"))
+    Error::Refused(format!("Failed moving instance: {why}. {location_text}"))
 }
 
 /// Returns the state of the guest that its owner has last reported.
@@ -104,7 +107,7 @@ fn state_word(instance: &Instance) -> &'static str {
     }
 }
 
-/// Says what is known of a guest whose owner is offline.
+/// Describes the last known state of a guest whose owner is offline.
 fn describe_offline_state(instance: &Instance) -> String {
     if instance.run.intent == Intent::Running && !instance.is_settled() {
         "It may be paused or stopped for the move, and runs again when that member is back".to_owned()
@@ -118,16 +121,16 @@ fn describe_offline_state(instance: &Instance) -> String {
 /// # Errors
 /// The owner could not rebuild the root file system, or is offline.
 pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: &OperationHandle) -> Result<(), Error> {
-    let rebuilt = until(tasks, |view| {
+    let rebuild_end = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
         // A later request replaced the rebuild, which is possible only after it has succeeded or failed.
-        if instance.placement.owner().is_none_or(|(_, now)| now != epoch) {
+        if instance.placement.owner().is_none_or(|(_, current_epoch)| current_epoch != epoch) {
             return Some(Ok(()));
         }
-        if let Some(offline) = owner_offline_error(view, instance.id) {
-            return Some(Err(offline));
+        if let Some(offline_error) = owner_offline_error(view, instance.id) {
+            return Some(Err(offline_error));
         }
         let Some(report) = instance.current_report() else {
             handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
@@ -143,7 +146,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             (false, Phase::Stopped | Phase::Running | Phase::Frozen) => None,
         }
     });
-    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), rebuilt).await
+    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), rebuild_end).await
 }
 
 /// Waits until the restore with the number `request` has ended, and the guest has reached `desired_phase`.
@@ -152,17 +155,17 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
 /// The instance has kept its old content, its guest could not be started, or its owner is offline.
 pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, desired_phase: Phase) -> Result<(), Error> {
     // The guest is restarted even if the restore fails.
-    let settled = settled(tasks, id, request, desired_phase).await;
+    let request_result = settled(tasks, id, request, desired_phase).await;
     let view = tasks.view();
-    let Some(instance) = view.instances.get(&id) else { return settled };
+    let Some(instance) = view.instances.get(&id) else { return request_result };
     match &instance.pending.restore_failed {
         Some(why) => {
             Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
         }
         None if desired_phase == Phase::Running && instance.pending.restore.is_none() => {
-            settled.map_err(restored_not_started_error)
+            request_result.map_err(restored_not_started_error)
         }
-        None => settled,
+        None => request_result,
     }
 }
 

@@ -12,20 +12,20 @@ use crate::error::Error;
 /// # Errors
 /// The owner could not take the snapshot, or is offline.
 pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
-    let mut delete = None;
+    let mut delete_command = None;
     let outcome = until(tasks, |view| match view.snapshot((volume, id)).map(|snapshot| &snapshot.stage) {
         Some(Stage::Ready | Stage::Former) => Some(Ok(())),
         Some(Stage::Pending | Stage::Receiving) => owner_offline_error(view, volume).map(Err),
         Some(Stage::Failed { reason }) => {
-            delete = view.volume(volume).map(|volume| volume.delete_snapshot_command(id));
+            delete_command = view.volume(volume).map(|volume| volume.delete_snapshot_command(id));
             Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
         }
         Some(Stage::Deleting) | None => Some(Err(Error::Refused("the snapshot was deleted meanwhile".into()))),
     })
     .await;
     // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
-    if let Some(delete) = delete
-        && let Err(error) = tasks.propose(delete).await
+    if let Some(delete_command) = delete_command
+        && let Err(error) = tasks.propose(delete_command).await
     {
         tracing::warn!(snapshot = %id, %error, "cannot delete the record of a failed snapshot");
     }

@@ -1,4 +1,5 @@
-//! Reports the progress of a volume transfer, mainly while something waits for it to finish.
+//! Reports the progress of a volume transfer, mainly in the operation that waits for the transfer. A round is one pass
+//! of the precopy, which sends the changes since the previous pass.
 
 use std::time::Duration;
 
@@ -13,19 +14,19 @@ use crate::operation::OperationHandle;
 /// Interval between progress queries. Each one asks a member, and causes an event for every listener of the operation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for `end`. Meanwhile, shows the progress of the transfer of `volume` under the metadata key `key`: percentage,
+/// Waits for `completion`. Meanwhile, shows the progress of the transfer of `volume` under the metadata key `key`: percentage,
 /// speed and time left.
 pub async fn with_transfer_progress<T>(
     tasks: &TaskContext,
     handle: &OperationHandle,
     key: &str,
     volume: VolumeId,
-    end: impl Future<Output = T>,
+    completion: impl Future<Output = T>,
 ) -> T {
-    tokio::pin!(end);
+    tokio::pin!(completion);
     loop {
         tokio::select! {
-            ended = &mut end => return ended,
+            output = &mut completion => return output,
             text = next_progress_text(tasks, volume) => {
                 if let Some(text) = text {
                     handle.set_progress(key, text);
@@ -35,7 +36,7 @@ pub async fn with_transfer_progress<T>(
     }
 }
 
-/// Returns the next text after a delay; `None` if there is nothing to report.
+/// Waits for `PROGRESS_INTERVAL`, then returns the progress text; `None` if there is nothing to report.
 async fn next_progress_text(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
     tokio::time::sleep(PROGRESS_INTERVAL).await;
     transfer_progress(tasks, volume).await.map(|(text, _)| text)
@@ -46,39 +47,39 @@ pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<
     let view = tasks.view();
     let node = receiving_member(&view, volume)?;
     let name = &view.members.get(&node)?.name;
-    let moving = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
+    let current_move = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
     let rounds = async {
-        match moving.and_then(Move::stage) {
+        match current_move.and_then(Move::stage) {
             Some(LiveStage::Copying) => tasks.transfers.rounds(node, volume).await,
             Some(_) | None => None,
         }
     };
     let (transfer, rounds) = tokio::join!(tasks.transfers.progress(node, volume), rounds);
     if transfer.is_none()
-        && let Some(moving) = moving.filter(|moving| moving.stage() == Some(LiveStage::Copying))
-        && let Some(memory) = tasks.transfers.progress(moving.from, volume).await
+        && let Some(current_move) = current_move.filter(|current_move| current_move.stage() == Some(LiveStage::Copying))
+        && let Some(memory_transfer) = tasks.transfers.progress(current_move.from, volume).await
     {
         return Some((
-            format_progress(&format!("Copying memory to {name}"), Some(memory), None)?,
-            Some(memory.elapsed),
+            format_progress(&format!("Copying memory to {name}"), Some(memory_transfer), None)?,
+            Some(memory_transfer.elapsed),
         ));
     }
     Some((format_progress(&format!("Copying to {name}"), transfer, rounds)?, transfer.map(|transfer| transfer.elapsed)))
 }
 
 fn format_progress(label: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Option<String> {
-    let copied = transfer.map(|Transfer { done, total, elapsed: took }| {
-        let text = speed::progress_text(label, done, Some(total).filter(|total| *total > 0), took);
-        match speed::time_left_text(done, total, took) {
-            Some(left) => format!("{text}, {left}"),
+    let transfer_text = transfer.map(|Transfer { done: done_bytes, total: total_bytes, elapsed }| {
+        let text = speed::progress_text(label, done_bytes, Some(total_bytes).filter(|bytes| *bytes > 0), elapsed);
+        match speed::time_left_text(done_bytes, total_bytes, elapsed) {
+            Some(time_left) => format!("{text}, {time_left}"),
             None => text,
         }
     });
     // The first round copies everything, so it gives no information about the changes.
-    let Some(Rounds { count, last_duration: last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
-    let copied = copied.unwrap_or_else(|| label.to_owned());
-    let last = last.as_secs_f64();
-    Some(format!("{copied}; after {count} rounds, the last changes would take {last:.1} s"))
+    let Some(Rounds { count, last_duration }) = rounds.filter(|rounds| rounds.count > 1) else { return transfer_text };
+    let transfer_text = transfer_text.unwrap_or_else(|| label.to_owned());
+    let last_round_secs = last_duration.as_secs_f64();
+    Some(format!("{transfer_text}; after {count} rounds, the last changes would take {last_round_secs:.1} s"))
 }
 
 /// Returns the number of rounds in which the volume was copied, for an instance that has just been moved while running.

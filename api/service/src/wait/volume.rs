@@ -28,7 +28,7 @@ pub async fn created_or_abandon<'a>(
     handle: impl Into<Option<&'a OperationHandle>>,
 ) -> Result<(), Error> {
     let handle = handle.into();
-    let created = until(tasks, |view| {
+    let creation = until(tasks, |view| {
         let Some(volume) = view.volumes.get(&id) else { return Some(Err(deleted_error())) };
         match &volume.stage {
             Stage::Ready => Some(Ok(())),
@@ -45,8 +45,8 @@ pub async fn created_or_abandon<'a>(
         }
     });
     let outcome = match handle {
-        Some(handle) => with_transfer_progress(tasks, handle, PROGRESS_KEY, id, created).await,
-        None => created.await,
+        Some(handle) => with_transfer_progress(tasks, handle, PROGRESS_KEY, id, creation).await,
+        None => creation.await,
     };
     if let Err(error) = &outcome
         && !abandon(tasks, id).await
@@ -57,8 +57,8 @@ pub async fn created_or_abandon<'a>(
     outcome
 }
 
-/// Waits until a new volume whose content comes from outside is available. `delivery` brings the content. Deletes the
-/// volume if that fails.
+/// Waits until a new volume that is imported from outside the cluster is available. `delivery` is the future that
+/// transfers its content. Deletes the volume if the transfer or the creation fails.
 ///
 /// # Errors
 /// The content could not be delivered, or the volume could not be made of it.
@@ -81,7 +81,8 @@ pub async fn delivered_or_abandon(
 async fn abandon(tasks: &TaskContext, id: VolumeId) -> bool {
     if let Some(CustomVolume { epoch, stage: Stage::Pending, .. }) = tasks.view().volumes.get(&id) {
         let report = Report::Failed { reason: "the request was abandoned".into() };
-        // From now on its owner cannot complete it. If the owner finished first, this has no effect.
+        // Marking the volume as failed keeps its owner from completing it. If the owner finished first, this has no
+        // effect.
         propose_cleanup(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
     }
     match tasks.view().volumes.get(&id).map(|volume| &volume.stage) {
