@@ -1,5 +1,5 @@
-//! Moves files to and from LXD and Incus as a backup file. Their migration protocol has no hard links and no ACLs, which
-//! would be lost with the original.
+//! Moves an instance or volume between Basalt and LXD or Incus as a backup file. Their migration protocol transfers
+//! neither hard links nor ACLs, so a move would lose them.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Error, Path, Source};
@@ -15,7 +15,7 @@ const BUFFER_SIZE: usize = 1 << 20;
 /// Which end of a move is a Basalt server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveDirection {
-    /// Both are Basalt, or neither is.
+    /// Both servers are Basalt, or neither is, so the migration protocol is used.
     Direct,
     ToBasalt,
     FromBasalt,
@@ -45,11 +45,13 @@ async fn has_extension(client: &Client, extension: &str) -> Result<bool> {
 /// The transfer of an instance or volume to another server.
 pub(crate) struct FileTransfer<'a> {
     pub(crate) source_client: &'a Client,
+    /// The API path of the instance or volume.
     pub(crate) source: Path,
     pub(crate) target_client: &'a Client,
+    /// The API path to which the backup file is posted.
     pub(crate) target_collection: Path,
     pub(crate) name: &'a str,
-    /// The target pool of an instance. For a volume, the pool is part of `collection`.
+    /// The target pool of an instance. For a volume, the pool is part of `target_collection`.
     pub(crate) pool: Option<&'a str>,
     pub(crate) without_snapshots: bool,
 }
@@ -57,15 +59,8 @@ pub(crate) struct FileTransfer<'a> {
 impl FileTransfer<'_> {
     /// Exports the source and imports it at the same time. The file is not stored on this host.
     pub(crate) async fn run(self, context: &Context) -> Result<()> {
-        let FileTransfer {
-            source_client: from,
-            source,
-            target_client: to,
-            target_collection: collection,
-            name,
-            pool,
-            without_snapshots,
-        } = self;
+        let FileTransfer { source_client, source, target_client, target_collection, name, pool, without_snapshots } =
+            self;
         let request = Post {
             instance_only: without_snapshots,
             without_volumes: true,
@@ -73,28 +68,31 @@ impl FileTransfer<'_> {
             expires_at: Some(export::temporary_backup_expiry()?),
             ..Post::default()
         };
-        let started = from.create_backup(source.clone(), &request).await?;
-        let creation = context.wait_for(from, &started, &format!("Backing up {name}")).await?;
-        let backup = Client::backup_name(&creation)?;
+        let backup_operation = source_client.create_backup(source.clone(), &request).await?;
+        let finished_backup = context.wait_for(source_client, &backup_operation, &format!("Backing up {name}")).await?;
+        let backup_name = Client::backup_name(&finished_backup)?;
         let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
         let (bar, on_progress) = progress::transfer_bar("Moving");
-        let download = Box::pin(from.stream_backup(source.clone(), &backup, writer, on_progress));
+        let download = Box::pin(source_client.stream_backup(source.clone(), &backup_name, writer, on_progress));
         let file = Source::Reader(Box::new(reader));
-        let upload = Box::pin(to.upload_backup(collection, file, Some(name), pool, Box::new(|_, _| ())));
-        let (downloaded, uploaded) = tokio::join!(download, upload);
+        let upload =
+            Box::pin(target_client.upload_backup(target_collection, file, Some(name), pool, Box::new(|_, _| ())));
+        let (download_result, upload_result) = tokio::join!(download, upload);
         bar.finish_and_clear();
-        let imported = match (downloaded, uploaded) {
-            (Ok(()), Ok(operation)) => context.wait_for(to, &operation, "Importing").await.map(drop),
-            // The download cannot write once the upload is refused.
+        let import_result = match (download_result, upload_result) {
+            (Ok(()), Ok(operation)) => context.wait_for(target_client, &operation, "Importing").await.map(drop),
+            // Once the upload is refused, the download fails to write to the pipe, so the upload's error is the cause.
             (Ok(()) | Err(Error::Io { .. }), Err(error)) => Err(error.into()),
             (Err(Error::Io { .. }), Ok(operation)) if operation.is_final() && !operation.succeeded() => {
                 Err(Error::Operation(Box::new(operation)).into())
             }
             (Err(error), _) => Err(error.into()),
         };
-        let deleted = async { from.wait(&from.delete_backup(source, &backup).await?).await };
-        let deleted = deleted.await;
-        imported?;
-        deleted.map(drop).with_context(|| format!("{name} is complete, but the original and its backup still exist"))
+        let delete_result =
+            async { source_client.wait(&source_client.delete_backup(source, &backup_name).await?).await }.await;
+        import_result?;
+        delete_result
+            .map(drop)
+            .with_context(|| format!("{name} is complete, but the original and its backup still exist"))
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct History {
     /// Show this storage pool
     #[arg(long, group = "object")]
     pool: Option<String>,
-    /// Member whose part of the pool is shown [default: the one that answers]
+    /// Member whose part of the pool is shown [default: the member handling the request]
     #[arg(long, conflicts_with_all = ["name", "member"], value_name = "MEMBER")]
     target: Option<String>,
     /// Time to cover, in steps of 10 seconds, 5 minutes, an hour or a day
@@ -58,33 +58,35 @@ pub(crate) async fn history(context: &Context, args: History) -> Result<()> {
         }
     };
     let points = to_points(&history);
-    let is_raw = matches!(args.output.format, Format::Csv | Format::HeadedCsv);
-    args.output.print_list(&points, || table(&points, is_raw))
+    let omits_units = matches!(args.output.format, Format::Csv | Format::HeadedCsv);
+    args.output.print_list(&points, || table(&points, omits_units))
 }
 
 fn to_points(history: &basalt_types::history::History) -> Vec<Point> {
     let basalt_types::history::History { start, step, cpu, cpu_peak, memory, disk, read, written, received, sent } =
         history;
-    let point = |index: usize| {
-        let values = [cpu, cpu_peak, memory, disk, read, written, received, sent].map(|all| *all.get(index)?);
+    let point_at = |index: usize| {
+        let values = [cpu, cpu_peak, memory, disk, read, written, received, sent].map(|series| *series.get(index)?);
         let seconds = i64::try_from(start.checked_add(step.checked_mul(index as u64)?)?).ok()?;
         let time = OffsetDateTime::from_unix_timestamp(seconds).ok()?.format(&Rfc3339).ok()?;
         let [cpu, cpu_peak, memory, disk, read, written, received, sent] = values;
         let point = Point { time, cpu, cpu_peak, memory, disk, read, written, received, sent };
         values.iter().any(Option::is_some).then_some(point)
     };
-    (0..cpu.len()).filter_map(point).collect()
+    (0..cpu.len()).filter_map(point_at).collect()
 }
 
-/// With `is_raw`, bytes have no units.
-fn table(points: &[Point], is_raw: bool) -> Table {
+/// With `omits_units`, sizes are plain numbers of bytes.
+fn table(points: &[Point], omits_units: bool) -> Table {
     let mut table =
         Table::new(["TIME", "CPU %", "PEAK %", "MEMORY", "DISK", "READ/S", "WRITTEN/S", "RECEIVED/S", "SENT/S"]);
-    let bytes = |value: f32| if is_raw { format!("{value:.0}") } else { output::format_bytes(value as u64) };
+    let format_size = |value: f32| if omits_units { format!("{value:.0}") } else { output::format_bytes(value as u64) };
     for Point { time, cpu, cpu_peak, memory, disk, read, written, received, sent } in points {
-        let shares = [cpu, cpu_peak].map(|cpus| cpus.map(|cpus| format!("{:.1}", cpus * 100.0)));
-        let sizes = [memory, disk, read, written, received, sent].map(|value| value.map(bytes));
-        table.add_row([Some(time.clone())].into_iter().chain(shares).chain(sizes).map(Option::unwrap_or_default));
+        let cpu_percentages = [cpu, cpu_peak].map(|cpus| cpus.map(|cpus| format!("{:.1}", cpus * 100.0)));
+        let sizes = [memory, disk, read, written, received, sent].map(|value| value.map(format_size));
+        table.add_row(
+            [Some(time.clone())].into_iter().chain(cpu_percentages).chain(sizes).map(Option::unwrap_or_default),
+        );
     }
     table
 }

@@ -114,7 +114,7 @@ pub(crate) enum AliasCommand {
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
-    // The remote of a list may be an image server, which has no client.
+    // `list` comes before `context.client()`, which fails if the remote is an image server.
     if let Command::List(args) = &command {
         return list::list(context, args).await;
     }
@@ -124,12 +124,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Refresh { images } => {
             for image in images {
                 let fingerprint = find(&client, &image).await?.value.fingerprint;
-                let refresh = path(&fingerprint).segment("refresh");
-                let operation = client.start_operation(Method::POST, refresh, None::<&()>).await?;
-                let finished = context.wait_for(&client, &operation, &format!("Refreshing {image}")).await?;
-                let newer = finished.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
-                context.report(match newer {
-                    Some(newer) => format!("Updated {image} to {newer}"),
+                let refresh_path = path(&fingerprint).segment("refresh");
+                let operation = client.start_operation(Method::POST, refresh_path, None::<&()>).await?;
+                let final_operation = context.wait_for(&client, &operation, &format!("Refreshing {image}")).await?;
+                let new_fingerprint =
+                    final_operation.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
+                context.report(match new_fingerprint {
+                    Some(new_fingerprint) => format!("Updated {image} to {new_fingerprint}"),
                     None => format!("{image} is up to date"),
                 })?;
             }
@@ -144,10 +145,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             files.iter().try_for_each(|file| context.report(file.display().to_string()))
         }
         Command::Edit { image } => {
-            let current = find(&client, &image).await?;
-            let edited =
-                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
-            Ok(client.replace(path(&current.value.fingerprint), &edited, current.etag.as_deref()).await?)
+            let tagged_image = find(&client, &image).await?;
+            let edited_fields = crate::edit::edit(
+                &writable_fields(tagged_image.value.clone()),
+                &tagged_image.value,
+                context.editor.as_deref(),
+            )?;
+            Ok(client
+                .replace(path(&tagged_image.value.fingerprint), &edited_fields, tagged_image.etag.as_deref())
+                .await?)
         }
         Command::GetProperty { image, key } => {
             let properties = find(&client, &image).await?.value.properties;
@@ -162,9 +168,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::UnsetProperty { image, key } => {
-            let missing = || format!("{key} is not set");
-            modify_properties(&client, &image, |properties| properties.remove(&key).map(drop).with_context(missing))
-                .await
+            let not_set_message = || format!("{key} is not set");
+            modify_properties(&client, &image, |properties| {
+                properties.remove(&key).map(drop).with_context(not_set_message)
+            })
+            .await
         }
         Command::Delete { images } => {
             for image in images {
@@ -200,27 +208,27 @@ async fn modify_properties(
     change: impl Clone + FnOnce(&mut Map) -> Result<()>,
 ) -> Result<()> {
     retry_on_conflict(async || {
-        let mut current = find(client, name).await?;
-        change.clone()(&mut current.value.properties)?;
-        let path = path(&current.value.fingerprint);
-        Ok(client.replace(path, &writable_fields(current.value), current.etag.as_deref()).await?)
+        let mut tagged_image = find(client, name).await?;
+        change.clone()(&mut tagged_image.value.properties)?;
+        let path = path(&tagged_image.value.fingerprint);
+        Ok(client.replace(path, &writable_fields(tagged_image.value), tagged_image.etag.as_deref()).await?)
     })
     .await
 }
 
-/// Finds an image by its fingerprint or an alias, which may have a colon.
+/// Finds an image by its fingerprint or an alias. An alias may contain a colon.
 pub(super) async fn find(client: &Client, name: &str) -> Result<Tagged<Image>> {
     client.find_image(name).await.map_err(|error| {
         if !error.is_not_found() {
             return error.into();
         }
-        let missing = match name.split_once(':') {
+        let message = match name.split_once(':') {
             None => format!("there is no image {name:?}: see `basalt image list`"),
             Some((remote, _)) => {
                 format!("there is no image {name:?} and no remote {remote:?}: see `basalt image list`")
             }
         };
-        anyhow::Error::from(error).context(missing)
+        anyhow::Error::from(error).context(message)
     })
 }
 
@@ -236,10 +244,10 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
     };
     let upload = ImageUpload { source, public: args.public, properties: pairs::parse(&args.property)? };
     let (bar, on_progress) = progress::transfer_bar("Sending");
-    let started = Box::pin(client.upload_image(&upload, on_progress)).await;
+    let upload_result = Box::pin(client.upload_image(&upload, on_progress)).await;
     bar.finish_and_clear();
-    let fingerprint = match context.wait_for(client, &started?, "Unpacking").await {
-        Ok(finished) => fingerprint_of(&finished)?,
+    let fingerprint = match context.wait_for(client, &upload_result?, "Unpacking").await {
+        Ok(final_operation) => fingerprint_of(&final_operation)?,
         // The server refuses an image that it has already.
         Err(error) if args.reuse => match upload.source.fingerprint() {
             Ok(fingerprint) if client.image(&fingerprint).await.is_ok() => fingerprint,
@@ -251,7 +259,7 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
     context.report(format!("Imported {fingerprint}"))
 }
 
-/// Creates aliases of an image. With `reuse`, they may exist and belong to another one.
+/// Creates aliases of an image. With `reuse`, existing aliases of these names are reassigned.
 pub(super) async fn set_aliases(client: &Client, fingerprint: &str, names: &[String], reuse: bool) -> Result<()> {
     for name in names {
         if reuse {
@@ -266,8 +274,8 @@ pub(super) async fn set_aliases(client: &Client, fingerprint: &str, names: &[Str
     Ok(())
 }
 
-pub(super) fn fingerprint_of(finished: &Operation) -> Result<String> {
-    let fingerprint = finished.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
+pub(super) fn fingerprint_of(operation: &Operation) -> Result<String> {
+    let fingerprint = operation.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
     Ok(fingerprint.context("the server did not return the fingerprint of the image")?.to_owned())
 }
 
@@ -278,8 +286,8 @@ async fn run_alias_command(client: &Client, command: AliasCommand) -> Result<()>
             output.print_list(&aliases, || {
                 let mut table = Table::new(["ALIAS", "FINGERPRINT", "TYPE", "DESCRIPTION"]);
                 for alias in &aliases {
-                    let short = alias.target.get(..12).unwrap_or(&alias.target);
-                    table.add_row([&alias.name, short, &alias.kind.to_uppercase(), &alias.description]);
+                    let short_fingerprint = alias.target.get(..12).unwrap_or(&alias.target);
+                    table.add_row([&alias.name, short_fingerprint, &alias.kind.to_uppercase(), &alias.description]);
                 }
                 table
             })

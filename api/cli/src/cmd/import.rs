@@ -1,4 +1,4 @@
-//! `basalt import`: make an instance of a backup file. `basalt storage volume import` uses the same functions.
+//! `basalt import`: creates an instance from a backup file. `basalt storage volume import` uses the same functions.
 
 mod volumes;
 
@@ -38,23 +38,23 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let new_name = args.name.as_deref();
     let pool = args.storage.as_deref();
     let skips_volumes = args.without_volumes || args.file == FilePath::new(STDIO);
-    let instances = Path::of("instances")
+    let instances_path = Path::of("instances")
         .with_optional_query("without-volumes", args.without_volumes.then_some("true"))
         .with_optional_query("share-disks", args.share_disks.then_some("true"));
     let name = match if skips_volumes { None } else { volumes::find(&args.file)? } {
         Some((instance, volumes)) => {
             upload_with_progress(context, &client, new_name, |on_progress| {
-                client.upload_with_volumes(instances, &instance, &volumes, new_name, pool, on_progress)
+                client.upload_with_volumes(instances_path, &instance, &volumes, new_name, pool, on_progress)
             })
             .await?
         }
-        None => upload(context, &client, instances, &args.file, new_name, pool).await?,
+        None => upload(context, &client, instances_path, &args.file, new_name, pool).await?,
     };
     context.report(format!("Created instance {name}"))
 }
 
-/// Uploads a backup file to the collection `collection`, and returns the name of the new object. `pool` is only for
-/// collections whose path names no pool.
+/// Uploads a backup file to the API path `collection`, and returns the name of the new instance or volume. `pool` is
+/// needed only if that path names no pool.
 pub(crate) async fn upload(
     context: &Context,
     client: &Client,
@@ -86,9 +86,9 @@ where
 {
     let (bar, on_progress) = progress::transfer_bar("Importing");
     // The server unpacks the file as it arrives.
-    let started = Box::pin(upload(on_progress)).await;
+    let upload_result = Box::pin(upload(on_progress)).await;
     bar.finish_and_clear();
-    let operation = context.wait_for(client, &started?, "Importing").await?;
+    let operation = context.wait_for(client, &upload_result?, "Importing").await?;
     Ok(name.map(str::to_owned).or_else(|| created_name(&operation)).unwrap_or_default())
 }
 

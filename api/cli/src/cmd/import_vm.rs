@@ -1,4 +1,4 @@
-//! `basalt import-vm`: make an instance of a virtual machine from VMware, VirtualBox, Hyper-V or Proxmox, or of a bare disk.
+//! `basalt import-vm`: creates an instance from a VMware, VirtualBox, Hyper-V or Proxmox VM, or from a disk image.
 //!
 //! ```text
 //!  file ──source──> Vm, disks ──plan──> instance, volumes ──> --plan prints them
@@ -6,10 +6,10 @@
 //!                             '──reader──> pack ───┴──> backup files, made while they are sent ──> any member
 //! ```
 //!
-//! Members import the disks like backups, so they need no new features, and no copy is made on this host.
-//! **Invariants.** The files are untrusted: they may only reference files in their own directory or archive, and
-//! [`image`] decides what QEMU may open. **Failure.** An import that fails or is interrupted removes what it has
-//! created.
+//! The disks are uploaded as backup files, so the server needs no special support, and no copy is made on this host.
+//!
+//! The input files are untrusted: they may only reference files in their own directory or archive, and the module
+//! `image` decides what QEMU may open. An import that fails or is interrupted removes what it has created.
 
 mod boot;
 mod image;
@@ -111,23 +111,23 @@ enum InterruptMode {
 
 pub(crate) async fn import(context: &Context, args: ImportVm) -> Result<()> {
     let client = context.client()?.with_target(args.target.as_deref());
-    let mut created = CreatedObjects::default();
-    let interrupt = Cell::new(InterruptMode::Abort);
+    let mut created_objects = CreatedObjects::default();
+    let interrupt_mode = Cell::new(InterruptMode::Abort);
     let result = {
-        let mut work = Box::pin(run(context, &client, args, &mut created, &interrupt));
+        let mut import_task = Box::pin(run(context, &client, args, &mut created_objects, &interrupt_mode));
         tokio::select! {
-            result = &mut work => result,
-            ended = terminal::termination_signal() => match interrupt.get() {
-                InterruptMode::Abort => ended.and_then(|()| bail!(INTERRUPTED)),
+            result = &mut import_task => result,
+            signal_result = terminal::termination_signal() => match interrupt_mode.get() {
+                InterruptMode::Abort => signal_result.and_then(|()| bail!(INTERRUPTED)),
                 InterruptMode::Defer | InterruptMode::Pending => {
-                    interrupt.set(InterruptMode::Pending);
-                    work.await
+                    interrupt_mode.set(InterruptMode::Pending);
+                    import_task.await
                 }
             },
         }
     };
     if result.is_err() {
-        created.remove(context, &client).await;
+        created_objects.remove(context, &client).await;
     }
     result
 }
@@ -136,21 +136,21 @@ async fn run(
     context: &Context,
     client: &Client,
     args: ImportVm,
-    created: &mut CreatedObjects,
-    interrupt: &Cell<InterruptMode>,
+    created_objects: &mut CreatedObjects,
+    interrupt_mode: &Cell<InterruptMode>,
 ) -> Result<()> {
     let mut source = SourceVm::read(&args.file, &pairs::parse_verbatim(&args.disks)?)?;
     let mut disks = Vec::new();
-    let mut sizes = Vec::new();
+    let mut disk_sizes = Vec::new();
     for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
         let Some(file) = file else {
-            sizes.push(disk.size.unwrap_or_default());
+            disk_sizes.push(disk.size.unwrap_or_default());
             disks.push(None);
             continue;
         };
         let reader = DiskReader::open(DiskImage::new(file.clone())?).await?;
         source::check_size(disk, &file.path, reader.size)?;
-        sizes.push(reader.size);
+        disk_sizes.push(reader.size);
         disks.push(Some(reader));
     }
     let firmware = detect_boot_settings(&mut source.vm, args.firmware, &mut disks).await?;
@@ -174,7 +174,7 @@ async fn run(
     };
     check_networks(&untargeted_client, &options.networks).await?;
     let mut warnings = Vec::new();
-    let plan = Plan::new(&source.vm, firmware, &sizes, options, &cluster, &mut warnings)?;
+    let plan = Plan::new(&source.vm, firmware, &disk_sizes, options, &cluster, &mut warnings)?;
     warnings.iter().for_each(|text| context.warn(text));
     if args.plan {
         if let Some(target) = &args.target {
@@ -183,7 +183,15 @@ async fn run(
         return output::print(&output::to_yaml(&plan)?);
     }
     verify_checksums(source.checksums).await?;
-    Box::pin(create_instance_and_volumes(client, args.storage.as_deref(), &plan, disks, created, interrupt)).await?;
+    Box::pin(create_instance_and_volumes(
+        client,
+        args.storage.as_deref(),
+        &plan,
+        disks,
+        created_objects,
+        interrupt_mode,
+    ))
+    .await?;
     context.report(format!("Created instance {}", plan.name))
 }
 
@@ -196,12 +204,12 @@ async fn detect_boot_settings(
     let disk = disks.first_mut().and_then(Option::as_mut).context("the VM has no disk")?;
     let head = disk.read_head(boot::DETECTION_BYTES).await?;
     vm.is_windows |= boot::is_windows(&head);
-    let found = chosen_firmware.or(vm.firmware).or_else(|| boot::detect_firmware(&head));
+    let firmware = chosen_firmware.or(vm.firmware).or_else(|| boot::detect_firmware(&head));
     ensure!(
-        found.is_some() || !boot::is_iso_image(&head),
+        firmware.is_some() || !boot::is_iso_image(&head),
         "this is an ISO image, not a disk: install from it with `basalt create NAME --iso FILE`"
     );
-    found.context("the first disk is not bootable: if it is, add --firmware uefi or --firmware bios")
+    firmware.context("the first disk is not bootable: if it is, add --firmware uefi or --firmware bios")
 }
 
 /// Merges the devices of several profiles. Later profiles take precedence.
@@ -217,8 +225,8 @@ async fn profile_devices(client: &Client, profiles: &[String]) -> Result<Devices
 /// after the upload.
 async fn check_networks(client: &Client, networks: &Map) -> Result<()> {
     for name in networks.values() {
-        let found = client.object::<Network>(name).await.with_context(|| format!("--network {name}"))?;
-        ensure!(found.value.managed, "--network {name}: this is an interface of a member, not a network");
+        let network = client.object::<Network>(name).await.with_context(|| format!("--network {name}"))?;
+        ensure!(network.value.managed, "--network {name}: this is an interface of a member, not a network");
     }
     Ok(())
 }
@@ -226,15 +234,15 @@ async fn check_networks(client: &Client, networks: &Map) -> Result<()> {
 /// Checks that a member or @GROUP exists.
 async fn check_target(client: &Client, target: &str) -> Result<()> {
     let (kind, name) = target.strip_prefix('@').map_or(("members", target), |group| ("groups", group));
-    let found = client.get::<serde_json::Value>(Path::of("cluster").segment(kind).segment(name)).await;
-    found.map(drop).with_context(|| format!("--target {target}"))
+    let lookup_result = client.get::<serde_json::Value>(Path::of("cluster").segment(kind).segment(name)).await;
+    lookup_result.map(drop).with_context(|| format!("--target {target}"))
 }
 
-async fn verify_checksums(sums: Vec<Checksum>) -> Result<()> {
+async fn verify_checksums(checksums: Vec<Checksum>) -> Result<()> {
     let (bar, on_progress) = progress::transfer_bar("Checking");
-    let verified = tokio::task::spawn_blocking(move || manifest::verify(&sums, on_progress)).await;
+    let verify_result = tokio::task::spawn_blocking(move || manifest::verify(&checksums, on_progress)).await;
     bar.finish_and_clear();
-    verified?
+    verify_result?
 }
 
 /// Creates the instance with its first disk, then the volumes for the others, on the same member.
@@ -243,15 +251,15 @@ async fn create_instance_and_volumes(
     pool: Option<&str>,
     plan: &Plan,
     disks: Vec<Option<DiskReader>>,
-    created: &mut CreatedObjects,
-    interrupt: &Cell<InterruptMode>,
+    created_objects: &mut CreatedObjects,
+    interrupt_mode: &Cell<InterruptMode>,
 ) -> Result<()> {
     let mut disks = disks.into_iter();
-    let first = disks.next().flatten().context("the VM has no disk")?;
-    Box::pin(upload_disk(client, Path::of("instances"), pool, plan.backup_index(), first, interrupt)).await?;
-    created.instance = Some(plan.name.clone());
-    created.is_protected = plan.is_protected();
-    check_interrupt(interrupt)?;
+    let first_disk = disks.next().flatten().context("the VM has no disk")?;
+    Box::pin(upload_disk(client, Path::of("instances"), pool, plan.backup_index(), first_disk, interrupt_mode)).await?;
+    created_objects.instance = Some(plan.name.clone());
+    created_objects.is_protected = plan.is_protected();
+    check_interrupt(interrupt_mode)?;
     if plan.volumes.is_empty() {
         return Ok(());
     }
@@ -260,29 +268,37 @@ async fn create_instance_and_volumes(
     let root = instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     let pool = root.and_then(|root| root.get("pool")).context("the new instance has no root disk")?;
     // A single member reports the location `none`, which is not a valid target.
-    let owner = client.with_target(Some(instance.location.as_str()).filter(|owner| *owner != "none"));
-    let mut attached = Devices::new();
+    let member_client = client.with_target(Some(instance.location.as_str()).filter(|member| *member != "none"));
+    let mut volume_devices = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
         if let Some(disk) = disk {
-            Box::pin(upload_disk(&owner, Path::volumes(pool), None, volume.backup_index(), disk, interrupt)).await?;
+            Box::pin(upload_disk(
+                &member_client,
+                Path::volumes(pool),
+                None,
+                volume.backup_index(),
+                disk,
+                interrupt_mode,
+            ))
+            .await?;
         } else {
-            interrupt.set(InterruptMode::Defer);
-            owner.create_volume(pool, &volume.empty_volume_request()).await?;
+            interrupt_mode.set(InterruptMode::Defer);
+            member_client.create_volume(pool, &volume.empty_volume_request()).await?;
         }
-        created.volumes.push((owner.clone(), Path::volumes(pool).segment(&volume.volume)));
-        check_interrupt(interrupt)?;
-        attached.insert(volume.device.clone(), volume.disk_device(pool));
+        created_objects.volumes.push((member_client.clone(), Path::volumes(pool).segment(&volume.volume)));
+        check_interrupt(interrupt_mode)?;
+        volume_devices.insert(volume.device.clone(), volume.disk_device(pool));
     }
-    let attach = |devices: &mut Devices| {
-        devices.extend(attached);
+    let attach_volumes = |devices: &mut Devices| {
+        devices.extend(volume_devices);
         Ok(())
     };
-    Box::pin(device::change(&client, DeviceParent::Instance, &plan.name, attach)).await
+    Box::pin(device::change(&client, DeviceParent::Instance, &plan.name, attach_volumes)).await
 }
 
 /// Called after each disk: fails if Ctrl-C was pressed while it was deferred.
-fn check_interrupt(interrupt: &Cell<InterruptMode>) -> Result<()> {
-    ensure!(interrupt.replace(InterruptMode::Abort) != InterruptMode::Pending, INTERRUPTED);
+fn check_interrupt(interrupt_mode: &Cell<InterruptMode>) -> Result<()> {
+    ensure!(interrupt_mode.replace(InterruptMode::Abort) != InterruptMode::Pending, INTERRUPTED);
     Ok(())
 }
 
@@ -293,45 +309,46 @@ async fn upload_disk(
     pool: Option<&str>,
     index: Index,
     mut disk: DiskReader,
-    interrupt: &Cell<InterruptMode>,
+    interrupt_mode: &Cell<InterruptMode>,
 ) -> Result<()> {
     let extents = disk.find_data_extents().await?;
-    let (out, file) = tokio::io::duplex(BUFFER_SIZE);
+    let (pipe_writer, file) = tokio::io::duplex(BUFFER_SIZE);
     let (bar, mut on_progress) = progress::transfer_bar(&format!("Importing {}", index.name));
-    let write = async {
-        match write(out, &index, &mut disk, &extents, &mut on_progress).await {
+    let write_task = async {
+        match write_archive(pipe_writer, &index, &mut disk, &extents, &mut on_progress).await {
             // The server has closed the upload, and its response has the reason.
             Err(error) if is_broken_pipe(&error) => {}
-            written => written?,
+            write_result => write_result?,
         }
-        interrupt.set(InterruptMode::Defer);
+        interrupt_mode.set(InterruptMode::Defer);
         anyhow::Ok(())
     };
     let upload = async {
         let file = Content::Reader(Box::new(file));
-        let sent = client.upload_backup(collection, file, None, pool, Box::new(|_, _| {})).await;
-        sent.map_err(anyhow::Error::from)
+        let upload_result = client.upload_backup(collection, file, None, pool, Box::new(|_, _| {})).await;
+        upload_result.map_err(anyhow::Error::from)
     };
-    let sent = try_join(write, Box::pin(upload)).await;
+    let upload_result = try_join(write_task, Box::pin(upload)).await;
     bar.finish_and_clear();
-    let ((), operation) = sent?;
-    // The response arrives on completion, so this only reports the error.
+    let ((), operation) = upload_result?;
+    // The server responds when the operation has ended, so waiting only fetches its error.
     if !operation.succeeded() {
         client.wait(&operation).await?;
     }
     Ok(())
 }
 
-async fn write(
-    mut out: DuplexStream,
+/// Writes the backup file of a disk: the index, and the disk's data extents.
+async fn write_archive(
+    mut writer: DuplexStream,
     index: &Index,
     disk: &mut DiskReader,
     extents: &Extents,
     on_progress: &mut basalt_client::Progress,
 ) -> Result<()> {
-    out.write_all(&pack::archive_prefix(index, extents)?).await?;
-    disk.copy(extents, &mut out, on_progress).await?;
-    Ok(out.write_all(&pack::archive_suffix(extents)).await?)
+    writer.write_all(&pack::archive_prefix(index, extents)?).await?;
+    disk.copy(extents, &mut writer, on_progress).await?;
+    Ok(writer.write_all(&pack::archive_suffix(extents)).await?)
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
@@ -343,22 +360,26 @@ impl CreatedObjects {
     async fn remove(self, context: &Context, client: &Client) {
         let client = client.with_target(None);
         if let Some(name) = self.instance {
-            let deleted = async {
+            let delete_instance = async {
                 if self.is_protected {
-                    let unset = serde_json::json!({ "config": { DELETE_PROTECTION_KEY: "" } });
+                    let unprotect_patch = serde_json::json!({ "config": { DELETE_PROTECTION_KEY: "" } });
                     client
-                        .apply(basalt_client::Method::PATCH, Path::of("instances").segment(&name), Some(&unset))
+                        .apply(
+                            basalt_client::Method::PATCH,
+                            Path::of("instances").segment(&name),
+                            Some(&unprotect_patch),
+                        )
                         .await?;
                 }
                 client.wait(&client.delete_instance(&name, false).await?).await
             };
-            if let Err(error) = deleted.await {
+            if let Err(error) = delete_instance.await {
                 context.warn(&format!("the incomplete instance {name} is still there: {error}"));
             }
         }
-        for (owner, volume) in self.volumes {
-            let deleted = owner.apply(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
-            if let Err(error) = deleted {
+        for (member_client, volume) in self.volumes {
+            let delete_result = member_client.apply(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
+            if let Err(error) = delete_result {
                 context.warn(&format!("the storage volume {volume} is still there: {error}"));
             }
         }

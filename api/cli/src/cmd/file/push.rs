@@ -45,14 +45,14 @@ pub(crate) async fn push(
 
 /// The file name of a path; for paths such as `.`, the name of the directory.
 fn local_file_name(path: &Path) -> Result<String> {
-    let canonical = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
-    let name = path.file_name().or_else(|| canonical.file_name()).and_then(|name| name.to_str());
+    let canonical_path = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
+    let name = path.file_name().or_else(|| canonical_path.file_name()).and_then(|name| name.to_str());
     Ok(name.with_context(|| format!("the name of {} is not valid UTF-8", path.display()))?.to_owned())
 }
 
 async fn is_directory(client: &Client, remote_path: &RemotePath) -> bool {
-    let found = client.read_file(&remote_path.tree, &remote_path.path, Links::Follow).await;
-    found.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
+    let read_result = client.read_file(&remote_path.tree, &remote_path.path, Links::Follow).await;
+    read_result.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
 }
 
 pub(super) fn parent(path: &str) -> &str {
@@ -66,8 +66,8 @@ pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -
         partial_path = format!("{partial_path}/{name}");
         let directory = RemotePath { tree: tree.clone(), path: partial_path.clone() };
         if client.read_file(tree, &partial_path, Links::Keep).await.is_err() {
-            let new = Attributes { mode: Some(0o755), ..Attributes::default() };
-            write(client, &directory, new, Source::Directory).await?;
+            let attributes = Attributes { mode: Some(0o755), ..Attributes::default() };
+            write(client, &directory, attributes, Source::Directory).await?;
         }
     }
     Ok(())
@@ -83,9 +83,9 @@ async fn push_tree(
     overrides: Attributes,
 ) -> Result<()> {
     // Follow a symlink on the command line, but copy symlinks inside of directories as such.
-    let canonical = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
-    let mut pending = vec![(canonical, to.clone())];
-    while let Some((from, to)) = pending.pop() {
+    let canonical_path = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
+    let mut pending_copies = vec![(canonical_path, to.clone())];
+    while let Some((from, to)) = pending_copies.pop() {
         let read_context = || format!("cannot read {}", from.display());
         let metadata = fs::symlink_metadata(&from).with_context(read_context)?;
         let attributes =
@@ -98,8 +98,9 @@ async fn push_tree(
                 .collect::<Result<_, _>>()?;
             entries.sort();
             for entry in entries.into_iter().rev() {
-                let inner = to.join(&file_name::encode(entry.file_name().unwrap_or_default().as_encoded_bytes()));
-                pending.push((entry, inner));
+                let remote_entry =
+                    to.join(&file_name::encode(entry.file_name().unwrap_or_default().as_encoded_bytes()));
+                pending_copies.push((entry, remote_entry));
             }
         } else if metadata.is_symlink() {
             let target = fs::read_link(&from).with_context(read_context)?;
@@ -121,10 +122,10 @@ async fn push_file(
 ) -> Result<()> {
     let (bar, on_progress) = progress::transfer_bar(&to.to_string());
     let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
-    let new = NewFile { attributes, source: Source::File(from.to_owned()) };
-    let sent = client.write_file(&to.tree, &to.path, new, on_progress).await;
+    let new_file = NewFile { attributes, source: Source::File(from.to_owned()) };
+    let write_result = client.write_file(&to.tree, &to.path, new_file, on_progress).await;
     bar.finish_and_clear();
-    Ok(sent?)
+    Ok(write_result?)
 }
 
 #[cfg(test)]

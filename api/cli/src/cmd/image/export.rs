@@ -1,4 +1,4 @@
-//! `basalt image export`.
+//! `basalt image export`: downloads the files of an image.
 
 use std::path::{Path, PathBuf};
 
@@ -7,8 +7,8 @@ use basalt_client::Client;
 
 use crate::{progress, terminal};
 
-/// Downloads the files of an image into the directory `target`, or under that name. A second file, the root file system,
-/// gets the ending `.root`, as with Incus.
+/// Downloads the files of an image into the directory `target`, or under that file name. A second file, the root file
+/// system, gets the suffix `.root`, as with Incus.
 pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) -> Result<Vec<PathBuf>> {
     let name = target.file_name().and_then(|name| name.to_str());
     let name = if target.is_dir() { None } else { Some(name.context("the name of the file is not valid UTF-8")?) };
@@ -17,10 +17,10 @@ pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) ->
         None => target.join(proposed_name),
     };
     let (bar, on_progress) = progress::transfer_bar("Exporting");
-    // A download that is dropped leaves no files.
+    // Dropping the download removes its partial files.
     let files = tokio::select! {
         files = Box::pin(client.download_image(fingerprint, choose_file, on_progress)) => files.map_err(anyhow::Error::from),
-        ended = terminal::termination_signal() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
+        signal_result = terminal::termination_signal() => signal_result.and_then(|()| bail!("interrupted: nothing was exported")),
     };
     bar.finish_and_clear();
     files

@@ -49,8 +49,8 @@ pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
     let remotes = context.conf.remotes()?;
     let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
         Some(server) => {
-            let cluster = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
-            cluster.client()?.remote_images(server).await?
+            let cluster_context = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
+            cluster_context.client()?.remote_images(server).await?
         }
         None if args.all_projects => context.client()?.images_of_all_projects().await?,
         None => context.client()?.images(None).await?,

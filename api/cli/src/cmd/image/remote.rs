@@ -83,7 +83,7 @@ fn pull_source(is_vm: bool) -> PostSource {
 /// The URL of an image server; `None` when the remote is a cluster.
 pub(super) fn server_url<'a>(remotes: &'a Remotes, remote: &str) -> Option<&'a str> {
     match remotes.remotes.get(remote) {
-        Some(configured) if configured.protocol.as_deref() == Some(SIMPLESTREAMS) => Some(&configured.address),
+        Some(remote_config) if remote_config.protocol.as_deref() == Some(SIMPLESTREAMS) => Some(&remote_config.address),
         Some(_) => None,
         None => builtin_url(remote),
     }
@@ -132,20 +132,23 @@ async fn request_download_secret(client: &Client, fingerprint: &str) -> Result<S
 }
 
 pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    let Some((to, "")) = split_remote(&args.to) else { bail!("{:?} is not a remote: specify it as NAME:", args.to) };
+    let Some((target_remote, "")) = split_remote(&args.to) else {
+        bail!("{:?} is not a remote: specify it as NAME:", args.to)
+    };
     let remotes = context.conf.remotes()?;
     let current_remote = context.remote_name(&remotes);
     let remote_and_name = split_remote(&args.image).filter(|(remote, _)| remotes.contains(remote));
     let (remote, name) = remote_and_name.unwrap_or((&current_remote, args.image.as_str()));
-    let target_context = context.at_remote(to).in_project(args.target_project.as_deref());
+    let target_context = context.at_remote(target_remote).in_project(args.target_project.as_deref());
     let remote_image = match find_on_server(&remotes, remote, name, args.vm) {
         Some(remote_image) => remote_image,
         None => {
-            let from = if remote == current_remote { context.client()? } else { context.conf.connect(Some(remote))? };
-            if remote == to && from.project() == target_context.client()?.project() {
+            let source_client =
+                if remote == current_remote { context.client()? } else { context.conf.connect(Some(remote))? };
+            if remote == target_remote && source_client.project() == target_context.client()?.project() {
                 bail!("source and target are the same: use `basalt image alias create` to add an alias");
             }
-            find_in_cluster(&from, remote, name, args.vm).await?
+            find_in_cluster(&source_client, remote, name, args.vm).await?
         }
     };
     let image = remote_image.image.unwrap_or_default();
@@ -169,12 +172,12 @@ fn alias_named(name: &str) -> ImageAlias {
     ImageAlias { name: name.to_owned(), ..ImageAlias::default() }
 }
 
-/// Lets the cluster download an image, and prints its fingerprint.
+/// Has the cluster download an image, and prints its fingerprint.
 pub(crate) async fn pull(context: &Context, post: &Post, activity: &str) -> Result<()> {
     let client = context.client()?;
     let operation = client.start_operation(basalt_client::Method::POST, Path::of("images"), Some(post)).await?;
-    let ended = context.wait_for(&client, &operation, activity).await?;
-    context.report(format!("Imported {}", super::fingerprint_of(&ended)?))
+    let final_operation = context.wait_for(&client, &operation, activity).await?;
+    context.report(format!("Imported {}", super::fingerprint_of(&final_operation)?))
 }
 
 /// The request for an image from a URL.

@@ -12,7 +12,8 @@ use crate::cmd::export::volume_prefix;
 
 /// The largest backup index that the server accepts, in bytes.
 const MAX_INDEX_BYTES: u64 = 8 << 20;
-/// The server's decoder may read further ahead than ours.
+/// Bytes added to the file's head, the part that holds the index, because the server's decompressor may read further
+/// ahead than this one.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
 
 /// Returns the file of an instance and those of its volumes. `None` if none were exported as separate files.
@@ -23,7 +24,8 @@ pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile
         return Ok(None);
     };
     let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let sibling_files = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    let sibling_files =
+        std::fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let sibling_files: Vec<PathBuf> =
         sibling_files.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
     let volumes: Result<Vec<_>> =
@@ -33,38 +35,39 @@ pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile
 
 /// Finds the file of a volume by the backup ID in its index. The file name is not enough: its extension depends on the
 /// compression, and another export may have used the same name.
-fn find_volume_file(volume: &AttachedVolume, instance: &Path, sibling_files: &[PathBuf]) -> Result<ExportedFile> {
-    let prefix = volume_prefix(instance, volume);
+fn find_volume_file(volume: &AttachedVolume, instance_file: &Path, sibling_files: &[PathBuf]) -> Result<ExportedFile> {
+    let prefix = volume_prefix(instance_file, volume);
     let has_prefix = |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
     let mut candidates = sibling_files.iter().filter(has_prefix);
-    let mut readable = candidates.clone().filter_map(|path| read_index(path));
-    if let Some((file, _)) = readable.find(|(_, index)| index.backup_id == volume.id) {
+    let mut indexed_files = candidates.clone().filter_map(|path| read_index(path));
+    if let Some((file, _)) = indexed_files.find(|(_, index)| index.backup_id == volume.id) {
         return Ok(file);
     }
     let AttachedVolume { pool, name, .. } = volume;
     let problem = match candidates.next() {
-        Some(other) => format!("{} is damaged, or from another export", other.display()),
-        None => format!("{} is missing", instance.with_file_name(format!("{prefix}{name}.tar*")).display()),
+        Some(candidate) => format!("{} is damaged, or from another export", candidate.display()),
+        None => format!("{} is missing", instance_file.with_file_name(format!("{prefix}{name}.tar*")).display()),
     };
     bail!(
         "{problem}: put the file of storage volume {pool}/{name} that was exported with {} beside it, or use \
          --without-volumes",
-        instance.display()
+        instance_file.display()
     )
 }
 
-/// Reads the index of a file that Basalt has written. `None` for anything else, which is left to the server.
+/// Reads the index of a backup file that Basalt has written. Returns `None` for any other file, which the server then
+/// checks.
 fn read_index(path: &Path) -> Option<(ExportedFile, Index)> {
     // A pipe can be read only once.
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
     let mut file = File::open(path).ok()?;
     let index = {
         let mut archive = tar::Archive::new(decompressor(BufReader::new(&file))?);
-        let first = archive.entries().ok()?.next()?.ok()?;
-        serde_json::from_reader(BufReader::new(first.take(MAX_INDEX_BYTES))).ok()?
+        let first_entry = archive.entries().ok()?.next()?.ok()?;
+        serde_json::from_reader(BufReader::new(first_entry.take(MAX_INDEX_BYTES))).ok()?
     };
-    let head = size.min(file.stream_position().ok()? + READ_AHEAD_BYTES);
-    Some((ExportedFile { path: path.to_owned(), head_length: head, rest_length: size - head }, index))
+    let head_length = size.min(file.stream_position().ok()? + READ_AHEAD_BYTES);
+    Some((ExportedFile { path: path.to_owned(), head_length, rest_length: size - head_length }, index))
 }
 
 fn decompressor<'a>(mut file: impl BufRead + 'a) -> Option<Box<dyn Read + 'a>> {

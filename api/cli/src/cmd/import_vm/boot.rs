@@ -10,7 +10,8 @@ const EFI_SYSTEM: [u8; 16] = *b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0
 const BIOS_BOOT: [u8; 16] = *b"Hah!IdontNeedEFI";
 /// Windows creates this partition on each UEFI boot disk.
 const MICROSOFT_RESERVED: [u8; 16] = *b"\x16\xe3\xc9\xe3\x5c\x0b\xb8\x4d\x81\x7d\xf9\x2d\xf0\x02\x15\xae";
-/// MBR partition types, and the flag of the bootable partition.
+/// MBR partition types, and the flag of the bootable partition. The MBR has boot code in bytes 0..440, and four
+/// partition entries of 16 bytes in 446..510, each with its flag in byte 0 and its type in byte 4.
 const EFI_IN_MBR: u8 = 0xef;
 const NTFS_IN_MBR: u8 = 0x07;
 const ACTIVE_FLAG: u8 = 0x80;
@@ -25,8 +26,8 @@ pub(super) fn detect_firmware(head: &[u8]) -> Option<Firmware> {
     if mbr[446..510].chunks(16).any(|partition| partition[4] == EFI_IN_MBR) {
         return Some(Firmware::Uefi);
     }
-    let has_code = mbr[..440].iter().any(|byte| *byte != 0);
-    (has_code || types.contains(&&BIOS_BOOT[..])).then_some(Firmware::Bios)
+    let has_boot_code = mbr[..440].iter().any(|byte| *byte != 0);
+    (has_boot_code || types.contains(&&BIOS_BOOT[..])).then_some(Firmware::Bios)
 }
 
 /// Whether a disk boots Windows, given its first bytes.
@@ -48,18 +49,20 @@ fn boot_record(head: &[u8]) -> Option<&[u8; 512]> {
 
 /// The types of the partitions in a GPT, if there is one.
 fn partition_types(head: &[u8]) -> Vec<&[u8]> {
-    [512, 4096].into_iter().find_map(|sector| gpt_partition_types(head, sector)).unwrap_or_default()
+    [512, 4096].into_iter().find_map(|sector_size| gpt_partition_types(head, sector_size)).unwrap_or_default()
 }
 
 /// The types of the partitions in a GPT; `None` if there is none for sectors of this size.
 fn gpt_partition_types(head: &[u8], sector_size: usize) -> Option<Vec<&[u8]>> {
-    let table = head.get(sector_size..)?.strip_prefix(b"EFI PART")?;
-    let read_u32 = |at: usize| table.get(at - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
-    let start = read_u32(72)?;
-    let count = read_u32(80)?;
-    let size = read_u32(84)?;
-    let entries = head.get(start.checked_mul(sector_size)?..)?;
-    Some(entries.chunks_exact(size.max(128)).take(count).map(|entry| &entry[..16]).collect())
+    let header_fields = head.get(sector_size..)?.strip_prefix(b"EFI PART")?;
+    let read_u32 = |header_offset: usize| {
+        header_fields.get(header_offset - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize)
+    };
+    let first_entry_sector = read_u32(72)?;
+    let entry_count = read_u32(80)?;
+    let entry_size = read_u32(84)?;
+    let entries = head.get(first_entry_sector.checked_mul(sector_size)?..)?;
+    Some(entries.chunks_exact(entry_size.max(128)).take(entry_count).map(|entry| &entry[..16]).collect())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Detects the format of a disk, and restricts the files that QEMU may open to read it.
 //!
-//! A disk can reference other files as the source of its content, and QEMU follows such references anywhere. So its
-//! header is read here first, and QEMU is given each file and its format: it never has to probe. Only a multi-file VMDK
-//! may reference other files, which must be in the same directory.
+//! A disk can reference other files as the source of its content, and QEMU follows such references to any path. The
+//! disk's header is therefore checked here first, and QEMU is given each file with its format, so that it never probes.
+//! Only a multi-file VMDK may reference other files, which must be in the same directory.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
@@ -51,7 +51,7 @@ impl DiskImage {
     /// When the disk needs other files, or has to be unpacked first.
     pub(super) fn new(file: SourceFile) -> Result<Self> {
         let head = file.read_head(HEADER_SIZE)?;
-        let check = || -> Result<&'static str> {
+        let detect_and_check_format = || -> Result<&'static str> {
             let format = detect_format(&head, &read_last_sector(&file)?)?;
             match format {
                 VMDK if head.starts_with(b"#") => check_extents(&file, &String::from_utf8_lossy(&head))?,
@@ -60,11 +60,11 @@ impl DiskImage {
             }
             Ok(format)
         };
-        let format = check().with_context(|| file.path.display().to_string())?;
+        let format = detect_and_check_format().with_context(|| file.path.display().to_string())?;
         Ok(Self { format, file })
     }
 
-    /// The file, for messages.
+    /// Returns the path of the file, for messages.
     pub(super) fn path(&self) -> &Path {
         &self.file.path
     }
@@ -84,20 +84,21 @@ impl DiskImage {
     }
 }
 
-/// The last sector. Some disks have their header there.
+/// Reads the last sector, where a VHD has its footer.
 fn read_last_sector(file: &SourceFile) -> Result<Vec<u8>> {
-    let mut last = Vec::new();
-    let start = file.length()?.saturating_sub(SECTOR_BYTES);
+    let mut last_sector = Vec::new();
+    let start_offset = file.length()?.saturating_sub(SECTOR_BYTES);
     let mut reader = file.open()?;
-    reader.get_mut().seek(SeekFrom::Current(i64::try_from(start)?))?;
-    reader.take(SECTOR_BYTES).read_to_end(&mut last)?;
-    Ok(last)
+    reader.get_mut().seek(SeekFrom::Current(i64::try_from(start_offset)?))?;
+    reader.take(SECTOR_BYTES).read_to_end(&mut last_sector)?;
+    Ok(last_sector)
 }
 
 /// The format of a disk by its first and last bytes. Raw disks have no header.
 fn detect_format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
-    let read_u64 =
-        |at: usize| head.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    let read_u64 = |offset: usize| {
+        head.get(offset..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    };
     ensure!(
         !COMPRESSION_MAGICS.iter().any(|magic| head.starts_with(magic)),
         "is compressed: unpack it first, or use `basalt import` if it is the backup of an instance"
@@ -106,22 +107,26 @@ fn detect_format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
         !head.starts_with(b"VMA\0"),
         "is a backup in Proxmox format: unpack it on Proxmox with `vma extract FILE DIRECTORY`"
     );
-    let known = FORMAT_MAGICS.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
-    let format = match known {
+    let matching_magic =
+        FORMAT_MAGICS.iter().find(|(offset, magic, _)| head.get(*offset..).is_some_and(|rest| rest.starts_with(magic)));
+    let format = match matching_magic {
         Some((_, _, format)) => *format,
         None if tail.starts_with(VHD_MAGIC) => VHD,
         None => "raw",
     };
     match format {
         "qcow2" => {
+            // The header has the backing file's offset at byte 8, the encryption method at 32, the version at 4, and
+            // the incompatible features at 72.
             ensure!(read_u64(8) == 0, DIFFERENCING_DISK_ERROR);
             ensure!(read_u64(32) >> 32 == 0, "is encrypted");
-            // Version 2 has no features.
+            // Version 2 has no feature bits. Bit 2 means an external data file.
             ensure!(
                 read_u64(4) >> 32 < 3 || read_u64(72) & 4 == 0,
                 "has its data in another file: convert it with qemu-img"
             );
         }
+        // The footer has the disk type at byte 60; type 4 is a differencing disk.
         VHD => ensure!(tail.get(60..64).is_none_or(|kind| kind != [0, 0, 0, 4]), DIFFERENCING_DISK_ERROR),
         _ => {}
     }
@@ -130,11 +135,11 @@ fn detect_format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
 
 /// Whether a single-file VMDK has a nonzero capacity and no parent disk.
 fn is_self_contained(head: &[u8]) -> bool {
-    const HINT: &[u8] = b"parentFileNameHint";
+    const PARENT_HINT_KEY: &[u8] = b"parentFileNameHint";
     let descriptor = head.get(DESCRIPTOR_OFFSET..).unwrap_or_default();
     let descriptor = &descriptor[..descriptor.len().min(DESCRIPTOR_SIZE)];
     let is_empty = head.starts_with(b"KDMV") && head.get(12..20).is_none_or(|size| size == [0; 8]);
-    !is_empty && !descriptor.windows(HINT.len()).any(|text| text == HINT)
+    !is_empty && !descriptor.windows(PARENT_HINT_KEY.len()).any(|text| text == PARENT_HINT_KEY)
 }
 
 /// Checks the extent files that a VMDK descriptor names.

@@ -17,25 +17,32 @@ pub(super) struct Checksum {
     name: String,
     file: SourceFile,
     algorithm: &'static Algorithm,
-    expected: String,
+    /// The checksum from the manifest, in hexadecimal.
+    expected_digest: String,
 }
 
 /// Parses a manifest. `find` looks up a file by name; entries of files that it does not find are skipped.
 pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<SourceFile>) -> Result<Vec<Checksum>> {
-    let mut sums = Vec::new();
+    let mut checksums = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (algorithm, name, expected) =
+        let (algorithm, name, expected_digest) =
             parse_line(line).with_context(|| format!("{line:?} is not a recognized checksum"))?;
         if let Some(file) = find(name) {
-            sums.push(Checksum { name: name.to_owned(), file, algorithm, expected: expected.to_owned() });
+            checksums.push(Checksum {
+                name: name.to_owned(),
+                file,
+                algorithm,
+                expected_digest: expected_digest.to_owned(),
+            });
         }
     }
-    Ok(sums)
+    Ok(checksums)
 }
 
+/// Returns the algorithm, file name and hexadecimal digest of a line.
 fn parse_line(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
     let (algorithm, rest) = line.split_once('(')?;
-    let (name, expected) = rest.rsplit_once(')')?;
+    let (name, expected_digest) = rest.rsplit_once(')')?;
     // OpenSSL 3 writes `SHA2-256`.
     let algorithm = match algorithm.trim().to_uppercase().replace("SHA2-", "SHA").replace('-', "").as_str() {
         "SHA1" => &digest::SHA1_FOR_LEGACY_USE_ONLY,
@@ -43,18 +50,18 @@ fn parse_line(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
         "SHA512" => &digest::SHA512,
         _ => return None,
     };
-    Some((algorithm, name, expected.trim_start().strip_prefix('=')?.trim()))
+    Some((algorithm, name, expected_digest.trim_start().strip_prefix('=')?.trim()))
 }
 
 /// Reads all the files and compares them with their checksums.
-pub(super) fn verify(sums: &[Checksum], mut on_progress: Progress) -> Result<()> {
-    let total_bytes = sums.iter().map(|sum| sum.file.length().unwrap_or(0)).sum();
+pub(super) fn verify(checksums: &[Checksum], mut on_progress: Progress) -> Result<()> {
+    let total_bytes = checksums.iter().map(|checksum| checksum.file.length().unwrap_or(0)).sum();
     let mut read_bytes = 0;
     let mut chunk = vec![0; CHUNK_SIZE];
-    for sum in sums {
-        let read_context = || format!("cannot read {}", sum.name);
-        let mut file = sum.file.open().with_context(read_context)?;
-        let mut context = digest::Context::new(sum.algorithm);
+    for checksum in checksums {
+        let read_context = || format!("cannot read {}", checksum.name);
+        let mut file = checksum.file.open().with_context(read_context)?;
+        let mut context = digest::Context::new(checksum.algorithm);
         loop {
             let length = file.read(&mut chunk).with_context(read_context)?;
             if length == 0 {
@@ -64,11 +71,11 @@ pub(super) fn verify(sums: &[Checksum], mut on_progress: Progress) -> Result<()>
             read_bytes += length as u64;
             on_progress(read_bytes, total_bytes);
         }
-        let actual: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let actual_digest: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         ensure!(
-            actual.concat().eq_ignore_ascii_case(&sum.expected),
+            actual_digest.concat().eq_ignore_ascii_case(&checksum.expected_digest),
             "{} is damaged or was modified: its checksum does not match the manifest (.mf)",
-            sum.name
+            checksum.name
         );
     }
     Ok(())
