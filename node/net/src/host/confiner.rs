@@ -1,8 +1,9 @@
-//! Confines the guests of restricted projects on the bridges of this host.
+//! Confines the guests of restricted projects on the bridges of this host, so that they reach only the destinations
+//! that the policy allows. A group is the guests of one project on one bridge.
 //!
 //! ```text
 //! Policy --> tables basalt__tenants   constant rules; a new guest only adds elements to their sets
-//!        --> tables basalt__guard     disconnect the guests while another program has flushed those
+//!        --> tables basalt__guard     disconnect the guests while basalt__tenants is missing, as after a flush
 //!        --> one dnsmasq per group    knows only the names that the group may resolve (see `Resolvers`)
 //!        --> state_dir/.tenants/      a record of each interface, and the files of those dnsmasq processes
 //! ```
@@ -45,7 +46,7 @@ pub struct Confiner {
     state: StateDirectory,
     tables: Tables,
     guard: Guard,
-    /// Whether the files of the previous agent have been read.
+    /// Whether the files that the previous run of the agent left have been read.
     has_adopted: bool,
     groups: Groups,
     resolver_ports: ResolverPorts,
@@ -55,23 +56,23 @@ pub struct Confiner {
     filtering_bridges: BTreeSet<u32>,
 }
 
-/// The tables of a [`Confiner`] at one time.
+/// A copy of the nftables set elements of a [`Confiner`] that has yet to be saved to disk.
 #[derive(Debug)]
 pub struct UnsavedTables {
     state: StateDirectory,
-    parts: Vec<ElementSet>,
+    element_sets: Vec<ElementSet>,
 }
 
 impl UnsavedTables {
     /// Saves the tables for [`Host::restore_tables`]. The time grows with the number of guests, so the start of a guest
     /// must not wait for it.
     pub async fn save(self) -> Result<(), Error> {
-        let UnsavedTables { state, parts } = self;
-        let write = move |state: &StateDirectory| {
+        let UnsavedTables { state, element_sets } = self;
+        let write_script = move |state: &StateDirectory| {
             state.create()?;
-            state.write(table::SCRIPT_FILE, &tables::replacement_script(&parts))
+            state.write(table::SCRIPT_FILE, &tables::replacement_script(&element_sets))
         };
-        state.run_blocking(write).await
+        state.run_blocking(write_script).await
     }
 }
 
@@ -84,7 +85,8 @@ impl Host {
         )
     }
 
-    /// Adds to the saved script of the [`Confiner`] the interfaces that were confined later. Other scripts stay as they are.
+    /// If `script` is the saved nft script of the [`Confiner`], adds the interfaces that were confined after it was
+    /// saved. Other scripts are returned unchanged.
     pub(super) async fn with_late_interfaces(&self, script: String) -> Result<String, Error> {
         late_interfaces::complete_script(
             &StateDirectory::for_tenants(&self.state_dir).subdirectory(INTERFACES_DIRECTORY),
@@ -93,7 +95,7 @@ impl Host {
         .await
     }
 
-    /// Returns the packets that each rule of the [`Confiner`] has denied since the last call.
+    /// Returns the number of packets that each rule of the [`Confiner`] has denied since the last call.
     pub async fn take_denial_counters(&self) -> BTreeMap<String, u64> {
         tables::take_counters(&*self.runner).await
     }
@@ -120,8 +122,8 @@ impl Confiner {
     ///
     /// # Errors
     /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
-    pub async fn enforce(&mut self, policy: &Policy, check: CheckScope) -> Result<(), Error> {
-        let hosts = self.host_subnets(policy, check).await?;
+    pub async fn enforce(&mut self, policy: &Policy, scope: CheckScope) -> Result<(), Error> {
+        let host_subnets = self.host_subnets(policy, scope).await?;
         if !self.has_adopted {
             self.resolver_ports = resolvers::recorded_ports(&self.state.subdirectory(RESOLVERS_DIRECTORY)).await;
             self.groups = Groups::new(self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(records::read).await?);
@@ -129,30 +131,31 @@ impl Confiner {
         }
         let groups = &mut self.groups;
         groups.update(policy, &self.resolver_ports);
-        // The device of an attached interface may not be unplugged yet, or its instance may be missing from a restored state.
-        let mut former = groups.former_ports();
-        former.retain(|name| !policy.unconfined_interfaces.contains(name));
-        groups.retain_former_ports(&filter_attached(&self.host, former).await?);
-        let mut parts = groups.element_sets();
-        if !policy.bridges.is_empty() || !parts.is_empty() {
-            parts.push(Arc::new(elements::cluster_elements(policy, &hosts)));
+        // An interface that has left the policy keeps its rules while it is on a bridge: its device may not be
+        // unplugged yet, or its instance may be missing from a restored state.
+        let mut former_ports = groups.former_ports();
+        former_ports.retain(|name| !policy.unconfined_interfaces.contains(name));
+        groups.retain_former_ports(&filter_attached(&self.host, former_ports).await?);
+        let mut element_sets = groups.element_sets();
+        if !policy.bridges.is_empty() || !element_sets.is_empty() {
+            element_sets.push(Arc::new(elements::cluster_elements(policy, &host_subnets)));
         }
-        let needs_guard = tables::has_interfaces(&parts);
+        let needs_guard = tables::has_interfaces(&element_sets);
         if !needs_guard {
             self.guard.remove(&*self.host.runner).await?;
         }
-        self.tables.update(&*self.host.runner, parts).await?;
-        let unsaved = groups.take_unsaved();
-        if !unsaved.is_empty() {
-            let write = move |state: &StateDirectory| records::write(state, &unsaved);
+        self.tables.update(&*self.host.runner, element_sets).await?;
+        let unsaved_records = groups.take_unsaved();
+        if !unsaved_records.is_empty() {
+            let write_records = move |state: &StateDirectory| records::write(state, &unsaved_records);
             // A full disk must not keep rules from being loaded.
-            if let Err(error) = self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(write).await {
+            if let Err(error) = self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(write_records).await {
                 tracing::warn!(error = chain(&error), "cannot record the confined interfaces");
             }
         }
-        self.filter_bridges(policy, check).await?;
+        self.filter_bridges(policy, scope).await?;
         if needs_guard {
-            self.guard.ensure(&*self.host.runner, check).await?;
+            self.guard.ensure(&*self.host.runner, scope).await?;
         }
         Ok(())
     }
@@ -169,9 +172,9 @@ impl Confiner {
         self.tables.repair(&*self.host.runner, change).await
     }
 
-    /// Returns the tables, once after each change.
+    /// Returns the tables if they have changed since the last call, so that the caller can save them.
     pub fn take_unsaved(&mut self) -> Option<UnsavedTables> {
-        Some(UnsavedTables { parts: self.tables.take_unsaved()?, state: self.state.clone() })
+        Some(UnsavedTables { element_sets: self.tables.take_unsaved()?, state: self.state.clone() })
     }
 
     /// Makes [`Confiner::take_unsaved`] return the tables again.
@@ -192,10 +195,10 @@ impl Confiner {
         state.run_blocking(move |state| reserved::update(state, &pool, &clients)).await
     }
 
-    /// Returns the addresses of the cluster's endpoints, and the subnets of this host's own interfaces: the members may
-    /// have more addresses there than the cluster knows.
-    async fn host_subnets(&mut self, policy: &Policy, check: CheckScope) -> Result<Vec<IpNet>, Error> {
-        if check == CheckScope::Changes
+    /// Returns the addresses of the cluster's endpoints, and the subnets of this host's own interfaces, in which
+    /// members may have more addresses than the cluster knows.
+    async fn host_subnets(&mut self, policy: &Policy, scope: CheckScope) -> Result<Vec<IpNet>, Error> {
+        if scope == CheckScope::Changes
             && let Some((endpoints, subnets)) = &self.host_subnet_cache
             && *endpoints == policy.cluster_endpoints
         {
@@ -208,16 +211,16 @@ impl Confiner {
             if link.alias.as_deref() == Some(self.host.alias.as_str()) {
                 continue;
             }
-            let global = link.addresses.iter().filter(|address| address.scope == Scope::Global);
-            subnets.extend(global.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()));
+            let global_addresses = link.addresses.iter().filter(|address| address.scope == Scope::Global);
+            subnets.extend(global_addresses.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()));
         }
         self.host_subnet_cache = Some((policy.cluster_endpoints.clone(), subnets.clone()));
         Ok(subnets)
     }
 
     /// Makes the bridges with confined guests pass the packets between their ports to the inet table.
-    async fn filter_bridges(&mut self, policy: &Policy, check: CheckScope) -> Result<(), Error> {
-        if check == CheckScope::Everything {
+    async fn filter_bridges(&mut self, policy: &Policy, scope: CheckScope) -> Result<(), Error> {
+        if scope == CheckScope::Everything {
             self.filtering_bridges.clear();
         }
         for bridge in policy.bridges.keys() {
@@ -233,7 +236,7 @@ impl Confiner {
     }
 }
 
-/// Returns those of these interfaces that are on one of our bridges.
+/// Returns those of these interfaces that are on a managed bridge.
 async fn filter_attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfName>, Error> {
     let mut masters = Vec::new();
     for name in names {
@@ -245,7 +248,7 @@ async fn filter_attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfN
         return Ok(BTreeSet::new());
     }
     let links = host.list_links().await?;
-    let ours = links.iter().filter(|link| link.alias.as_deref() == Some(host.alias.as_str()));
-    let bridges: BTreeSet<u32> = ours.map(|link| link.index).collect();
+    let managed_links = links.iter().filter(|link| link.alias.as_deref() == Some(host.alias.as_str()));
+    let bridges: BTreeSet<u32> = managed_links.map(|link| link.index).collect();
     Ok(masters.into_iter().filter(|(_, master)| bridges.contains(master)).map(|(name, _)| name).collect())
 }

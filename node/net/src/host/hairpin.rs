@@ -1,7 +1,8 @@
 //! Lets guests reach themselves through a forward or a proxy.
 //!
 //! With br_netfilter, the bridge translates the destination itself, and has to send the frame back out of the port that
-//! it came from. That takes hairpin mode, which would also return a guest's own broadcasts to it. A table drops these.
+//! it came from. That requires hairpin mode, which would also return a guest's own broadcasts to it, so an nftables
+//! table drops those broadcasts.
 
 use super::{Host, find_link, netlink_error};
 use crate::state::StateDirectory;
@@ -22,21 +23,22 @@ pub struct Hairpin {
 
 impl Host {
     /// Prepares exactly these ports for [`Host::enable_hairpins`]. The caller makes one such call at a time.
-    pub async fn ensure_hairpins(&self, all: &[Hairpin]) -> Result<(), Error> {
+    pub async fn ensure_hairpins(&self, hairpins: &[Hairpin]) -> Result<(), Error> {
         let state = StateDirectory::for_hairpins(&self.state_dir);
-        for former in state.read(PORTS_FILE)?.unwrap_or_default().lines() {
-            if let Ok(former) = IfName::new(former)
-                && all.iter().all(|hairpin| hairpin.port != former)
+        for former_port in state.read(PORTS_FILE)?.unwrap_or_default().lines() {
+            if let Ok(former_port) = IfName::new(former_port)
+                && hairpins.iter().all(|hairpin| hairpin.port != former_port)
             {
-                set_mode(&former, false).await?;
+                set_mode(&former_port, false).await?;
             }
         }
         state.create()?;
-        state.write(PORTS_FILE, &all.iter().map(|hairpin| hairpin.port.as_str()).collect::<Vec<_>>().join("\n"))?;
-        let rule = |Hairpin { port, mac }: &Hairpin| {
+        state
+            .write(PORTS_FILE, &hairpins.iter().map(|hairpin| hairpin.port.as_str()).collect::<Vec<_>>().join("\n"))?;
+        let format_rule = |Hairpin { port, mac }: &Hairpin| {
             format!("iifname \"{port}\" oifname \"{port}\" ether daddr != {mac} drop")
         };
-        let rules: Vec<String> = all.iter().map(rule).collect();
+        let rules: Vec<String> = hairpins.iter().map(format_rule).collect();
         let chains: Vec<String> =
             base_chain("forward", "filter hook forward priority -200", &rules).into_iter().collect();
         let error_context = IfName::new("hairpins").expect("this is a valid interface name");
@@ -46,8 +48,8 @@ impl Host {
     }
 
     /// Puts those of the prepared ports that exist into hairpin mode. A guest gets a new port with each start.
-    pub async fn enable_hairpins(&self, all: &[Hairpin]) -> Result<(), Error> {
-        for hairpin in all {
+    pub async fn enable_hairpins(&self, hairpins: &[Hairpin]) -> Result<(), Error> {
+        for hairpin in hairpins {
             set_mode(&hairpin.port, true).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Routes to more subnets behind a bridge.
+//! Routes to additional subnets behind a bridge.
 //!
 //! Routes are recorded before they are added, so that routes that other programs add to the bridge are left alone.
 
@@ -10,13 +10,14 @@ use crate::{BridgeSpec, Error, Link, netlink, state::StateDirectory};
 const ROUTES_FILE: &str = "routes";
 
 pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let added = state.read(ROUTES_FILE)?;
-    // The routes of the host need not be listed for most bridges.
-    if spec.routes.is_empty() && added.is_none() {
+    let recorded_text = state.read(ROUTES_FILE)?;
+    // Most bridges have no routes, so the host's routes need not be listed.
+    if spec.routes.is_empty() && recorded_text.is_none() {
         return Ok(());
     }
-    let before: Vec<IpNet> = added.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect();
-    for net in before.iter().filter(|net| !spec.routes.contains(net)) {
+    let recorded_routes: Vec<IpNet> =
+        recorded_text.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect();
+    for net in recorded_routes.iter().filter(|net| !spec.routes.contains(net)) {
         netlink::remove_route(bridge.index, *net).await.map_err(netlink_error(&spec.name, "remove a route"))?;
     }
     if spec.routes.is_empty() {
@@ -27,7 +28,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     let mut result = Ok(());
     for net in spec.routes.iter().filter(|net| !existing_routes.contains(net)) {
         result = result.and(netlink::add_route(bridge.index, *net).await.map_err(|error| {
-            // Another route to the same subnet, for example.
+            // This fails, for example, if the host has another route to the same subnet.
             Error::Partial { bridge: spec.name.clone(), mistake: format!("cannot route {net} to it: {error}") }
         }));
     }

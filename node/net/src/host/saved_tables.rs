@@ -1,5 +1,5 @@
-//! Brings back firewall tables from the scripts that last loaded them, for times when they cannot be built from the
-//! cluster's state.
+//! Restores firewall tables from the nft scripts that last loaded them, for times when the tables cannot be built from
+//! the cluster's state.
 
 use basalt_runtime::Invocation;
 use tracing::info;
@@ -9,12 +9,12 @@ use crate::table::{self, MARKER_TABLE};
 use crate::{Error, state};
 
 impl Host {
-    /// Reloads those of our tables that another program has removed.
+    /// Reloads those of Basalt's tables that another program has removed.
     ///
     /// # Errors
     /// The saved files cannot be read, or nft rejects a script. The other scripts are still loaded.
     pub async fn restore_tables(&self) -> Result<(), Error> {
-        let _changes = self.bridge_changes.lock().await;
+        let _bridge_changes = self.bridge_changes.lock().await;
         let _acl_changes = self.acl_changes.lock().await;
         let _port_changes = self.port_changes.lock().await;
         // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
@@ -26,12 +26,12 @@ impl Host {
         let listing = listing.map_err(|source| Error::Firewall { source })?.text();
         let mut outcome = Ok(());
         for script in scripts {
-            let Some(missing) = missing_table(&script, &listing) else { continue };
-            info!(table = missing, "the firewall table was missing; reloading it as it was");
+            let Some(table_name) = missing_table(&script, &listing) else { continue };
+            info!(table = table_name, "the firewall table was missing; reloading it as it was");
             let script = self.with_late_interfaces(script).await?;
-            let marked = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
-            let loaded = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked)).await;
-            outcome = outcome.and(loaded.map(drop).map_err(|source| Error::Firewall { source }));
+            let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
+            let load_result = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked_script)).await;
+            outcome = outcome.and(load_result.map(drop).map_err(|source| Error::Firewall { source }));
         }
         outcome
     }

@@ -1,8 +1,9 @@
-//! The tunnel that joins a bridge with those of the other members: one VXLAN interface, without multicast.
+//! The span of a bridge: the tunnel that joins it with the same bridge on the other members. It is one VXLAN interface,
+//! without multicast.
 //!
 //! The interface sends a copy of each broadcast to every member, and learns where the guests are. It exists only while
-//! there are other members, and only while its rules do. Guests work without it, so a failure is not an error of the
-//! bridge: it is kept for the host's warnings, and the next pass tries again.
+//! there are other members, and only while its firewall rules are loaded. Guests work without it, so a failure is not
+//! an error of the bridge: the failure is kept for the host's warnings, and the next pass tries again.
 
 mod probe;
 mod reassigned;
@@ -47,7 +48,7 @@ pub(super) struct TunnelState {
     problems: Mutex<BTreeMap<IfName, String>>,
     /// The last address of each member: an outage of DNS must not take the tunnel down.
     addresses: Mutex<BTreeMap<String, IpAddr>>,
-    /// This host's own address, once a link has had it. It is gone for a moment when the host restarts its network.
+    /// This host's own address. It is remembered because it disappears briefly when the host restarts its network.
     own_address: Mutex<Option<IpAddr>>,
     underlay: Mutex<Option<Underlay>>,
 }
@@ -62,18 +63,18 @@ impl TunnelState {
     }
 
     fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
-        let mut own = self.own_address.lock();
-        *own = link_with_address(links, ip).map(|_| ip).or(*own);
-        *own == Some(ip)
+        let mut own_address = self.own_address.lock();
+        *own_address = link_with_address(links, ip).map(|_| ip).or(*own_address);
+        *own_address == Some(ip)
     }
 
     pub(super) async fn resolve(&self, member: &str) -> Option<IpAddr> {
-        let found = timeout(LOOKUP_TIMEOUT, lookup_host(member)).await.ok().and_then(Result::ok);
-        // The order of several addresses may change from one lookup to the next.
-        let found = found.and_then(|all| all.map(|address| address.ip()).min());
-        let mut known = self.addresses.lock();
-        known.extend(found.map(|ip| (member.to_owned(), ip)));
-        known.get(member).copied()
+        let lookup = timeout(LOOKUP_TIMEOUT, lookup_host(member)).await.ok().and_then(Result::ok);
+        // The lowest address is used, because the order of several addresses may change from one lookup to the next.
+        let address = lookup.and_then(|addresses| addresses.map(|address| address.ip()).min());
+        let mut known_addresses = self.addresses.lock();
+        known_addresses.extend(found.map(|ip| (member.to_owned(), ip)));
+        known_addresses.get(member).copied()
     }
 }
 
@@ -87,22 +88,27 @@ struct TunnelEnds {
 impl Host {
     /// Removes the forwarding entries of migrated guests, so that frames for them are flooded to all hosts until they
     /// answer.
-    pub async fn remove_forwarding_entries(&self, spec: &BridgeSpec, moved: &BTreeSet<HwAddr>) -> Result<(), Error> {
+    pub async fn remove_forwarding_entries(
+        &self,
+        spec: &BridgeSpec,
+        migrated_macs: &BTreeSet<HwAddr>,
+    ) -> Result<(), Error> {
         let Some(span) = &spec.span else { return Ok(()) };
         let name = tunnel_interface_name(span);
         let Some(link) = find_link(&name).await? else { return Ok(()) };
         let entries = fdb::entries(link.index).await.map_err(netlink_error(&name, "list its forwarding entries"))?;
-        for entry in entries.into_iter().filter(|entry| entry.mac != FLOOD_MAC && moved.contains(&entry.mac)) {
+        for entry in entries.into_iter().filter(|entry| entry.mac != FLOOD_MAC && migrated_macs.contains(&entry.mac)) {
             fdb::remove(link.index, entry).await.map_err(netlink_error(&name, "remove a forwarding entry"))?;
         }
         Ok(())
     }
 
-    /// Keeps guests from using former addresses that other interfaces have now. `all` are the interfaces of all hosts.
-    pub async fn ensure_assignments(&self, spec: &BridgeSpec, all: &[Assignment]) -> Result<(), Error> {
+    /// Keeps guests from using their former addresses once these are assigned to other interfaces. `assignments` covers
+    /// the interfaces of all hosts.
+    pub async fn ensure_assignments(&self, spec: &BridgeSpec, assignments: &[Assignment]) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
-        if reassigned::record(&state, all)? {
+        if reassigned::record(&state, assignments)? {
             reassigned::enforce(&*self.runner, &state, spec).await?;
         }
         Ok(())
@@ -119,11 +125,11 @@ impl Host {
             problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
         problems.extend(route_conflict(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
-        let mut known = self.spans.problems.lock();
+        let mut problems_by_bridge = self.spans.problems.lock();
         if problems.is_empty() {
-            known.remove(&spec.name);
+            problems_by_bridge.remove(&spec.name);
         } else {
-            known.insert(spec.name.clone(), problems.join("; "));
+            problems_by_bridge.insert(spec.name.clone(), problems.join("; "));
         }
     }
 
@@ -189,19 +195,20 @@ impl Host {
     /// Returns the addresses of the tunnel's ends; `None` if there is no usable peer.
     async fn resolve_tunnel_ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<TunnelEnds> {
         let lookups = span.peers.iter().map(|peer| self.spans.resolve(peer));
-        let found = futures_util::future::join_all(lookups).await;
-        let found: Vec<Option<IpAddr>> = found.into_iter().map(|ip| ip.filter(|ip| !ip.is_loopback())).collect();
+        let peer_addresses = futures_util::future::join_all(lookups).await;
+        let peer_addresses: Vec<Option<IpAddr>> =
+            peer_addresses.into_iter().map(|ip| ip.filter(|ip| !ip.is_loopback())).collect();
         let mut local = None;
-        if let Some(peer) = found.iter().flatten().next().copied() {
-            let own = self.spans.resolve(&span.own_endpoint).await;
-            local = match own.filter(|ip| !ip.is_loopback() && self.spans.is_own(*ip, links)) {
-                Some(own) => Some(own),
+        if let Some(peer) = peer_addresses.iter().flatten().next().copied() {
+            let own_address = self.spans.resolve(&span.own_endpoint).await;
+            local = match own_address.filter(|ip| !ip.is_loopback() && self.spans.is_own(*ip, links)) {
+                Some(own_address) => Some(own_address),
                 // Debian resolves a host's own name to a loopback address.
                 None => source_towards(peer).await,
             };
         }
         let mut peers = BTreeSet::new();
-        for (member, ip) in span.peers.iter().zip(found) {
+        for (member, ip) in span.peers.iter().zip(peer_addresses) {
             if let Some(ip) = ip.filter(|ip| local.is_some_and(|local| local.is_ipv4() == ip.is_ipv4())) {
                 peers.insert(ip);
             } else {
@@ -233,16 +240,16 @@ fn link_with_address(links: &[Link], ip: IpAddr) -> Option<&Link> {
 /// on another link.
 fn underlay(ends: &TunnelEnds, links: &[Link]) -> Option<Underlay> {
     let link = link_with_address(links, ends.local)?;
-    let own = link.addresses.iter().find(|address| address.ip == ends.local)?;
-    let subnet = IpNet::new(own.ip, own.prefix).ok()?;
+    let local_address = link.addresses.iter().find(|address| address.ip == ends.local)?;
+    let subnet = IpNet::new(local_address.ip, local_address.prefix).ok()?;
     let peers = ends.peers.iter().copied().filter(|peer| subnet.contains(peer)).collect();
     Some(Underlay { link: link.name.clone(), local: ends.local, peers })
 }
 
 /// Returns the address from which this host would send to `peer`. Nothing is sent.
 async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
-    let any = if peer.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let socket = UdpSocket::bind((any, 0)).await.ok()?;
+    let wildcard = if peer.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let socket = UdpSocket::bind((wildcard, 0)).await.ok()?;
     socket.connect((peer, PORT)).await.ok()?;
     socket.local_addr().ok().map(|address| address.ip())
 }
@@ -250,14 +257,14 @@ async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
 /// Creates the VXLAN interface, or recreates it if its settings differ: the kernel can change few of them.
 async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
     let request = tunnels::mesh_request(name, id, PORT, local);
-    if let Some(old) = find_link(name).await? {
-        if !old.is_kind("vxlan") {
+    if let Some(existing_link) = find_link(name).await? {
+        if !existing_link.is_kind("vxlan") {
             return Err(Error::Foreign { name: name.clone() });
         }
-        if tunnels::is_as_requested(old.index, &request).await.map_err(netlink_error(name, "look it up"))? {
-            return Ok(old);
+        if tunnels::is_as_requested(existing_link.index, &request).await.map_err(netlink_error(name, "look it up"))? {
+            return Ok(existing_link);
         }
-        netlink::delete(old.index).await.map_err(netlink_error(name, "delete it"))?;
+        netlink::delete(existing_link.index).await.map_err(netlink_error(name, "delete it"))?;
     }
     tunnels::create(request).await.map_err(|error| match error.raw_os_error() {
         Some(nix::libc::EOPNOTSUPP) => {
@@ -274,8 +281,8 @@ async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result
     for entry in entries.iter().filter(|entry| entry.host.is_some_and(|host| !peers.contains(&host))) {
         fdb::remove(index, *entry).await.map_err(netlink_error(name, "remove a forwarding entry"))?;
     }
-    let wanted = peers.iter().map(|peer| Entry { mac: FLOOD_MAC, host: Some(*peer) });
-    for entry in wanted.filter(|entry| !entries.contains(entry)) {
+    let flood_entries = peers.iter().map(|peer| Entry { mac: FLOOD_MAC, host: Some(*peer) });
+    for entry in flood_entries.filter(|entry| !entries.contains(entry)) {
         fdb::append(index, entry).await.map_err(netlink_error(name, "add a forwarding entry"))?;
     }
     Ok(())
@@ -298,8 +305,8 @@ fn mtu_problem(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<Strin
 fn route_conflict(spec: &BridgeSpec, routes: &str) -> Option<String> {
     let bridge = &spec.name;
     let subnet = spec.ipv4?.trunc();
-    let mut others = host_routes(routes).filter(|(link, _)| *link != bridge.as_str());
-    let (link, route) = others.find(|(_, route)| route.contains(&subnet) || subnet.contains(route))?;
+    let mut other_routes = host_routes(routes).filter(|(link, _)| *link != bridge.as_str());
+    let (link, route) = other_routes.find(|(_, route)| route.contains(&subnet) || subnet.contains(route))?;
     Some(format!(
         "{subnet} overlaps the route to {route} on {link}: choose another subnet with `basalt network set {bridge} \
          {IPV4_ADDRESS}=ADDRESS/PREFIX`, and restart the instances"

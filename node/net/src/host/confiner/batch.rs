@@ -1,5 +1,5 @@
-//! Adds elements to sets with one netlink transaction (`linux/netfilter/nf_tables.h`). Running nft for that would add a
-//! fifth to the time of a container's start.
+//! Adds elements to nftables sets with one netlink transaction (`linux/netfilter/nf_tables.h`). Running nft instead
+//! would add a fifth to the time of a container's start.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,6 +12,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, So
 use super::elements::{Element, Family, Field, TABLE};
 use crate::table_changes::{NETLINK_HEADER_LENGTH, NEW_ELEMENT};
 
+/// The netlink attribute types `NFTA_SET_ELEM_LIST_*`, `NFTA_LIST_ELEM`, `NFTA_SET_ELEM_*` and `NFTA_DATA_VALUE`.
 const LIST_TABLE: u16 = 1;
 const LIST_SET: u16 = 2;
 const LIST_ELEMENTS: u16 = 3;
@@ -39,10 +40,10 @@ impl Batch {
                 Family::Inet => libc::NFPROTO_INET,
             };
             // Errors are reported in any case, and before this acknowledgement.
-            let acknowledge = if position + 1 == elements.len() { libc::NLM_F_ACK } else { 0 };
+            let ack_flag = if position + 1 == elements.len() { libc::NLM_F_ACK } else { 0 };
             let mut payload = vec![family as u8, 0, 0, 0];
             payload.extend(encode_element(element)?);
-            batch.push(NEW_ELEMENT, libc::NLM_F_CREATE | acknowledge, &payload);
+            batch.push(NEW_ELEMENT, libc::NLM_F_CREATE | ack_flag, &payload);
         }
         batch.push_boundary(libc::NFNL_MSG_BATCH_END);
         Some(batch)
@@ -51,15 +52,15 @@ impl Batch {
     /// Adds all elements or none. It blocks while the kernel works on another transaction.
     pub(super) fn commit(&self) -> io::Result<()> {
         let protocol = SockProtocol::NetlinkNetFilter;
-        let kernel = socket::socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
-        socket::send(kernel.as_raw_fd(), &self.0, MsgFlags::empty())?;
+        let netlink_socket = socket::socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+        socket::send(netlink_socket.as_raw_fd(), &self.0, MsgFlags::empty())?;
         // The kernel has answered when `send` returns. A `struct nlmsgerr` begins with the negated error number.
         let mut answer = [0; NETLINK_HEADER_LENGTH + 4];
-        socket::recv(kernel.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
+        socket::recv(netlink_socket.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
         let [.., a, b, c, d] = answer;
         match i32::from_ne_bytes([a, b, c, d]) {
             0 => Ok(()),
-            negated => Err(io::Error::from_raw_os_error(-negated)),
+            negated_errno => Err(io::Error::from_raw_os_error(-negated_errno)),
         }
     }
 
@@ -95,8 +96,8 @@ fn encode_attribute(kind: u16, content: &[u8]) -> Vec<u8> {
 }
 
 fn encode_key(fields: &[Field]) -> Option<Vec<u8>> {
-    if let [only] = fields {
-        return encode_field(only);
+    if let [only_field] = fields {
+        return encode_field(only_field);
     }
     let mut key = Vec::new();
     for field in fields {

@@ -1,4 +1,5 @@
-//! The elements of the sets in `rules.nft`: pure functions of the policy.
+//! Computes the elements of the nftables sets in `rules.nft`, which confine the guests of restricted projects: pure
+//! functions of the policy. A group is the guests of one project on one bridge; its number is encoded in a packet mark.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -18,7 +19,7 @@ const FIRST_MARK: u32 = 0xd000_0000;
 /// OVN's databases, and the ports on which their servers replicate them.
 const OVN_DATABASE_PORTS: [u16; 4] = [6641, 6642, 6643, 6644];
 const GENEVE_PORT: u16 = 6081;
-/// Members have addresses here on the relay between them.
+/// Members have addresses in this subnet on the relay, the tunnel that carries forwarded traffic between them.
 const LINK_LOCAL4: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16));
 const LINK_LOCAL6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
 
@@ -127,7 +128,8 @@ fn group_mark(group_number: u32) -> Field {
     Field::Mark(FIRST_MARK + group_number)
 }
 
-/// Returns the elements of an interface in the group with this number.
+/// Returns the elements of an interface in the group with this number. `is_enclosed` means that its bridge has only the
+/// cluster's own guests.
 pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -> Vec<Element> {
     let interface_element = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
     let mut elements =
@@ -144,8 +146,9 @@ pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -
 
 fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<Element> {
     let Some(mac) = sources.mac else { return Vec::new() };
-    let element = |set, field| Element::bridge(set, vec![Field::Interface(port.clone()), field]);
-    let mut elements = vec![element("macs", Field::Mac(mac)), element("dhcp_clients", Field::Raw(mac.0.to_vec()))];
+    let port_element = |set, field| Element::bridge(set, vec![Field::Interface(port.clone()), field]);
+    let mut elements =
+        vec![port_element("macs", Field::Mac(mac)), port_element("dhcp_clients", Field::Raw(mac.0.to_vec()))];
     for &address in &sources.addresses {
         let key = vec![Field::Interface(port.clone()), Field::Mac(mac), Field::Address(address)];
         elements
@@ -153,24 +156,29 @@ fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<E
     }
     let link_local = eui64(LINK_LOCAL6, Mac(mac.0)).map(IpAddr::V6);
     for address in sources.addresses.iter().copied().chain(link_local) {
-        elements.push(element(set_for(address, "sources4", "sources6"), Field::Address(address)));
+        elements.push(port_element(set_for(address, "sources4", "sources6"), Field::Address(address)));
         if let IpAddr::V6(address) = address {
-            elements.push(element("targets", Field::raw_address(address)));
+            elements.push(port_element("targets", Field::raw_address(address)));
         }
     }
     for route in IpNet::aggregate(&sources.routes) {
-        elements.push(element(set_for(route.addr(), "routes4", "routes6"), Field::text(route)));
+        elements.push(port_element(set_for(route.addr(), "routes4", "routes6"), Field::text(route)));
         if let IpNet::V6(route) = route {
             let first = Field::raw_address(route.network());
             let last = Field::raw_address(route.broadcast());
-            elements.push(element("target_routes", Field::Text(format!("{first}-{last}"))));
+            elements.push(port_element("target_routes", Field::Text(format!("{first}-{last}"))));
         }
     }
     elements
 }
 
-/// Returns the elements that say what a group may reach. `resolver` is the port of its name server.
-pub(super) fn group_elements(id: &GroupId, group: &Group, group_number: u32, resolver: Option<u16>) -> Vec<Element> {
+/// Returns the elements that define what a group may reach. `resolver_port` is the port of its name server.
+pub(super) fn group_elements(
+    id: &GroupId,
+    group: &Group,
+    group_number: u32,
+    resolver_port: Option<u16>,
+) -> Vec<Element> {
     let key = |field| vec![group_mark(group_number), field];
     let mut elements = Vec::new();
     for &peer in &group.peers {
@@ -182,7 +190,7 @@ pub(super) fn group_elements(id: &GroupId, group: &Group, group_number: u32, res
     for subnet in IpNet::aggregate(&group.subnets) {
         elements.push(Element::inet(set_for(subnet.addr(), "opened4", "opened6"), key(Field::text(subnet))));
     }
-    if let Some(port) = resolver {
+    if let Some(port) = resolver_port {
         for &client in &group.dns_clients {
             let key = vec![Field::Interface(id.bridge.clone()), Field::Mac(client)];
             elements.push(Element::inet("resolver_clients", key.clone()));
@@ -192,33 +200,34 @@ pub(super) fn group_elements(id: &GroupId, group: &Group, group_number: u32, res
     elements
 }
 
-/// Returns the elements that apply to all groups. `hosts` are the subnets in which members are.
-pub(super) fn cluster_elements(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Element> {
+/// Returns the elements that apply to all groups. `host_subnets` are the subnets that contain members.
+pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTreeSet<Element> {
     let mut elements = BTreeSet::new();
-    let mut add = |set, key| elements.insert(Element::inet(set, key));
+    let mut add_element = |set, key| elements.insert(Element::inet(set, key));
     for (name, bridge) in &policy.bridges {
         let name = Field::Interface(name.clone());
-        add("same_bridge", vec![name.clone(), name.clone()]);
+        add_element("same_bridge", vec![name.clone(), name.clone()]);
         for &server in &bridge.name_servers {
-            add(set_for(server, "name_servers4", "name_servers6"), vec![name.clone(), Field::Address(server)]);
+            add_element(set_for(server, "name_servers4", "name_servers6"), vec![name.clone(), Field::Address(server)]);
         }
         if !bridge.has_other_machines {
-            add("enclosed_bridges", vec![name.clone()]);
+            add_element("enclosed_bridges", vec![name.clone()]);
         }
-        add("bridges", vec![name]);
+        add_element("bridges", vec![name]);
     }
-    let configured = policy.cluster_endpoints.iter().filter_map(|endpoint| endpoint.rsplit_once(':')?.1.parse().ok());
-    for port in configured.chain(OVN_DATABASE_PORTS) {
-        add("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
+    let endpoint_ports =
+        policy.cluster_endpoints.iter().filter_map(|endpoint| endpoint.rsplit_once(':')?.1.parse().ok());
+    for port in endpoint_ports.chain(OVN_DATABASE_PORTS) {
+        add_element("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
     }
     for port in [span::PORT, GENEVE_PORT] {
-        add("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
+        add_element("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
     }
-    for subnet in IpNet::aggregate(&[hosts, &[LINK_LOCAL4]].concat()) {
-        add(set_for(subnet.addr(), "hosts4", "hosts6"), vec![Field::text(subnet)]);
+    for subnet in IpNet::aggregate(&[host_subnets, &[LINK_LOCAL4]].concat()) {
+        add_element(set_for(subnet.addr(), "hosts4", "hosts6"), vec![Field::text(subnet)]);
     }
-    for subnet in IpNet::aggregate(&[hosts, policy.protected_subnets.as_slice()].concat()) {
-        add(set_for(subnet.addr(), "protected4", "protected6"), vec![Field::text(subnet)]);
+    for subnet in IpNet::aggregate(&[host_subnets, policy.protected_subnets.as_slice()].concat()) {
+        add_element(set_for(subnet.addr(), "protected4", "protected6"), vec![Field::text(subnet)]);
     }
     for service in &policy.services {
         let set = match service.transport {
@@ -226,10 +235,10 @@ pub(super) fn cluster_elements(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Ele
             Transport::Udp => set_for(service.address, "udp_services4", "udp_services6"),
         };
         let ports = Field::Text(format!("{}-{}", service.first_port, service.last_port));
-        add(set, vec![Field::Address(service.address), ports]);
+        add_element(set, vec![Field::Address(service.address), ports]);
     }
     if let Some(port) = policy.web_port {
-        add("web_ports", vec![Field::Port(port)]);
+        add_element("web_ports", vec![Field::Port(port)]);
     }
     elements
 }
@@ -238,9 +247,9 @@ pub(super) fn cluster_elements(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Ele
 pub(super) fn commands(verb: &str, elements: &BTreeSet<&Element>) -> String {
     let elements: Vec<&Element> = elements.iter().copied().collect();
     let mut script = String::new();
-    for of_set in elements.chunk_by(|one, next| one.family == next.family && one.set == next.set) {
-        let Element { family, set, .. } = of_set[0];
-        let texts: Vec<String> = of_set.iter().map(ToString::to_string).collect();
+    for set_elements in elements.chunk_by(|a, b| a.family == b.family && a.set == b.set) {
+        let Element { family, set, .. } = set_elements[0];
+        let texts: Vec<String> = set_elements.iter().map(ToString::to_string).collect();
         script += &format!("{verb} element {} {TABLE} {set} {{ {} }}\n", family.as_str(), texts.join(", "));
     }
     script

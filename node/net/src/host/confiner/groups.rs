@@ -1,4 +1,5 @@
-//! The nftables set elements of all groups. They are recomputed only for the groups that have changed.
+//! The nftables set elements of all confined groups, a group being the guests of one restricted project on one bridge.
+//! Elements are recomputed only for the groups that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,11 +16,11 @@ pub(super) const NO_GROUP: u32 = 0;
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     /// In the order of the policy, so that both can be compared without a search.
-    current: Vec<GroupElements>,
-    /// The interfaces that were confined, and that no group has now.
+    current_groups: Vec<GroupElements>,
+    /// The former interfaces: those that were confined, but are not in any group.
     ungrouped_ports: BTreeMap<IfName, Record>,
-    /// The records that differ from their files.
-    unsaved: BTreeMap<IfName, Option<Record>>,
+    /// The interface records that differ from their files; `None` if the file must be removed.
+    unsaved_records: BTreeMap<IfName, Option<Record>>,
 }
 
 /// A group with its elements.
@@ -35,7 +36,9 @@ struct GroupElements {
 #[derive(Debug, PartialEq, Eq)]
 struct Inputs {
     group: Arc<Group>,
+    /// Whether the bridge has only the cluster's own guests.
     is_enclosed: bool,
+    /// The port of the group's name server.
     resolver: Option<u16>,
 }
 
@@ -47,83 +50,86 @@ impl Inputs {
 }
 
 impl Groups {
-    /// `recorded` are the interfaces that the previous agent has confined.
-    pub(super) fn new(recorded: BTreeMap<IfName, Record>) -> Self {
-        Groups { ungrouped_ports: recorded, ..Groups::default() }
+    /// `recorded_ports` are the interfaces that the previous run of the agent confined.
+    pub(super) fn new(recorded_ports: BTreeMap<IfName, Record>) -> Self {
+        Groups { ungrouped_ports: recorded_ports, ..Groups::default() }
     }
 
     pub(super) fn update(&mut self, policy: &Policy, resolvers: &ResolverPorts) {
-        let mut before = std::mem::take(&mut self.current).into_iter().peekable();
+        let mut old_groups = std::mem::take(&mut self.current_groups).into_iter().peekable();
         let mut resolvers = resolvers.iter().peekable();
-        let mut changed = Vec::new();
+        let mut changed_groups = Vec::new();
         for (id, group) in &policy.groups {
-            while let Some(removed) = before.next_if(|known| known.id < *id) {
-                self.ungrouped_ports.extend(removed.inputs.records());
+            while let Some(removed_group) = old_groups.next_if(|entry| entry.id < *id) {
+                self.ungrouped_ports.extend(removed_group.inputs.records());
             }
-            while resolvers.next_if(|(owner, _)| *owner < id).is_some() {}
+            while resolvers.next_if(|(group_id, _)| *group_id < id).is_some() {}
             let inputs = Inputs {
                 group: Arc::clone(group),
                 is_enclosed: policy.bridges.get(&id.bridge).is_some_and(|bridge| !bridge.has_other_machines),
-                resolver: resolvers.next_if(|(owner, _)| *owner == id).map(|(_, port)| *port),
+                resolver: resolvers.next_if(|(group_id, _)| *group_id == id).map(|(_, port)| *port),
             };
-            match before.next_if(|known| known.id == *id) {
-                Some(known) if known.inputs == inputs => self.current.push(GroupElements { inputs, ..known }),
-                Some(known) => {
-                    self.ungrouped_ports.extend(known.inputs.records());
-                    changed.push((id, inputs, Some(known.number)));
+            match old_groups.next_if(|entry| entry.id == *id) {
+                Some(entry) if entry.inputs == inputs => self.current_groups.push(GroupElements { inputs, ..entry }),
+                Some(entry) => {
+                    self.ungrouped_ports.extend(entry.inputs.records());
+                    changed_groups.push((id, inputs, Some(entry.number)));
                 }
-                None => changed.push((id, inputs, None)),
+                None => changed_groups.push((id, inputs, None)),
             }
         }
-        for removed in before {
-            self.ungrouped_ports.extend(removed.inputs.records());
+        for removed_group in old_groups {
+            self.ungrouped_ports.extend(removed_group.inputs.records());
         }
-        // A new group gets the lowest free number. The others keep theirs, and so their elements.
-        let kept = changed.iter().filter_map(|(_, _, number)| *number);
-        let used: BTreeSet<u32> = self.current.iter().map(|known| known.number).chain(kept).collect();
-        let mut free = (1..u32::MAX).filter(|number| !used.contains(number));
-        for (id, inputs, number) in changed {
-            let number = number.or_else(|| free.next()).unwrap_or(NO_GROUP);
+        // A new group gets the lowest free number. The other groups keep their numbers, so their elements stay the
+        // same.
+        let kept_numbers = changed_groups.iter().filter_map(|(_, _, number)| *number);
+        let used_numbers: BTreeSet<u32> =
+            self.current_groups.iter().map(|entry| entry.number).chain(kept_numbers).collect();
+        let mut free_numbers = (1..u32::MAX).filter(|number| !used_numbers.contains(number));
+        for (id, inputs, number) in changed_groups {
+            let number = number.or_else(|| free_numbers.next()).unwrap_or(NO_GROUP);
             self.compute_elements(id, inputs, number);
         }
     }
 
     fn compute_elements(&mut self, id: &GroupId, inputs: Inputs, number: u32) {
-        let mut all = elements::group_elements(id, &inputs.group, number, inputs.resolver);
+        let mut group_elements = elements::group_elements(id, &inputs.group, number, inputs.resolver);
         for (name, record) in inputs.records() {
-            all.extend(elements::port_elements(&record.port, number, record.is_enclosed));
+            group_elements.extend(elements::port_elements(&record.port, number, record.is_enclosed));
             if self.ungrouped_ports.remove(&name).as_ref() != Some(&record) {
-                self.unsaved.insert(name, Some(record));
+                self.unsaved_records.insert(name, Some(record));
             }
         }
-        let elements = Arc::new(all.into_iter().collect());
-        let position = self.current.partition_point(|known| known.id < *id);
-        self.current.insert(position, GroupElements { id: id.clone(), inputs, number, elements });
+        let elements = Arc::new(group_elements.into_iter().collect());
+        let position = self.current_groups.partition_point(|entry| entry.id < *id);
+        self.current_groups.insert(position, GroupElements { id: id.clone(), inputs, number, elements });
     }
 
     pub(super) fn former_ports(&self) -> Vec<IfName> {
         self.ungrouped_ports.keys().cloned().collect()
     }
 
-    /// Removes the rules of the former interfaces that are not `kept`.
-    pub(super) fn retain_former_ports(&mut self, kept: &BTreeSet<IfName>) {
-        for (name, _) in self.ungrouped_ports.extract_if(.., |name, _| !kept.contains(name)) {
-            self.unsaved.insert(name, None);
+    /// Removes the rules of the former interfaces that are not in `kept_ports`.
+    pub(super) fn retain_former_ports(&mut self, kept_ports: &BTreeSet<IfName>) {
+        for (name, _) in self.ungrouped_ports.extract_if(.., |name, _| !kept_ports.contains(name)) {
+            self.unsaved_records.insert(name, None);
         }
     }
 
     /// Returns all elements. A former interface keeps its addresses, but leaves its group, whose number may go to another
     /// project.
     pub(super) fn element_sets(&self) -> Vec<ElementSet> {
-        let of_former = |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed);
-        let mut parts: Vec<ElementSet> = self.current.iter().map(|known| Arc::clone(&known.elements)).collect();
+        let former_port_elements =
+            |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed);
+        let mut sets: Vec<ElementSet> = self.current_groups.iter().map(|entry| Arc::clone(&entry.elements)).collect();
         if !self.ungrouped_ports.is_empty() {
-            parts.push(Arc::new(self.ungrouped_ports.values().flat_map(of_former).collect()));
+            sets.push(Arc::new(self.ungrouped_ports.values().flat_map(former_port_elements).collect()));
         }
-        parts
+        sets
     }
 
     pub(super) fn take_unsaved(&mut self) -> BTreeMap<IfName, Option<Record>> {
-        std::mem::take(&mut self.unsaved)
+        std::mem::take(&mut self.unsaved_records)
     }
 }

@@ -1,8 +1,9 @@
 //! Disconnects the guests on bridges while the tables of the confinement are missing, as after `nft flush ruleset`.
 //!
-//! The tables in `guard.nft` drop every frame from or to a guest that `rules.nft` has not just marked. They have an
-//! owner, so the kernel lets no other program change or flush them, and removes them when the owner exits. The owner is
-//! an idle `nft --interactive` that outlives the agent. The rules are constant, so a start of a guest needs no change.
+//! The tables in `guard.nft` drop every frame from or to a guest that `rules.nft` has not just marked. They have the
+//! nftables flag `owner`, so the kernel lets only the process that created them change or flush them, and removes them
+//! when that process exits. This owner process is an idle `nft --interactive` that outlives the agent. The rules are
+//! constant, so starting a guest needs no change.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +21,8 @@ use crate::table::MARKER_TABLE;
 
 const RULES: &str = include_str!("guard.nft");
 const TABLE: &str = "basalt__guard";
-/// The arguments of the owner process. It includes no file; the path only distinguishes it from other nft processes.
+/// The arguments of the owner process. The include path is never used; it only distinguishes this process from other
+/// nft processes.
 const OWNER_ARGUMENTS: [&str; 3] = ["--interactive", "--includepath", TABLE];
 /// A shell script that pipes its first argument to an nft started with the other arguments. nft inherits the write end
 /// of its own input, so it never sees end-of-file.
@@ -39,14 +41,14 @@ pub(super) enum Guard {
 }
 
 impl Guard {
-    /// Starts the owner unless one runs. Load the tables that mark the frames first.
-    pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, check: CheckScope) -> Result<(), Error> {
-        if *self == Guard::Loaded && check == CheckScope::Changes {
+    /// Starts the owner process unless it runs. Load the tables that mark the frames first.
+    pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, scope: CheckScope) -> Result<(), Error> {
+        if *self == Guard::Loaded && scope == CheckScope::Changes {
             return Ok(());
         }
         *self = Guard::Unknown;
         if read_guard_state(runner).await? == Guard::Absent {
-            // An owner whose rules were refused would stay forever.
+            // An owner process whose rules the kernel refused would otherwise run forever.
             kill_owners()?;
             let shell =
                 Invocation::new("sh").args(["-c", START_SCRIPT, "sh"]).arg(rules_as_one_line()).args(OWNER_ARGUMENTS);
@@ -57,7 +59,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Ends the owner, if one runs. Remove the tables that mark the frames only afterwards.
+    /// Ends the owner process, if it runs. Remove the tables that mark the frames only afterwards.
     pub(super) async fn remove(&mut self, runner: &dyn CommandRunner) -> Result<(), Error> {
         if *self == Guard::Absent {
             return Ok(());
@@ -85,9 +87,9 @@ async fn read_guard_state(runner: &dyn CommandRunner) -> Result<Guard, Error> {
     Ok(if is_listed { Guard::Loaded } else { Guard::Absent })
 }
 
-async fn wait_for(runner: &dyn CommandRunner, wanted: Guard) -> Result<(), Error> {
+async fn wait_for(runner: &dyn CommandRunner, expected_state: Guard) -> Result<(), Error> {
     let deadline = Instant::now() + TIMEOUT;
-    while read_guard_state(runner).await? != wanted {
+    while read_guard_state(runner).await? != expected_state {
         if Instant::now() >= deadline {
             return Err(Error::Guard { source: io::ErrorKind::TimedOut.into() });
         }
@@ -102,7 +104,7 @@ fn kill_owners() -> Result<(), Error> {
             if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
                 && is_owner(pid)
             {
-                // It may have exited meanwhile. The callers wait for the effect on the tables.
+                // The process may have exited already. The callers wait for the effect on the tables.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }

@@ -1,5 +1,6 @@
-//! Completes a saved script. A start records its interface at once, but the script is saved later, so an agent that was
-//! killed in between has left a script without that guest.
+//! Adds missing interfaces to the saved nft script that confines the guests of restricted projects. Starting a guest
+//! records its interface at once, but the script is saved later, so an agent that is killed in between leaves a script
+//! without that guest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +20,21 @@ pub(super) async fn complete_script(interfaces: &StateDirectory, script: String)
     Ok(with_interfaces(script, &interfaces.run_blocking(records::read).await?))
 }
 
-/// The added interfaces reach only the internet.
+/// Adds the recorded interfaces that `script` lacks, in the group that reaches only the internet.
 fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> String {
-    let quoted: BTreeSet<&str> = script.split('"').collect();
-    let missing = records.values().filter(|record| !quoted.contains(record.port.name.as_str()));
-    let added: Vec<Element> =
-        missing.flat_map(|record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed)).collect();
-    if added.is_empty() {
+    let quoted_strings: BTreeSet<&str> = script.split('"').collect();
+    let missing_records = records.values().filter(|record| !quoted_strings.contains(record.port.name.as_str()));
+    let new_elements: Vec<Element> = missing_records
+        .flat_map(|record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed))
+        .collect();
+    if new_elements.is_empty() {
         return script;
     }
     // A host has no bridge table before its first confined interface.
     if !script.contains(&format!("table bridge {TABLE} {{")) {
         script += RULES.split_once("table inet").map_or(RULES, |(bridge_rules, _)| bridge_rules);
     }
-    script + &elements::commands("add", &added.iter().collect())
+    script + &elements::commands("add", &new_elements.iter().collect())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! One file for each confined interface, so that the next agent can keep its rules even if the cluster no longer knows it.
+//! Stores one file for each confined interface (that of a guest in a restricted project), so that a restarted agent can
+//! keep the interface's firewall rules even if the cluster state lacks the interface.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,13 +37,13 @@ impl Record {
     }
 
     fn parse(name: IfName, text: &str) -> Self {
-        let has = |word: &str| text.lines().any(|line| line == word);
-        let sources = has(FILTERED).then(|| Sources {
+        let has_line = |word: &str| text.lines().any(|line| line == word);
+        let sources = has_line(FILTERED).then(|| Sources {
             mac: text.lines().find_map(|line| line.parse().ok()),
             addresses: text.lines().filter_map(|line| line.parse().ok()).collect(),
             routes: text.lines().filter_map(|line| line.parse().ok()).collect(),
         });
-        Record { port: Port { name, sources }, is_enclosed: has(ENCLOSED) }
+        Record { port: Port { name, sources }, is_enclosed: has_line(ENCLOSED) }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Loads `rules.nft` and the elements of its sets. Both tables change in one transaction.
+//! Loads the nftables tables that confine the guests of restricted projects: `rules.nft` and the elements of its sets.
+//! The `bridge` and the `inet` table change in one transaction.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -12,14 +13,14 @@ use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
-/// Elements that change together. No element is in two parts, and an unchanged part keeps its pointer.
+/// Elements that change together. No element is in two of these sets, and an unchanged set keeps its pointer.
 pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 
 /// What this process knows about the tables in the kernel.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    /// `None` if they are unknown.
-    loaded: Option<Vec<ElementSet>>,
+    /// The elements in the kernel; `None` if they are unknown.
+    loaded_sets: Option<Vec<ElementSet>>,
     /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
     /// clears this field.
     listing: Option<String>,
@@ -29,46 +30,50 @@ pub(super) struct Tables {
 
 impl Tables {
     /// Makes the sets contain exactly these elements. A table without elements is removed.
-    pub(super) async fn update(&mut self, runner: &dyn CommandRunner, wanted: Vec<ElementSet>) -> Result<(), Error> {
-        // Taken, so that a failure or a cancellation leaves the content unknown.
-        let is_updated = match self.loaded.take() {
-            Some(loaded) if needed_families(&loaded) == needed_families(&wanted) => {
-                self.apply_difference(runner, &loaded, &wanted).await
+    pub(super) async fn update(
+        &mut self,
+        runner: &dyn CommandRunner,
+        desired_sets: Vec<ElementSet>,
+    ) -> Result<(), Error> {
+        // The field is taken, so that a failure or a cancellation leaves the contents marked as unknown.
+        let is_updated = match self.loaded_sets.take() {
+            Some(loaded_sets) if needed_families(&loaded_sets) == needed_families(&desired_sets) => {
+                self.apply_difference(runner, &loaded_sets, &desired_sets).await
             }
             Some(_) | None => false,
         };
         if !is_updated {
             self.record_change();
-            load(runner, replacement_script(&wanted) + &marker_commands()).await?;
+            load(runner, replacement_script(&desired_sets) + &marker_commands()).await?;
         }
-        self.loaded = Some(wanted);
+        self.loaded_sets = Some(desired_sets);
         Ok(())
     }
 
-    /// Applies the difference between `before` and `after`. Returns `false` on failure, as when another program has
-    /// removed a table or an element.
+    /// Applies the difference between `old_sets` and `new_sets`. Returns `false` on failure, as when another program
+    /// has removed a table or an element.
     async fn apply_difference(
         &mut self,
         runner: &dyn CommandRunner,
-        before: &[ElementSet],
-        after: &[ElementSet],
+        old_sets: &[ElementSet],
+        new_sets: &[ElementSet],
     ) -> bool {
-        let old = elements_only_in(before, after);
-        let new = elements_only_in(after, before);
-        let removed = &old - &new;
-        let added = &new - &old;
-        if removed.is_empty() && added.is_empty() {
+        let old_elements = elements_only_in(old_sets, new_sets);
+        let new_elements = elements_only_in(new_sets, old_sets);
+        let removed_elements = &old_elements - &new_elements;
+        let added_elements = &new_elements - &old_elements;
+        if removed_elements.is_empty() && added_elements.is_empty() {
             return true;
         }
         self.record_change();
-        if removed.is_empty()
-            && let Some(batch) = Batch::add_elements(&added)
+        if removed_elements.is_empty()
+            && let Some(batch) = Batch::add_elements(&added_elements)
             && block_in_place(|| batch.commit()).is_ok()
         {
             return true;
         }
-        let mut script = elements::commands("delete", &removed) + &elements::commands("add", &added);
-        if !removed.is_empty() {
+        let mut script = elements::commands("delete", &removed_elements) + &elements::commands("add", &added_elements);
+        if !removed_elements.is_empty() {
             script += &marker_commands();
         }
         load(runner, script).await.is_ok()
@@ -81,17 +86,20 @@ impl Tables {
 
     /// Undoes what other programs have changed since the last update.
     pub(super) async fn repair(&mut self, runner: &dyn CommandRunner, change: ForeignChange) -> Result<(), Error> {
-        let Some(wanted) = self.loaded.clone().filter(|loaded| !loaded.is_empty()) else { return Ok(()) };
-        // A reported change may have come between the last load and its listing.
+        let Some(desired_sets) = self.loaded_sets.clone().filter(|loaded_sets| !loaded_sets.is_empty()) else {
+            return Ok(());
+        };
+        // Only a possible change is checked against the listing. A change that the kernel reported may have come
+        // between the last load and its listing, so the tables are always reloaded then.
         if change == ForeignChange::Possible
             && let Some(listing) = &self.listing
             && *listing == list(runner).await?
         {
             return Ok(());
         }
-        self.loaded = None;
-        let families = needed_families(&wanted);
-        self.update(runner, wanted).await?;
+        self.loaded_sets = None;
+        let families = needed_families(&desired_sets);
+        self.update(runner, desired_sets).await?;
         let listing = list(runner).await?;
         if families.iter().all(|family| listing.contains(&format!("table {} {TABLE} ", family.as_str()))) {
             self.listing = Some(listing);
@@ -104,34 +112,38 @@ impl Tables {
         self.is_saved = false;
     }
 
-    /// Returns the loaded elements, once after each change.
+    /// Returns the loaded elements if they have changed since the last call.
     pub(super) fn take_unsaved(&mut self) -> Option<Vec<ElementSet>> {
         if self.is_saved {
             return None;
         }
-        self.is_saved = self.loaded.is_some();
-        self.loaded.clone()
+        self.is_saved = self.loaded_sets.is_some();
+        self.loaded_sets.clone()
     }
 }
 
-/// Returns the elements of those `parts` that are not among the `others`.
-fn elements_only_in<'a>(parts: &'a [ElementSet], others: &[ElementSet]) -> BTreeSet<&'a Element> {
-    let others: HashSet<_> = others.iter().map(Arc::as_ptr).collect();
-    parts.iter().filter(|part| !others.contains(&Arc::as_ptr(part))).flat_map(|part| part.iter()).collect()
+/// Returns the elements of those `element_sets` that are not among `other_sets`, compared by pointer.
+fn elements_only_in<'a>(element_sets: &'a [ElementSet], other_sets: &[ElementSet]) -> BTreeSet<&'a Element> {
+    let other_sets: HashSet<_> = other_sets.iter().map(Arc::as_ptr).collect();
+    element_sets
+        .iter()
+        .filter(|element_set| !other_sets.contains(&Arc::as_ptr(element_set)))
+        .flat_map(|element_set| element_set.iter())
+        .collect()
 }
 
 /// Returns whether any interface is confined.
-pub(super) fn has_interfaces(parts: &[ElementSet]) -> bool {
+pub(super) fn has_interfaces(element_sets: &[ElementSet]) -> bool {
     // The elements of the bridge family are sorted first.
-    parts.iter().any(|part| part.first().is_some_and(|element| element.family == Family::Bridge))
+    element_sets.iter().any(|element_set| element_set.first().is_some_and(|element| element.family == Family::Bridge))
 }
 
 /// Returns the families that need a table. Every table costs time for each packet, so a host without confined
 /// interfaces has none in the bridge family.
-fn needed_families(parts: &[ElementSet]) -> &'static [Family] {
-    if has_interfaces(parts) {
+fn needed_families(element_sets: &[ElementSet]) -> &'static [Family] {
+    if has_interfaces(element_sets) {
         &Family::ALL
-    } else if parts.is_empty() {
+    } else if element_sets.is_empty() {
         &[]
     } else {
         &[Family::Inet]
@@ -139,20 +151,20 @@ fn needed_families(parts: &[ElementSet]) -> &'static [Family] {
 }
 
 /// Returns a script that replaces the tables, whether they exist or not.
-pub(super) fn replacement_script(wanted: &[ElementSet]) -> String {
-    let removal = |family: Family| format!("table {0} {TABLE}\ndelete table {0} {TABLE}\n", family.as_str());
-    let mut script = Family::ALL.map(removal).concat();
+pub(super) fn replacement_script(desired_sets: &[ElementSet]) -> String {
+    let removal_commands = |family: Family| format!("table {0} {TABLE}\ndelete table {0} {TABLE}\n", family.as_str());
+    let mut script = Family::ALL.map(removal_commands).concat();
     let (bridge_rules, inet_rules) = RULES.split_at(RULES.find("table inet").expect("the rules have both tables"));
-    for family in needed_families(wanted) {
+    for family in needed_families(desired_sets) {
         script += match family {
             Family::Bridge => bridge_rules,
             Family::Inet => inet_rules,
         };
     }
-    script + &elements::commands("add", &wanted.iter().flat_map(|part| part.iter()).collect())
+    script + &elements::commands("add", &desired_sets.iter().flat_map(|element_set| element_set.iter()).collect())
 }
 
-/// Returns the packets that each rule has denied since the last call.
+/// Returns the number of packets that each rule has denied since the last call.
 pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String, u64> {
     let mut counters = BTreeMap::new();
     for family in Family::ALL {
@@ -172,7 +184,7 @@ pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String
     counters
 }
 
-/// Returns the commands by which [`crate::TableChanges`] recognises a transaction as ours.
+/// Returns the commands by which [`crate::TableChanges`] recognises a transaction as Basalt's.
 fn marker_commands() -> String {
     format!("table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n")
 }

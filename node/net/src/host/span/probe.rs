@@ -1,7 +1,8 @@
 //! Tests the tunnels to other members with real packets.
 //!
-//! The tunnels of all networks share their addresses, their UDP port and their rules with the relay. The probe uses the
-//! relay, because only there does the other member itself answer. It uses ARP, which host firewalls do not see.
+//! The VXLAN tunnels of all networks share their addresses, their UDP port and their firewall rules with the relay, the
+//! tunnel that carries forwarded traffic between members. The probe uses the relay, because only there does the other
+//! member itself answer. It uses ARP, which host firewalls do not see.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,26 +19,26 @@ const ATTEMPTS: usize = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Host {
-    /// Sends packets of the full size from `member`, which is this host, to `peers`. Returns those that do not answer;
-    /// none if this host has no tunnels.
+    /// Sends packets of the full size from `member`, which is this host, to `peers`; both are member ids. Returns the
+    /// peers that do not answer; none if this host has no tunnels.
     pub async fn find_unreachable_peers(&self, member: u64, peers: BTreeSet<u64>) -> Result<BTreeSet<u64>, Error> {
         let name = relay::interface();
         let Some(link) = find_link(&name).await? else { return Ok(BTreeSet::new()) };
         let length = link.mtu as usize + ETHERNET_HEADER_BYTES;
-        let silent = spawn_blocking("probe tunnels", move || probe(Endpoint::for_member(member), peers, length));
-        silent.await.map_err(io::Error::other).flatten().map_err(netlink_error(&name, "send a test packet"))
+        let probe_task = spawn_blocking("probe tunnels", move || probe(Endpoint::for_member(member), peers, length));
+        probe_task.await.map_err(io::Error::other).flatten().map_err(netlink_error(&name, "send a test packet"))
     }
 }
 
-fn probe(own: Endpoint, mut silent: BTreeSet<u64>, length: usize) -> io::Result<BTreeSet<u64>> {
+fn probe(local_endpoint: Endpoint, mut silent_peers: BTreeSet<u64>, length: usize) -> io::Result<BTreeSet<u64>> {
     let socket = PacketSocket::open(&relay::interface())?;
     for _ in 0..ATTEMPTS {
-        for peer in silent.iter().copied().map(Endpoint::for_member) {
+        for peer in silent_peers.iter().copied().map(Endpoint::for_member) {
             let request = ArpRequest {
-                source: own.mac(),
+                source: local_endpoint.mac(),
                 destination: peer.mac(),
-                sender_mac: own.mac(),
-                sender: own.ipv4(),
+                sender_mac: local_endpoint.mac(),
+                sender: local_endpoint.ipv4(),
                 target: peer.ipv4(),
             };
             let mut frame = request.frame();
@@ -45,11 +46,11 @@ fn probe(own: Endpoint, mut silent: BTreeSet<u64>, length: usize) -> io::Result<
             socket.send(&frame)?;
         }
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
-        while !silent.is_empty() && Instant::now() < deadline {
+        while !silent_peers.is_empty() && Instant::now() < deadline {
             if let Some(sender) = socket.receive_arp_reply()? {
-                silent.retain(|peer| Endpoint::for_member(*peer).ipv4() != sender);
+                silent_peers.retain(|peer| Endpoint::for_member(*peer).ipv4() != sender);
             }
         }
     }
-    Ok(silent)
+    Ok(silent_peers)
 }

@@ -1,8 +1,9 @@
-//! Addresses that have passed from one interface to another.
+//! Blocks IP addresses that the cluster has reassigned from one guest interface to another, for their former holder.
 //!
-//! A running guest keeps its old address until its next DHCP request, but the cluster may assign that address at once. So
-//! every host records the former addresses of all interfaces, which a guest also keeps in a live migration. Once another
-//! interface has such an address, the guest can neither announce it nor receive packets for it.
+//! A running guest keeps its old address until its next DHCP request, but the cluster may assign that address at once.
+//! A guest also keeps its old addresses through a live migration, so every host records the former addresses of all
+//! interfaces. Once another interface has such an address, the former holder can neither announce it nor receive
+//! packets for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,20 +30,23 @@ pub struct Assignment {
     pub is_off: bool,
 }
 
+/// An interface's hardware address, an IP address, and whether the interface still has that IP address.
 type AddressRecord = (HwAddr, IpAddr, bool);
 
 /// Records the assignments, and returns whether the rules must change.
-pub(super) fn record(state: &StateDirectory, all: &[Assignment]) -> Result<bool, Error> {
-    let before = read(state)?;
+pub(super) fn record(state: &StateDirectory, assignments: &[Assignment]) -> Result<bool, Error> {
+    let old_records = read(state)?;
     // Before the bridge spanned the cluster, two hosts may have leased the same address.
-    let leased = dnsmasq::read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
-    let after = updated_records(before.iter().copied().chain(leased), all);
-    if after == before {
+    let leased_addresses =
+        dnsmasq::read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
+    let new_records = updated_records(old_records.iter().copied().chain(leased_addresses), assignments);
+    if new_records == old_records {
         return Ok(false);
     }
-    let lines: Vec<String> = after.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
+    let lines: Vec<String> =
+        new_records.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
     state.write(ADDRESSES_FILE, &lines.concat())?;
-    Ok(reassigned_addresses(&after) != reassigned_addresses(&before))
+    Ok(reassigned_addresses(&new_records) != reassigned_addresses(&old_records))
 }
 
 /// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
@@ -51,16 +55,17 @@ pub(super) async fn enforce(
     state: &StateDirectory,
     spec: &BridgeSpec,
 ) -> Result<(), Error> {
-    let lost = reassigned_addresses(&read(state)?);
-    let part = state.subdirectory(TABLE_DIRECTORY);
-    part.create()?;
-    let table = table(&part, &spec.name);
-    // A saved ruleset can restore a table that we have removed, and block an address for its owner.
-    if lost.is_empty() && table.list(runner).await?.is_some() {
+    let lost_addresses = reassigned_addresses(&read(state)?);
+    let table_state = state.subdirectory(TABLE_DIRECTORY);
+    table_state.create()?;
+    let table = table(&table_state, &spec.name);
+    // A saved ruleset can restore a table that Basalt has removed, which would block an address for its rightful
+    // holder.
+    if lost_addresses.is_empty() && table.list(runner).await?.is_some() {
         return table.remove(runner).await;
     }
-    table.ensure(runner, &chains(&lost)).await?;
-    dnsmasq::end_leases(state, spec, &lost).await
+    table.ensure(runner, &chains(&lost_addresses)).await?;
+    dnsmasq::end_leases(state, spec, &lost_addresses).await
 }
 
 pub(super) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
@@ -73,60 +78,71 @@ fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
 }
 
 fn read(state: &StateDirectory) -> Result<Vec<AddressRecord>, Error> {
-    let row = |line: &str| {
+    let parse_line = |line: &str| {
         let mut words = line.split(' ');
         Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
     };
-    Ok(state.read(ADDRESSES_FILE)?.unwrap_or_default().lines().filter_map(row).collect())
+    Ok(state.read(ADDRESSES_FILE)?.unwrap_or_default().lines().filter_map(parse_line).collect())
 }
 
 /// Returns the addresses of each interface, the newest first.
-fn updated_records(before: impl IntoIterator<Item = AddressRecord>, all: &[Assignment]) -> Vec<AddressRecord> {
-    let mut known: BTreeMap<HwAddr, Vec<IpAddr>> = BTreeMap::new();
-    for (mac, ip, _) in before {
-        known.entry(mac).or_default().push(ip);
+fn updated_records(
+    old_records: impl IntoIterator<Item = AddressRecord>,
+    assignments: &[Assignment],
+) -> Vec<AddressRecord> {
+    let mut addresses_by_mac: BTreeMap<HwAddr, Vec<IpAddr>> = BTreeMap::new();
+    for (mac, ip, _) in old_records {
+        addresses_by_mac.entry(mac).or_default().push(ip);
     }
-    let mut rows = Vec::new();
-    for Assignment { mac, addresses, is_off } in all {
-        rows.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
-        let mut seen: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let former = known.remove(mac).into_iter().flatten().filter(|ip| !is_off && seen.insert(*ip));
-        rows.extend(former.take(MAX_FORMER_ADDRESSES).map(|ip| (*mac, ip, false)));
+    let mut records = Vec::new();
+    for Assignment { mac, addresses, is_off } in assignments {
+        records.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
+        let mut listed_addresses: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        let former_addresses =
+            addresses_by_mac.remove(mac).into_iter().flatten().filter(|ip| !is_off && listed_addresses.insert(*ip));
+        records.extend(former_addresses.take(MAX_FORMER_ADDRESSES).map(|ip| (*mac, ip, false)));
     }
-    rows
+    records
 }
 
-/// Returns the former addresses that another interface has now.
-fn reassigned_addresses(rows: &[AddressRecord]) -> BTreeSet<(HwAddr, IpAddr)> {
-    let current = rows.iter().filter(|(_, _, is_current)| *is_current);
-    let owners: BTreeMap<IpAddr, HwAddr> = current.map(|(mac, ip, _)| (*ip, *mac)).collect();
-    let former = rows.iter().filter(|(_, _, is_current)| !is_current).map(|(mac, ip, _)| (*mac, *ip));
-    former.filter(|(mac, ip)| owners.get(ip).is_some_and(|owner| owner != mac)).collect()
+/// Returns the former addresses that are assigned to another interface, each with the hardware address of its former
+/// holder.
+fn reassigned_addresses(records: &[AddressRecord]) -> BTreeSet<(HwAddr, IpAddr)> {
+    let current_records = records.iter().filter(|(_, _, is_current)| *is_current);
+    let owners: BTreeMap<IpAddr, HwAddr> = current_records.map(|(mac, ip, _)| (*ip, *mac)).collect();
+    let former_addresses = records.iter().filter(|(_, _, is_current)| !is_current).map(|(mac, ip, _)| (*mac, *ip));
+    former_addresses.filter(|(mac, ip)| owners.get(ip).is_some_and(|owner| owner != mac)).collect()
 }
 
 /// Drops packets to a reassigned address of a guest, and the guest's announcements of it. Other packets from the
 /// address pass: the guest renews its lease from it, and may be the router of the new owner.
-fn chains(lost: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
-    let mut sent = Vec::new();
-    let mut received = Vec::new();
-    for (mac, ip) in lost {
-        let from = format!("ether saddr {mac}");
-        let to = format!("ether daddr {mac}");
+fn chains(lost_addresses: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
+    let mut send_rules = Vec::new();
+    let mut receive_rules = Vec::new();
+    for (mac, ip) in lost_addresses {
+        let from_guest = format!("ether saddr {mac}");
+        let to_guest = format!("ether daddr {mac}");
         match ip {
             IpAddr::V4(ip) => {
-                sent.push(format!("{from} arp saddr ip {ip} drop"));
-                received.push(format!("{to} ip daddr {ip} drop"));
+                send_rules.push(format!("{from_guest} arp saddr ip {ip} drop"));
+                receive_rules.push(format!("{to_guest} ip daddr {ip} drop"));
             }
             IpAddr::V6(ip) => {
-                sent.push(format!("{from} ip6 saddr {ip} icmpv6 type nd-neighbor-solicit drop"));
+                send_rules.push(format!("{from_guest} ip6 saddr {ip} icmpv6 type nd-neighbor-solicit drop"));
                 // nft 1.0 has no name for the target address.
-                sent.push(format!("{from} icmpv6 type nd-neighbor-advert @nh,384,128 0x{:032x} drop", ip.to_bits()));
-                received.push(format!("{to} ip6 daddr {ip} drop"));
+                send_rules.push(format!(
+                    "{from_guest} icmpv6 type nd-neighbor-advert @nh,384,128 0x{:032x} drop",
+                    ip.to_bits()
+                ));
+                receive_rules.push(format!("{to_guest} ip6 daddr {ip} drop"));
             }
         }
     }
-    let sent = base_chain("prerouting", "filter hook prerouting priority -300", &sent);
-    sent.into_iter().chain(base_chain("postrouting", "filter hook postrouting priority 300", &received)).collect()
+    let send_chain = base_chain("prerouting", "filter hook prerouting priority -300", &send_rules);
+    send_chain
+        .into_iter()
+        .chain(base_chain("postrouting", "filter hook postrouting priority 300", &receive_rules))
+        .collect()
 }
 
 #[cfg(test)]
