@@ -1,4 +1,4 @@
-//! Answers the requests of [`crate::protocol`].
+//! The control socket: answers the requests of `basaltd`, which are defined in [`crate::protocol`].
 
 use std::fs::File;
 use std::io::{self, IoSliceMut, Write};
@@ -29,8 +29,8 @@ pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> R
         let machine = Arc::clone(machine);
         let listener = Arc::clone(&listener);
         // A client that has left needs no answer.
-        let serve = move || listener.incoming().flatten().for_each(|client| drop(serve(&machine, client)));
-        jail::spawn("control".to_owned(), Role::Control, serve)?;
+        let serve_clients = move || listener.incoming().flatten().for_each(|client| drop(serve(&machine, client)));
+        jail::spawn("control".to_owned(), Role::Control, serve_clients)?;
     }
     Ok(())
 }
@@ -38,7 +38,7 @@ pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> R
 fn serve(machine: &Machine, mut client: UnixStream) -> Result<()> {
     client.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     client.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    let answer = match read(&client) {
+    let answer = match read_request(&client) {
         Ok((Request::Watch, _)) => {
             machine.add_watcher(client);
             return Ok(());
@@ -51,7 +51,7 @@ fn serve(machine: &Machine, mut client: UnixStream) -> Result<()> {
 }
 
 /// Reads a request, and the descriptor that comes with it.
-fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
+fn read_request(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
     let mut line = Vec::new();
     let mut file = None;
     while !line.ends_with(b"\n") {

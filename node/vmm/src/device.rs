@@ -1,8 +1,8 @@
 //! The devices of a VM. All but the serial port are VIRTIO 1.2 devices on PCI.
 //!
 //! ```text
-//!   processor --ports, addresses--> Bus --> PciFunction: PCI, MSI-X, the registers of virtio        bus, pci
-//!   its thread --> Device::process_queues --> Queues: checked chains of the guest's buffers          queue
+//!   vCPU --port I/O, MMIO--> Bus --> PciFunction: PCI, MSI-X, the virtio registers                    bus, pci
+//!   thread of a PciFunction --> Device::process_queues --> Queues: validated descriptor chains        queue
 //! ```
 
 pub(crate) mod balloon;

@@ -17,6 +17,7 @@ use crate::protocol::MAX_COMMAND_LINE;
 
 const SETUP_MAGIC: u32 = u32::from_le_bytes(*b"HdrS");
 const HAS_64_BIT_ENTRY: u16 = 1;
+/// Offset of the 64-bit entry point in a loaded bzImage.
 const ENTRY_OFFSET: u64 = 0x200;
 const UNKNOWN_LOADER: u8 = 0xff;
 const E820_RAM: u32 = 1;
@@ -25,7 +26,7 @@ const E820_RESERVED: u32 = 2;
 /// A kernel, and what it is started with.
 pub(super) struct LinuxBoot<'a> {
     pub(super) kernel: Box<dyn ReadSeek + 'a>,
-    /// The kernel unpacks one after the other.
+    /// The RAM disks, which the kernel unpacks in this order.
     pub(super) initrds: Vec<Box<dyn ReadSeek + 'a>>,
     pub(super) arguments: String,
 }
@@ -40,26 +41,26 @@ impl Read for GuestMemorySource<'_> {
 }
 
 impl Seek for GuestMemorySource<'_> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.0.seek(to)
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.0.seek(position)
     }
 }
 
 impl ReadVolatile for GuestMemorySource<'_> {
-    /// Fills the whole slice if the file is long enough: its callers do not ask again.
+    /// Fills the whole slice if the file is long enough, because the callers do not handle short reads.
     fn read_volatile<B: BitmapSlice>(
         &mut self,
         target: &mut VolatileSlice<'_, B>,
     ) -> Result<usize, VolatileMemoryError> {
         let mut buffer = vec![0; target.len().min(256 << 10)];
-        let mut done = 0;
+        let mut read_bytes = 0;
         loop {
-            let chunk_length = buffer.len().min(target.len() - done);
+            let chunk_length = buffer.len().min(target.len() - read_bytes);
             match self.0.read(&mut buffer[..chunk_length]).map_err(VolatileMemoryError::IOError)? {
-                0 => return Ok(done),
+                0 => return Ok(read_bytes),
                 count => {
-                    target.offset(done)?.copy_from(&buffer[..count]);
-                    done += count;
+                    target.offset(read_bytes)?.copy_from(&buffer[..count]);
+                    read_bytes += count;
                 }
             }
         }
@@ -81,20 +82,22 @@ fn load_kernel(memory: &Memory, mut file: GuestMemorySource<'_>) -> Result<Loade
     let load_error = |error| anyhow!("the kernel is damaged, or limits.memory is too small for it ({error})");
     // A 64-bit ELF file for x86-64 (`EM_X86_64` is 62).
     if file_start.starts_with(b"\x7fELF\x02") && file_start[18..20] == [62, 0] {
-        let loaded = Elf::load(memory, None, &mut file, Some(GuestAddress(KERNEL_START))).map_err(load_error)?;
+        let load_info = Elf::load(memory, None, &mut file, Some(GuestAddress(KERNEL_START))).map_err(load_error)?;
         let header = setup_header {
             boot_flag: 0xaa55,
             header: SETUP_MAGIC,
             initrd_addr_max: i32::MAX as u32,
             ..Default::default()
         };
-        return Ok(LoadedKernel { header, entry: loaded.kernel_load.0, end: loaded.kernel_end });
+        return Ok(LoadedKernel { header, entry: load_info.kernel_load.0, end: load_info.kernel_end });
     }
     ensure!(file_start.ends_with(&SETUP_MAGIC.to_le_bytes()), not_a_kernel_message);
-    let loaded = BzImage::load(memory, Some(GuestAddress(KERNEL_START)), &mut file, None).map_err(load_error)?;
-    let header =
-        loaded.setup_header.filter(|header| header.xloadflags & HAS_64_BIT_ENTRY != 0).context(not_a_kernel_message)?;
-    let end = loaded.kernel_end.max(header.pref_address.max(KERNEL_START).saturating_add(header.init_size.into()));
+    let load_info = BzImage::load(memory, Some(GuestAddress(KERNEL_START)), &mut file, None).map_err(load_error)?;
+    let header = load_info
+        .setup_header
+        .filter(|header| header.xloadflags & HAS_64_BIT_ENTRY != 0)
+        .context(not_a_kernel_message)?;
+    let end = load_info.kernel_end.max(header.pref_address.max(KERNEL_START).saturating_add(header.init_size.into()));
     Ok(LoadedKernel { header, entry: KERNEL_START + ENTRY_OFFSET, end })
 }
 
@@ -105,24 +108,26 @@ impl LinuxBoot<'_> {
             self.arguments.len() <= MAX_COMMAND_LINE,
             "the kernel's command line has more than {MAX_COMMAND_LINE} bytes"
         );
-        let LoadedKernel { mut header, entry, end } = load_kernel(memory, GuestMemorySource(self.kernel))?;
-        let sizes = self.initrds.iter_mut().map(|file| file.seek(SeekFrom::End(0))).collect::<io::Result<Vec<_>>>()?;
-        let initrd_bytes =
-            sizes.iter().fold(0u64, |initrd_bytes, size| initrd_bytes.saturating_add(size.saturating_add(3) & !3));
-        let size = memory::size(memory);
-        let initrd_limit = size.min(MMIO_START).min(u64::from(header.initrd_addr_max) + 1);
-        let needed = end.saturating_add(initrd_bytes).saturating_add(2 * PAGE_BYTES);
+        let LoadedKernel { mut header, entry, end: kernel_end } = load_kernel(memory, GuestMemorySource(self.kernel))?;
+        let initrd_sizes =
+            self.initrds.iter_mut().map(|file| file.seek(SeekFrom::End(0))).collect::<io::Result<Vec<_>>>()?;
+        let initrd_bytes = initrd_sizes
+            .iter()
+            .fold(0u64, |initrd_bytes, size| initrd_bytes.saturating_add(size.saturating_add(3) & !3));
+        let memory_bytes = memory::size(memory);
+        let initrd_limit = memory_bytes.min(MMIO_START).min(u64::from(header.initrd_addr_max) + 1);
+        let needed_bytes = kernel_end.saturating_add(initrd_bytes).saturating_add(2 * PAGE_BYTES);
         ensure!(
-            needed <= initrd_limit,
+            needed_bytes <= initrd_limit,
             "the kernel and its RAM disk alone take {} MiB: raise limits.memory",
-            needed.div_ceil(1 << 20)
+            needed_bytes.div_ceil(1 << 20)
         );
         let mut initrd_address = (initrd_limit - initrd_bytes) / PAGE_BYTES * PAGE_BYTES;
         if initrd_bytes > 0 {
             header.ramdisk_image = initrd_address as u32;
             header.ramdisk_size = initrd_bytes as u32;
         }
-        for (mut file, size) in self.initrds.into_iter().zip(sizes) {
+        for (mut file, size) in self.initrds.into_iter().zip(initrd_sizes) {
             file.rewind()?;
             memory
                 .read_exact_volatile_from(GuestAddress(initrd_address), &mut GuestMemorySource(file), size as usize)
@@ -134,7 +139,7 @@ impl LinuxBoot<'_> {
         memory.write_slice(&[self.arguments.as_bytes(), &[0]].concat(), GuestAddress(COMMAND_LINE))?;
         header.type_of_loader = UNKNOWN_LOADER;
         header.cmd_line_ptr = COMMAND_LINE as u32;
-        memory.write_obj(boot_parameters(header, size), GuestAddress(BOOT_PARAMETERS))?;
+        memory.write_obj(boot_parameters(header, memory_bytes), GuestAddress(BOOT_PARAMETERS))?;
         Ok(entry)
     }
 }

@@ -15,7 +15,7 @@ const FREE_PAGE_REPORTING: u64 = 1 << 5;
 const INFLATE_QUEUE: usize = 0;
 const DEFLATE_QUEUE: usize = 1;
 const REPORT_QUEUE: usize = 2;
-/// The most pages that one request names. Linux names 256.
+/// The maximum number of pages in one request. Linux sends 256.
 const MAX_PAGES: usize = 4096;
 
 /// The requested and the actual size of the balloon, in pages.
@@ -32,7 +32,6 @@ impl BalloonSize {
         self.requested_pages.swap(pages, SeqCst) != pages
     }
 
-    /// In bytes.
     pub(crate) fn actual_bytes(&self) -> u64 {
         u64::from(self.actual_pages.load(SeqCst)) * PAGE_BYTES
     }
@@ -109,10 +108,10 @@ impl Device for Balloon {
         Ok(rmp_serde::to_vec(&(self.0.requested_pages.load(SeqCst), self.0.actual_pages.load(SeqCst)))?)
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        let (requested, actual) = rmp_serde::from_slice(saved)?;
-        self.0.requested_pages.store(requested, SeqCst);
-        self.0.actual_pages.store(actual, SeqCst);
+    fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
+        let (requested_pages, actual_pages) = rmp_serde::from_slice(saved_state)?;
+        self.0.requested_pages.store(requested_pages, SeqCst);
+        self.0.actual_pages.store(actual_pages, SeqCst);
         Ok(())
     }
 }

@@ -34,7 +34,7 @@ const STATUS_UNSUPPORTED: u8 = 2;
 
 const SECTOR_BYTES: u64 = 512;
 const QUEUE_SIZE: u16 = 256;
-/// The largest buffer in bytes, and the most of them in a request.
+/// The maximum size of a buffer in bytes, and the maximum number of buffers in a request.
 const MAX_SEGMENT_BYTES: usize = 128 << 10;
 const MAX_SEGMENTS: usize = QUEUE_SIZE as usize - 2;
 const MAX_DISCARD_SECTORS: u32 = 1 << 21;
@@ -79,10 +79,10 @@ impl Block {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let start = self.disk.check_access(direction, sector.saturating_mul(SECTOR_BYTES), length as u64)?;
-        let aligned = self.buffer.as_ptr().align_offset(PAGE_BYTES as usize);
-        for done in (0..length).step_by(MAX_SEGMENT_BYTES) {
-            let part = &mut self.buffer[aligned..][..MAX_SEGMENT_BYTES.min(length - done)];
-            let offset = start + done as u64;
+        let aligned_start = self.buffer.as_ptr().align_offset(PAGE_BYTES as usize);
+        for done_bytes in (0..length).step_by(MAX_SEGMENT_BYTES) {
+            let part = &mut self.buffer[aligned_start..][..MAX_SEGMENT_BYTES.min(length - done_bytes)];
+            let offset = start + done_bytes as u64;
             match direction {
                 Direction::Read => self.disk.read(part, offset).and_then(|()| chain.writable.write_all(part))?,
                 Direction::Write => chain.readable.read_exact(part).and_then(|()| self.disk.write(part, offset))?,
@@ -135,7 +135,7 @@ impl Device for Block {
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
             let header: [u8; 16] = chain.readable.read_header()?;
-            let status = chain.writable.take_last_byte().context("a request has no space for its status")?;
+            let status_address = chain.writable.take_last_byte().context("a request has no space for its status")?;
             let result = match little_endian_number(&header[..4]) {
                 kind @ (REQUEST_READ | REQUEST_WRITE) => {
                     let direction = if kind == REQUEST_READ { Direction::Read } else { Direction::Write };
@@ -150,25 +150,25 @@ impl Device for Block {
                 REQUEST_DISCARD => self.discard(&mut chain),
                 _ => Err(io::ErrorKind::Unsupported.into()),
             };
-            let code = match result {
+            let status_code = match result {
                 Ok(()) => STATUS_OK,
                 Err(error) if error.get_ref().is_some_and(|cause| cause.is::<DiskShrunkError>()) => {
                     return Err(error.into());
                 }
-                // A flush never gets here: the host has dropped the pages by then, so a retry would only seem to
-                // succeed.
+                // A failed flush does not match this arm: the host has dropped the pages by then, so a retry would only
+                // seem to succeed.
                 Err(error) if is_storage_full(&error) => {
                     queues.put_back(0);
-                    let why = format!(
+                    let reason = format!(
                         "the host has no room for its disk {}: free some space, then resume it",
                         self.disk.name()
                     );
-                    return Ok(Wait { storage_full_reason: Some(why), ..Wait::default() });
+                    return Ok(Wait { storage_full_reason: Some(reason), ..Wait::default() });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => STATUS_UNSUPPORTED,
                 Err(_) => STATUS_FAILED,
             };
-            queues.memory.write_obj(code, status)?;
+            queues.memory.write_obj(status_code, status_address)?;
             queues.finish(0, &chain)?;
         }
         Ok(Wait::default())

@@ -1,4 +1,5 @@
-//! Passes each access of a processor to its device. Where there is none, reads return ones, and writes are ignored.
+//! Dispatches the port I/O and MMIO accesses of the vCPUs to the devices. Without a device, reads return all ones, and
+//! writes are ignored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
@@ -37,6 +38,7 @@ pub(crate) struct Bus {
 pub(crate) struct BusState {
     serial: SerialState,
     functions: Vec<FunctionState>,
+    /// The value of the PCI configuration address register.
     selected: u32,
     has_panicked: bool,
 }
@@ -76,7 +78,7 @@ impl Bus {
                 Some((Slot { bus: 0, device: 0 }, offset)) => {
                     (offset as usize..)
                         .zip(data)
-                        .for_each(|(at, byte)| *byte = HOST_BRIDGE.get(at).copied().unwrap_or(0));
+                        .for_each(|(index, byte)| *byte = HOST_BRIDGE.get(index).copied().unwrap_or(0));
                 }
                 Some((slot, offset)) => {
                     self.function_in_slot(slot).into_iter().for_each(|function| function.read_config(offset, data))
@@ -89,7 +91,7 @@ impl Bus {
 
     pub(crate) fn write_port(&self, port: u16, data: &[u8]) -> Option<Event> {
         match (port, data) {
-            // A string instruction writes many at once.
+            // A string instruction (`rep outsb`) writes many bytes at once.
             (SERIAL_PORT..=LAST_SERIAL_PORT, _) => {
                 data.iter().for_each(|byte| self.serial.write((port - SERIAL_PORT) as u8, *byte))
             }
@@ -111,7 +113,7 @@ impl Bus {
         None
     }
 
-    /// The function that has an address, and the offset there.
+    /// Returns the function whose BAR contains `address`, and the offset in that BAR.
     fn function_at_address(&self, address: u64) -> Option<(&Arc<PciFunction>, u64)> {
         self.functions.iter().find_map(|function| {
             let offset = address.checked_sub(function.slot.bar_address().into())?;
@@ -157,16 +159,19 @@ impl Bus {
 
     pub(crate) fn save(&self) -> Result<BusState> {
         let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
-        let selected = self.pci_config_address.load(SeqCst);
+        let pci_config_address = self.pci_config_address.load(SeqCst);
         let has_panicked = self.has_panicked.load(SeqCst);
-        Ok(BusState { serial: self.serial.save(), functions, selected, has_panicked })
+        Ok(BusState { serial: self.serial.save(), functions, selected: pci_config_address, has_panicked })
     }
 
-    pub(crate) fn restore(&self, saved: BusState) -> Result<()> {
-        ensure!(saved.functions.len() == self.functions.len(), "it had a different number of devices");
-        self.pci_config_address.store(saved.selected, SeqCst);
-        self.has_panicked.store(saved.has_panicked, SeqCst);
-        self.serial.restore(saved.serial)?;
-        self.functions.iter().zip(saved.functions).try_for_each(|(function, saved)| function.restore(saved))
+    pub(crate) fn restore(&self, state: BusState) -> Result<()> {
+        ensure!(state.functions.len() == self.functions.len(), "it had a different number of devices");
+        self.pci_config_address.store(state.selected, SeqCst);
+        self.has_panicked.store(state.has_panicked, SeqCst);
+        self.serial.restore(state.serial)?;
+        self.functions
+            .iter()
+            .zip(state.functions)
+            .try_for_each(|(function, function_state)| function.restore(function_state))
     }
 }

@@ -1,4 +1,5 @@
-//! Named ports (VIRTIO 1.2, section 5.3). Images start their agent when they find one, and it writes there that it runs.
+//! The virtio console with named ports (VIRTIO 1.2, section 5.3). Images start their guest agent when they find such a
+//! port, and the guest agent writes to it to signal that it runs.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -22,7 +23,7 @@ const DEVICE_ADD: u16 = 1;
 const PORT_READY: u16 = 3;
 const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
-/// The most messages that wait for the guest. A driver causes six.
+/// The maximum number of control messages that wait for the guest. A driver's initialization causes six.
 const MAX_PENDING_MESSAGES: usize = 64;
 
 /// Whether the guest has written to a port.
@@ -118,8 +119,8 @@ impl Device for Console {
         Ok(rmp_serde::to_vec(&self.pending_messages)?)
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        self.pending_messages = rmp_serde::from_slice(saved)?;
+    fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
+        self.pending_messages = rmp_serde::from_slice(saved_state)?;
         Ok(())
     }
 }

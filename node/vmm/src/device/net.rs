@@ -25,7 +25,7 @@ const HAS_STATUS: u64 = 1 << 16;
 
 const RECEIVE_QUEUE: usize = 0;
 const TRANSMIT_QUEUE: usize = 1;
-/// In bytes.
+/// Size of the virtio-net header.
 const HEADER_BYTES: usize = 12;
 /// The largest packet with its header and two VLAN tags.
 const MAX_FRAME_BYTES: usize = HEADER_BYTES + 22 + 65_535;
@@ -48,7 +48,7 @@ impl Tap {
         let mac = &self.config.mac[..];
         let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
         let frame = [&[0; HEADER_BYTES][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
-        // It fails while the tap is down.
+        // The write fails while the tap is down.
         let _ = (&self.file).write(&frame);
     }
 }
@@ -69,9 +69,10 @@ impl Net {
     }
 
     fn apply_offloads(&mut self, features: u64) -> Result<()> {
-        let pairs = [(GUEST_CHECKSUM, TUN_F_CSUM), (GUEST_TSO4, TUN_F_TSO4), (GUEST_TSO6, TUN_F_TSO6)];
-        let accepted = pairs.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
-        let offloads = accepted.fold(0, |all, (_, flag)| all | flag);
+        let feature_flags = [(GUEST_CHECKSUM, TUN_F_CSUM), (GUEST_TSO4, TUN_F_TSO4), (GUEST_TSO6, TUN_F_TSO6)];
+        let accepted_flags =
+            feature_flags.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
+        let offloads = accepted_flags.fold(0, |flags, (_, flag)| flags | flag);
         if std::mem::replace(&mut self.offloads, offloads) != offloads {
             sys::set_offloads(&self.tap.file, offloads).context("set its tap offloads")?;
         }
@@ -94,7 +95,8 @@ impl Net {
         Ok(())
     }
 
-    /// Returns whether the guest has buffer space for more. Otherwise, packets wait in the tap.
+    /// Moves packets from the tap to the guest. Returns whether to poll the tap, which is so while the guest has buffer
+    /// space. Otherwise, packets wait in the tap.
     fn receive(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
         while self.stale_mac.is_none()
             && let Some(mut chain) = queues.pop(RECEIVE_QUEUE)?
@@ -123,7 +125,7 @@ impl Net {
 
 impl Device for Net {
     fn kind(&self) -> DeviceKind {
-        // Linux sets 68 KiB aside for each descriptor of the queue on which it receives.
+        // The queue is small because Linux allocates 68 KiB for each descriptor of the receive queue.
         DeviceKind {
             name: "network card",
             id: 1,
@@ -155,16 +157,16 @@ impl Device for Net {
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         self.apply_offloads(queues.features.unwrap_or(0))?;
         self.transmit(queues)?;
-        let files = self.receive(queues)?.then(|| (self.tap.file.as_raw_fd(), POLLIN)).into_iter().collect();
-        Ok(Wait { poll_fds: files, ..Wait::default() })
+        let poll_fds = self.receive(queues)?.then(|| (self.tap.file.as_raw_fd(), POLLIN)).into_iter().collect();
+        Ok(Wait { poll_fds, ..Wait::default() })
     }
 
     fn save(&self) -> Result<Vec<u8>> {
         Ok(self.stale_mac.unwrap_or(self.tap.config.mac).to_vec())
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        self.stale_mac = Some(saved.try_into()?).filter(|saved_mac| *saved_mac != self.tap.config.mac);
+    fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
+        self.stale_mac = Some(saved_state.try_into()?).filter(|saved_mac| *saved_mac != self.tap.config.mac);
         Ok(())
     }
 }

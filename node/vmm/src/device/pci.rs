@@ -1,4 +1,4 @@
-//! A virtio device on PCI (VIRTIO 1.2, section 4.1), and its thread.
+//! A virtio device as a PCI function (VIRTIO 1.2, section 4.1), and the thread that processes its queues.
 
 mod common;
 mod msix;
@@ -38,13 +38,15 @@ struct Registers {
     common: CommonConfig,
 }
 
-/// A function of a paused VM.
+/// The saved state of a PCI function.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FunctionState {
+    /// The virtio device id.
     id: u16,
     registers: Registers,
     /// The next available and the next used entry of each queue.
     positions: Vec<(u16, u16)>,
+    /// The result of `Device::save`.
     device: Vec<u8>,
 }
 
@@ -71,7 +73,7 @@ fn initial_registers(kind: DeviceKind) -> Registers {
     Registers { space: ConfigSpace::default(), msix: Msix::new(kind.queue_count + 1), common: CommonConfig::new(kind) }
 }
 
-/// Copies what there is of `bytes` from this offset on; the rest is zero.
+/// Fills `data` with `bytes` from `offset` on, and with zeros beyond their end.
 fn copy_zero_padded(bytes: &[u8], offset: u64, data: &mut [u8]) {
     data.fill(0);
     data.iter_mut().zip(bytes.iter().skip(offset as usize)).for_each(|(to, from)| *to = *from);
@@ -151,8 +153,10 @@ impl PciFunction {
         }
     }
 
+    /// Writes at an offset in the function's BAR.
+    ///
     /// # Errors
-    /// The guest has to be stopped.
+    /// The guest has set up an invalid queue, and must be stopped.
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
         let inner = &mut *lock(&self.inner);
         match offset {
@@ -213,7 +217,7 @@ impl PciFunction {
         drop(lock(&self.inner));
     }
 
-    /// Lets the device work, and interrupts the guest for what it has finished.
+    /// Processes the queues of the device, and interrupts the guest for the finished requests.
     pub(super) fn process_queues(&self) -> Result<Wait> {
         let LockedState { registers, queues, device } = &mut *lock(&self.inner);
         if self.is_halted.load(SeqCst) {
@@ -224,9 +228,9 @@ impl PciFunction {
         if active_queues.has_hit_batch_limit() {
             wait.timeout = Some(Duration::ZERO);
         }
-        for (index, is_used) in active_queues.has_used_chains.into_iter().enumerate() {
+        for (index, has_used_chains) in active_queues.has_used_chains.into_iter().enumerate() {
             if let Some(queue) = &mut queues[index]
-                && is_used
+                && has_used_chains
                 && queue.needs_notification(self.memory)?
             {
                 registers.msix.send(registers.common.queue_vector(index), &*self.interrupts);
@@ -255,9 +259,9 @@ impl PciFunction {
 
     pub(super) fn save(&self) -> Result<FunctionState> {
         let inner = lock(&self.inner);
-        let position =
+        let ring_positions =
             |queue: &Option<Queue>| queue.as_ref().map_or((0, 0), |queue| (queue.next_avail(), queue.next_used()));
-        let positions = inner.queues.iter().map(position).collect();
+        let positions = inner.queues.iter().map(ring_positions).collect();
         Ok(FunctionState {
             id: self.kind.id,
             registers: inner.registers.clone(),
@@ -266,25 +270,25 @@ impl PciFunction {
         })
     }
 
-    pub(super) fn restore(&self, saved: FunctionState) -> Result<()> {
+    pub(super) fn restore(&self, state: FunctionState) -> Result<()> {
         let inner = &mut *lock(&self.inner);
         let name = self.kind.name;
-        let common = &saved.registers.common;
+        let common = &state.registers.common;
         let is_same_device =
-            saved.id == self.kind.id && [saved.positions.len(), common.queue_count()] == [self.kind.queue_count; 2];
+            state.id == self.kind.id && [state.positions.len(), common.queue_count()] == [self.kind.queue_count; 2];
         ensure!(is_same_device, "it had another device in place of a {name}");
         let unsupported_features = common.accepted_features().unwrap_or(0) & !self.features;
         ensure!(
             unsupported_features == 0,
             "its {name} had features that are unsupported here ({unsupported_features:#x})"
         );
-        for (index, (next_avail, next_used)) in saved.positions.into_iter().enumerate() {
+        for (index, (next_avail, next_used)) in state.positions.into_iter().enumerate() {
             let queue = common
                 .is_queue_enabled(index)
                 .then(|| common.build_queue(index, next_avail, next_used, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;
         }
-        inner.registers = saved.registers;
-        inner.device.restore(&saved.device).with_context(|| format!("the state of its {name} is damaged"))
+        inner.registers = state.registers;
+        inner.device.restore(&state.device).with_context(|| format!("the state of its {name} is damaged"))
     }
 }

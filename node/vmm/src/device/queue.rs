@@ -20,7 +20,7 @@ const MAX_BUFFERS: usize = 1024;
 /// Buffers of the guest, which are read or written from the first to the last.
 pub(crate) struct Buffers<'a> {
     memory: &'a Memory,
-    /// The address and the length of what is left of each.
+    /// The address and the length of the remaining part of each buffer.
     parts: VecDeque<(u64, usize)>,
     transferred_bytes: usize,
 }
@@ -46,7 +46,7 @@ impl<'a> Buffers<'a> {
         Ok(bytes)
     }
 
-    /// Takes the last byte off, and counts it as written. Returns its address.
+    /// Removes the last byte, and counts it as written. Returns its address.
     pub(super) fn take_last_byte(&mut self) -> Option<GuestAddress> {
         let (address, length) = self.parts.pop_back()?;
         self.parts.extend((length > 1).then_some((address, length - 1)));
@@ -54,7 +54,7 @@ impl<'a> Buffers<'a> {
         Some(GuestAddress(address + length as u64 - 1))
     }
 
-    /// Takes at most this many bytes off the first buffer.
+    /// Consumes at most `max_bytes` of the first buffer. Returns their address and number.
     fn advance(&mut self, max_bytes: usize) -> Option<(GuestAddress, usize)> {
         let (address, length) = self.parts.pop_front()?;
         let count = length.min(max_bytes);
@@ -67,9 +67,9 @@ impl<'a> Buffers<'a> {
 }
 
 impl Read for Buffers<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let Some((address, count)) = self.advance(into.len()) else { return Ok(0) };
-        self.memory.read_slice(&mut into[..count], address).map_err(io::Error::other)?;
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some((address, count)) = self.advance(buffer.len()) else { return Ok(0) };
+        self.memory.read_slice(&mut buffer[..count], address).map_err(io::Error::other)?;
         Ok(count)
     }
 }
@@ -86,7 +86,7 @@ impl Write for Buffers<'_> {
     }
 }
 
-/// One request.
+/// A descriptor chain: one request of the guest.
 pub(crate) struct Chain<'a> {
     head: u16,
     pub(super) readable: Buffers<'a>,
@@ -108,7 +108,7 @@ fn queue_memory_ranges(queue: &Queue) -> [Range<u64>; 3] {
 ///
 /// Its buffers may overlap each other: any program in the guest can ask for that with readv(2).
 fn validate_chain<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
-    let mut checked =
+    let mut validated_chain =
         Chain { head: chain.head_index(), readable: Buffers::new(memory), writable: Buffers::new(memory) };
     let mut has_ended = false;
     let mut is_writing = false;
@@ -127,13 +127,13 @@ fn validate_chain<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<
         };
         let end =
             end.with_context(|| format!("a buffer of {length} bytes at {address:#x} is outside of the memory"))?;
-        let overlaps = queue_memory_ranges(queue).iter().any(|range| address < range.end && range.start < end);
-        ensure!(!(is_writing && overlaps), "a buffer at {address:#x} overlaps its own queue");
-        let buffers = if is_writing { &mut checked.writable } else { &mut checked.readable };
+        let overlaps_queue = queue_memory_ranges(queue).iter().any(|range| address < range.end && range.start < end);
+        ensure!(!(is_writing && overlaps_queue), "a buffer at {address:#x} overlaps its own queue");
+        let buffers = if is_writing { &mut validated_chain.writable } else { &mut validated_chain.readable };
         buffers.parts.push_back((address, length));
     }
     ensure!(has_ended, "a descriptor chain loops, leaves its table or is too long");
-    Ok(checked)
+    Ok(validated_chain)
 }
 
 /// The queues of a device, for one call of [`Device::process_queues`](super::Device::process_queues).
@@ -155,9 +155,9 @@ impl<'a> Queues<'a> {
         queues: &'a mut [Option<Queue>],
         is_halted: &'a AtomicBool,
     ) -> Self {
-        let taken = vec![0; queues.len()];
-        let used = vec![false; queues.len()];
-        Queues { memory, features, queues, is_halted, popped_counts: taken, has_used_chains: used }
+        let popped_counts = vec![0; queues.len()];
+        let has_used_chains = vec![false; queues.len()];
+        Queues { memory, features, queues, is_halted, popped_counts, has_used_chains }
     }
 
     /// Whether a queue may have more chains than it has handed out.
@@ -173,18 +173,18 @@ impl<'a> Queues<'a> {
             return Ok(None);
         }
         let Some(queue) = &mut self.queues[index] else { return Ok(None) };
-        let next =
+        let next_chain =
             |queue: &mut Queue| queue.iter(self.memory).map(|mut chains| chains.next()).context("the queue is invalid");
-        let mut chain = next(queue)?;
+        let mut chain = next_chain(queue)?;
         // The guest may have added a chain before it saw that notifications are enabled again.
         if chain.is_none() && queue.enable_notification(self.memory)? {
-            chain = next(queue)?;
+            chain = next_chain(queue)?;
         }
         self.popped_counts[index] += usize::from(chain.is_some());
         chain.map(|chain| validate_chain(self.memory, queue, chain)).transpose()
     }
 
-    /// Leaves the last chain for later.
+    /// Returns the chain that was last popped to its queue, to be processed later.
     pub(super) fn put_back(&mut self, index: usize) {
         self.queues[index].iter_mut().for_each(QueueOwnedT::go_to_previous_position);
         self.popped_counts[index] -= 1;

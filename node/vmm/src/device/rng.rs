@@ -9,7 +9,7 @@ use super::virtio::{Device, DeviceKind, Wait};
 use crate::jail::Role;
 use crate::sys;
 
-/// The most bytes for one request.
+/// The maximum number of bytes for one request.
 const MAX_REQUEST_BYTES: usize = 4096;
 
 pub(crate) struct Rng;

@@ -1,4 +1,5 @@
-//! The host's side of a disk, which its device shares with the threads that take requests.
+//! The host's side of a disk: its file, limits, counters and dirty bitmap. The device's thread shares it with the
+//! control threads.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -19,7 +20,7 @@ use crate::sys;
 
 /// Granularity of change tracking, in bytes.
 const GRANULE_BYTES: u64 = 64 << 10;
-/// The most ranges in one answer.
+/// The maximum number of ranges that `take_changes` returns at once.
 const MAX_RANGES: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +41,8 @@ impl Direction {
 pub(super) struct DiskShrunkError(String);
 
 impl std::fmt::Display for DiskShrunkError {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(&self.0)
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
     }
 }
 
@@ -53,7 +54,8 @@ pub(crate) struct Disk {
     is_device: bool,
     /// For writes to a block device. Its page cache would accept them even if the underlying pool is full.
     direct_io_file: Option<File>,
-    /// Whether a flush that the guest did not request has failed. The host reports each loss only once.
+    /// Whether a flush that the guest did not request has failed. The host reports each failure only once, so this
+    /// keeps it for the guest's next flush.
     has_lost_writes: AtomicBool,
     /// Size reported to the guest, in bytes.
     size: AtomicU64,
@@ -70,19 +72,19 @@ impl Disk {
             // Lock the whole file, so that the lock conflicts with QEMU's, whichever bytes QEMU locks.
             let whole_file_lock =
                 libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
-            let is_taken = !config.readonly
+            let is_locked = !config.readonly
                 && !config.shared
                 && fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock)) == Err(Errno::EAGAIN);
-            ensure!(!is_taken, "another machine uses it");
+            ensure!(!is_locked, "another machine uses it");
             Ok((file.seek(SeekFrom::End(0))?, file))
         };
         let (size, file) = open().with_context(|| format!("disk {}", config.name))?;
         let is_device = file.metadata()?.file_type().is_block_device();
-        let direct = (is_device && !config.readonly)
+        let direct_open_result = (is_device && !config.readonly)
             .then(|| File::options().write(true).custom_flags(libc::O_DIRECT).open(&config.path));
         Ok(Disk {
             is_device,
-            direct_io_file: direct.and_then(Result::ok),
+            direct_io_file: direct_open_result.and_then(Result::ok),
             has_lost_writes: false.into(),
             config: config.clone(),
             file: Arc::new(file),
@@ -134,19 +136,19 @@ impl Disk {
 
     /// Checks that the guest may access a range. Returns its offset.
     pub(super) fn check_access(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
-        // Read in this order, as the disk may grow in between. A write to a shrunk file would extend it with zeros in
-        // place of the guest's data.
-        let reported = self.size();
+        // Read the sizes in this order, as the disk may grow in between. A write to a shrunk file would extend it with
+        // zeros in place of the guest's data.
+        let reported_size = self.size();
         let host_size = self.size_on_host()?;
-        // The image of a CD may be being rewritten.
-        if host_size < reported && !self.is_readonly() {
+        // Ignore read-only disks: the image of a CD is briefly shorter while it is rewritten.
+        if host_size < reported_size && !self.is_readonly() {
             return Err(io::Error::other(DiskShrunkError(format!(
-                "{} has shrunk from {reported} to {host_size} bytes",
+                "{} has shrunk from {reported_size} to {host_size} bytes",
                 self.name()
             ))));
         }
         let is_allowed =
-            offset.saturating_add(length) <= reported && (direction == Direction::Read || !self.is_readonly());
+            offset.saturating_add(length) <= reported_size && (direction == Direction::Read || !self.is_readonly());
         if is_allowed { Ok(offset) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 
@@ -156,56 +158,57 @@ impl Disk {
         counters.requests[direction as usize] += 1;
     }
 
-    pub(super) fn read(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(into, offset)
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
     }
 
     /// Writes to the disk. `bytes` should be page-aligned, for direct I/O.
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let written = match self.direct_io_file.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
+        let result = match self.direct_io_file.as_ref().map(|file| file.write_all_at(bytes, offset)) {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
             // The device may have larger sectors than reported to the guest.
             Some(Err(_)) | None => self.file.write_all_at(bytes, offset),
         };
         self.mark_dirty(offset, bytes.len() as u64);
-        written
+        result
     }
 
     pub(super) fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
-        let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        let discarded = match self.is_device {
+        let punch_hole_flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        let discard_result = match self.is_device {
             // On a device, punching a hole is a request to write zeros, which zvols do not support.
             true => sys::discard_blocks(self.file.as_fd(), offset, length),
-            false => fallocate(&*self.file, punch, offset.cast_signed(), length.cast_signed()),
+            false => fallocate(&*self.file, punch_hole_flags, offset.cast_signed(), length.cast_signed()),
         };
-        match discarded {
+        match discard_result {
             // A discard is only a hint: the guest does not rely on the content afterwards.
             Err(Errno::EOPNOTSUPP | Errno::EINVAL) => return Ok(()),
-            done => done?,
+            result => result?,
         }
         self.mark_dirty(offset, length);
         Ok(())
     }
 
-    /// Flushes for the guest.
+    /// Flushes at the guest's request. Also reports writes that an earlier flush has lost.
     pub(super) fn sync(&self) -> io::Result<()> {
-        let flushed = self.flush();
+        let result = self.flush();
         if self.has_lost_writes.swap(false, SeqCst) {
             Err(io::Error::other("writes were lost"))
         } else {
-            flushed.map_err(io::Error::other)
+            result.map_err(io::Error::other)
         }
     }
 
     pub(crate) fn flush(&self) -> Result<()> {
-        let flushed = if self.is_readonly() { Ok(()) } else { self.file.sync_data() };
-        flushed
+        let result = if self.is_readonly() { Ok(()) } else { self.file.sync_data() };
+        result
             .inspect_err(|_| self.has_lost_writes.store(true, SeqCst))
             .with_context(|| format!("flush disk {}", self.name()))
     }
 
-    /// Marks a range as changed. Call this after the write, because the range is copied after its mark is taken.
+    /// Marks a range as changed. Call this after the write, because a migration copies the range after it has cleared
+    /// the mark.
     fn mark_dirty(&self, offset: u64, length: u64) {
         let Some(words) = &mut *lock(&self.dirty_bitmap) else { return };
         let end = (offset + length).div_ceil(GRANULE_BYTES);
@@ -223,14 +226,15 @@ impl Disk {
         *lock(&self.dirty_bitmap) = None;
     }
 
-    /// Returns the first of the changed ranges from this byte on, as offsets and lengths, and forgets them.
-    pub(crate) fn take_changes(&self, from: u64) -> Result<Vec<(u64, u64)>> {
-        let mut changes = lock(&self.dirty_bitmap);
-        let words = changes.as_mut().with_context(|| format!("the changes of disk {} are not tracked", self.name()))?;
-        let first = from.div_ceil(GRANULE_BYTES);
+    /// Returns the next changed ranges at or after `start_offset`, as offsets and lengths, and clears their marks.
+    pub(crate) fn take_changes(&self, start_offset: u64) -> Result<Vec<(u64, u64)>> {
+        let mut dirty_bitmap = lock(&self.dirty_bitmap);
+        let words =
+            dirty_bitmap.as_mut().with_context(|| format!("the changes of disk {} are not tracked", self.name()))?;
+        let first_granule = start_offset.div_ceil(GRANULE_BYTES);
         let mut ranges = Vec::<(u64, u64)>::new();
-        for (index, word) in (0u64..).zip(words).skip((first / 64) as usize).filter(|(_, word)| **word != 0) {
-            for granule in (index * 64).max(first)..(index + 1) * 64 {
+        for (index, word) in (0u64..).zip(words).skip((first_granule / 64) as usize).filter(|(_, word)| **word != 0) {
+            for granule in (index * 64).max(first_granule)..(index + 1) * 64 {
                 let bit = 1 << (granule % 64);
                 let offset = granule * GRANULE_BYTES;
                 if *word & bit == 0 {

@@ -32,12 +32,14 @@ pub(super) enum WriteEffect {
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct CommonConfig {
-    /// Which half of the device's features is read, and which of the driver's is written.
+    /// The feature select registers: the 32-bit half of the device's features that is read, and the half of the
+    /// driver's features that is written.
     halves: [u32; 2],
     features: u64,
     config_vector: u16,
     status: u8,
     generation: u8,
+    /// The index of the selected queue.
     selected: u16,
     queues: Vec<QueueSetup>,
 }
@@ -72,13 +74,18 @@ impl CommonConfig {
     }
 
     pub(super) fn to_bytes(&self, offered_features: u64) -> Vec<u8> {
-        let half = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
+        let feature_word = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
         let [device_half, driver_half] = self.halves;
-        let words = [device_half, half(offered_features, device_half), driver_half, half(self.features, driver_half)];
+        let words = [
+            device_half,
+            feature_word(offered_features, device_half),
+            driver_half,
+            feature_word(self.features, driver_half),
+        ];
         let queue = self.queues.get(usize::from(self.selected)).cloned().unwrap_or_default();
-        let state = u16::from_le_bytes([self.status, self.generation]);
-        let all = [self.config_vector, self.queues.len() as u16, state, self.selected];
-        let shorts = all.into_iter().chain([queue.size, queue.vector, queue.is_enabled.into(), 0]);
+        let status_and_generation = u16::from_le_bytes([self.status, self.generation]);
+        let device_fields = [self.config_vector, self.queues.len() as u16, status_and_generation, self.selected];
+        let shorts = device_fields.into_iter().chain([queue.size, queue.vector, queue.is_enabled.into(), 0]);
         words
             .into_iter()
             .flat_map(u32::to_le_bytes)
@@ -99,7 +106,7 @@ impl CommonConfig {
             }
             (0x10, _) => self.config_vector = value as u16,
             (0x14, _) if value as u8 == 0 => return Some(WriteEffect::Reset),
-            // The driver reads it again to learn whether its features were accepted.
+            // The driver reads the status back to learn whether its features were accepted.
             (0x14, _) if self.features & !offered_features != 0 => self.status = value as u8 & !FEATURES_OK,
             (0x14, _) => self.status = value as u8,
             (0x16, _) => self.selected = value as u16,
@@ -138,7 +145,8 @@ impl CommonConfig {
             size.is_power_of_two() && size <= max_size,
             "the size of queue {index} is {size}, not a power of two up to {max_size}"
         );
-        let [desc_table, avail_ring, used_ring] = [0, 8, 16].map(|at| little_endian_number(&addresses[at..at + 8]));
+        let [desc_table, avail_ring, used_ring] =
+            [0, 8, 16].map(|offset| little_endian_number(&addresses[offset..offset + 8]));
         let event_idx_enabled = self.features & EVENT_INDEX != 0;
         let state = QueueState {
             max_size,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::virtio::{Interrupts, little_endian_number};
 
-/// In the upper byte of the message control.
+/// Bits in the upper byte of the message control register.
 const ENABLED: u8 = 0x80;
 const ALL_MASKED: u8 = 0x40;
 const ENTRY_BYTES: usize = 16;
@@ -19,10 +19,10 @@ pub(super) struct Msix {
 }
 
 impl Msix {
-    pub(super) fn new(vectors: usize) -> Self {
-        let mut masked = [0; ENTRY_BYTES];
-        masked[MASK_OFFSET] = 1;
-        Msix { control: 0, entries: vec![(masked, false); vectors] }
+    pub(super) fn new(vector_count: usize) -> Self {
+        let mut masked_entry = [0; ENTRY_BYTES];
+        masked_entry[MASK_OFFSET] = 1;
+        Msix { control: 0, entries: vec![(masked_entry, false); vector_count] }
     }
 
     pub(super) fn message_control(&self) -> u16 {
@@ -44,11 +44,11 @@ impl Msix {
 
     pub(super) fn write(&mut self, offset: u64, data: &[u8], interrupts: &dyn Interrupts) {
         let table = self.entries.iter_mut().flat_map(|(entry, _)| entry);
-        table.skip(offset as usize).zip(data).for_each(|(byte, new)| *byte = *new);
+        table.skip(offset as usize).zip(data).for_each(|(byte, new_byte)| *byte = *new_byte);
         self.deliver_pending(interrupts);
     }
 
-    /// Does nothing for a vector that it does not have.
+    /// Raises an interrupt. Does nothing if the table has no such vector.
     pub(super) fn send(&mut self, vector: u16, interrupts: &dyn Interrupts) {
         if let Some((_, is_pending)) = self.entries.get_mut(usize::from(vector)) {
             *is_pending = true;

@@ -37,12 +37,13 @@ impl ConfigSpace {
         words[4] = if self.is_sizing { !(DEVICE_WINDOW - 1) } else { slot.bar_address() };
         words[11] = VIRTIO_VENDOR_ID | 0x1100 << 16;
         words[13] = FIRST_CAPABILITY;
-        // Each has 20 bytes. The last word matters only for notifications: all queues have the same address.
-        for (structure, offset) in
+        // The virtio capabilities, of 20 bytes each. The last word is the notification multiplier, which is 0 because
+        // all queues have the same notification address.
+        for (structure_type, offset) in
             [(1, COMMON_CONFIG_OFFSET), (2, NOTIFY_OFFSET), (3, ISR_OFFSET), (4, DEVICE_CONFIG_OFFSET)]
         {
-            let next = FIRST_CAPABILITY + 20 * structure;
-            words.extend([0x09 | next << 8 | 20 << 16 | structure << 24, 0, offset as u32, 0x100, 0]);
+            let next_capability = FIRST_CAPABILITY + 20 * structure_type;
+            words.extend([0x09 | next_capability << 8 | 20 << 16 | structure_type << 24, 0, offset as u32, 0x100, 0]);
         }
         words.extend([0x11 | u32::from(msix_control) << 16, MSIX_TABLE as u32, MSIX_PENDING as u32]);
         words.into_iter().flat_map(u32::to_le_bytes).collect()
