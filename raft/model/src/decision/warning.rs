@@ -121,9 +121,11 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
         .instances
         .values()
         .any(|instance| instance.name.as_str() == name && state.volume_project(&instance.project) == lost_disk.project);
-    let mut volumes =
-        state.volumes.values().filter(|one| one.pool == lost_disk.pool && one.project == lost_disk.project);
-    let Some(volume) = volumes.find(|one| one.name.as_str() == name) else {
+    let mut volumes = state
+        .volumes
+        .values()
+        .filter(|candidate| candidate.pool == lost_disk.pool && candidate.project == lost_disk.project);
+    let Some(volume) = volumes.find(|candidate| candidate.name.as_str() == name) else {
         return is_root.then(|| format!("the root disk of instance {name}"));
     };
     // The users of this project see the warning, and must not learn the names of instances in other projects.
