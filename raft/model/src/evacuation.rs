@@ -1,7 +1,8 @@
 //! Evacuation of a member for maintenance, and the return of its instances.
 //!
-//! An operator gives a member an [`Order`]; the leader executes it, and clears it when no work remains. Each instance's
-//! progress is stored in its [`Evacuation`], so the next leader can continue after any failure.
+//! An operator gives a member an [`Order`] to evacuate or restore it. The leader executes the order, and clears it when
+//! no work remains. Each instance's progress is stored in its [`Evacuation`], so the next leader can continue after any
+//! failure.
 //!
 //! ```text
 //!       Evacuate                                             Restore
@@ -27,7 +28,9 @@ pub enum Mode {
     Own,
     /// Moves the guests; those that cannot be moved keep running and are reported by name.
     Migrate,
+    /// Shuts the guests down, and leaves them on the member.
     Stop,
+    /// Kills the guests, and leaves them on the member.
     Force,
 }
 
@@ -58,7 +61,7 @@ pub enum Stage {
     /// The instance is to be moved back to its original member.
     #[serde(rename = "Back")]
     Returning,
-    /// At its destination, and starting.
+    /// The instance is at its destination, and is being started.
     Arrived,
     /// Nothing to do until an order restores the instance's original member.
     #[serde(rename = "Rest")]
@@ -76,7 +79,7 @@ pub struct Evacuation {
     pub starts: bool,
     #[serde(rename = "leg")]
     pub stage: Stage,
-    /// Last order that the evacuation was part of.
+    /// Time of the last order that applied to the instance, which identifies that order.
     pub order: Timestamp,
     /// Why that order could not be executed for the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -15,12 +15,12 @@ pub const CERTIFICATE_KEYS: [&str; 2] = [NETWORK_OVN_CA_CERT.name(), NETWORK_OVN
 
 /// Returns a string that identifies the certificate's current key, so that its replacement can be detected.
 fn key_identifier(state: &ClusterState, certificate: ShownCertificate) -> String {
-    let setting = |key: &str| state.config.get(key).map_or("", String::as_str);
+    let config_value = |key: &str| state.config.get(key).map_or("", String::as_str);
     match certificate {
         ShownCertificate::Api => pem::private_key(&state.secrets.api_key),
-        ShownCertificate::OvnClient => pem::private_key(setting(NETWORK_OVN_CLIENT_KEY.name())),
+        ShownCertificate::OvnClient => pem::private_key(config_value(NETWORK_OVN_CLIENT_KEY.name())),
         // The cluster does not store the CA's key, so the certificate identifies it.
-        ShownCertificate::OvnAuthority => pem::certificates(setting(NETWORK_OVN_CA_CERT.name())),
+        ShownCertificate::OvnAuthority => pem::certificates(config_value(NETWORK_OVN_CA_CERT.name())),
     }
 }
 
@@ -31,15 +31,15 @@ fn strip_private_keys(certificate: &mut String) -> bool {
     has_key
 }
 
-/// Removes the private keys from all stored certificates, and notes those that the API has shown.
+/// Removes the private keys from all stored certificates, and records those keys that the API has exposed.
 pub(crate) fn remove(state: &mut ClusterState) {
     let mut strip_setting = |key: &str| state.config.get_mut(key).is_some_and(strip_private_keys);
-    let stripped = [
+    let strip_results = [
         (ShownCertificate::OvnClient, strip_setting(NETWORK_OVN_CLIENT_CERT.name())),
         (ShownCertificate::OvnAuthority, strip_setting(NETWORK_OVN_CA_CERT.name())),
         (ShownCertificate::Api, strip_private_keys(&mut state.secrets.api_certificate)),
     ];
-    for (certificate, had_key) in stripped {
+    for (certificate, had_key) in strip_results {
         if had_key {
             let key = key_identifier(state, certificate);
             state.secrets.exposed.insert(certificate, key);
@@ -52,7 +52,7 @@ pub(crate) fn remove(state: &mut ClusterState) {
 }
 
 /// Adds a warning for the exposed keys that are still in use.
-pub(crate) fn add_warnings(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for (certificate, key) in &state.secrets.exposed {
         if key.is_empty() || *key != key_identifier(state, *certificate) {
             continue;
@@ -79,7 +79,7 @@ pub(crate) fn add_warnings(state: &ClusterState, found: &mut BTreeMap<Cause, Str
                 ),
             ),
         };
-        found.insert(Cause { kind: Kind::ExposedKey, project: None, entity: entity.to_owned(), node: None }, advice);
+        problems.insert(Cause { kind: Kind::ExposedKey, project: None, entity: entity.to_owned(), node: None }, advice);
     }
 }
 

@@ -3,15 +3,15 @@
 //!
 //! ```text
 //!  owner                         leader                            member with a copy
-//!  Guard: ends the guest with
-//!    the member's lease
-//!  lost . . . . . . . . . . . .  the lease is over: TakeOver ----> makes the root volume of the copy
+//!  Guard: stops the guest when
+//!    the member's lease ends
+//!  lost . . . . . . . . . . . .  the lease is over: TakeOver ----> turns the copy into the root volume
 //!                                                    <--Complete-- is the owner, and starts the guest
-//!  back: sets its volume aside
+//!  back: keeps its old volume for inspection
 //! ```
 //! Leases are granted and tracked outside the log: see `basalt_migration::lease::rules`. An operator who knows that a
-//! member is off can [fence](crate::command::FailoverCommand::Fence) it. Then other members also take over the
-//! instances that no lease guards.
+//! member is off can [fence](crate::command::FailoverCommand::Fence) it. Other members then also take over the
+//! instances that the owner would not have stopped at the end of its lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +32,8 @@ const COPY_GRACE: Duration = Duration::from_secs(60);
 /// Why a cluster with fewer than three voters has no automatic failover.
 pub const NEEDS_THIRD_MEMBER: &str = "it needs a third member that can vote: add one";
 
-/// Identifies the decisions of one leader. It begins a new round whenever the outcome of a decision is unknown, so that
-/// decisions still in transit are refused.
+/// Identifies a series of failover decisions by one leader. The leader begins a new round whenever the outcome of a
+/// decision is unknown, so that decisions still in transit are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round {
     /// The Raft term of the leader.
@@ -49,8 +49,8 @@ pub struct Failover {
     pub round: Round,
     /// Longest lease that any leader may have granted before this round or grants now, in milliseconds.
     pub lease_ms: u64,
-    /// The members that an operator has declared powered off, with the time. A member is removed when it is online
-    /// again.
+    /// The members that an operator has declared powered off, with the time of that declaration. An entry is removed
+    /// when its member is online again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fenced: BTreeMap<NodeId, Timestamp>,
 }
@@ -96,17 +96,17 @@ impl ClusterState {
         if !has_three_voters(self) {
             return Some(NEEDS_THIRD_MEMBER.to_owned());
         }
-        let mut successors = self.takeover_candidates(instance);
-        successors.retain(|node| self.is_online(*node));
-        if successors.is_empty() {
+        let mut candidates = self.takeover_candidates(instance);
+        candidates.retain(|node| self.is_online(*node));
+        if candidates.is_empty() {
             return Some("no member that has its data is online".to_owned());
         }
-        let are_late = successors.iter().all(|node| self.has_late_copy(*node, instance));
-        are_late.then(|| "its standby copies are missing or too old: see `basalt warning list`".to_owned())
+        let are_copies_outdated = candidates.iter().all(|node| self.has_outdated_copy(*node, instance));
+        are_copies_outdated.then(|| "its standby copies are missing or too old: see `basalt warning list`".to_owned())
     }
 
     /// Whether a member has reported that its copy is older than [`Self::max_copy_age`].
-    fn has_late_copy(&self, node: NodeId, instance: &Instance) -> bool {
+    fn has_outdated_copy(&self, node: NodeId, instance: &Instance) -> bool {
         let cause = Cause {
             kind: Kind::StandbyCopy,
             project: Some(instance.project.clone()),
@@ -154,25 +154,26 @@ impl ClusterState {
                 return None;
             };
             // A tenant must not learn the names in other projects.
-            let is_known = other.project == instance.project;
-            let other = if is_known { format!("instance {}", other.name) } else { "another project's instance".into() };
+            let is_same_project = other.project == instance.project;
+            let other =
+                if is_same_project { format!("instance {}", other.name) } else { "another project's instance".into() };
             Some(format!("it shares a storage volume with {other}: set {key} there, too"))
         };
-        let mut others = group.instances.iter().filter(|other| other.id != instance.id);
-        self.standby_copy_blocker(&group).or_else(|| others.find_map(describe_missing_key))
+        let mut other_instances = group.instances.iter().filter(|other| other.id != instance.id);
+        self.standby_copy_blocker(&group).or_else(|| other_instances.find_map(describe_missing_key))
     }
 
     /// Returns why none of the members with a standby copy of the instance could take over its group.
     fn standby_member_obstacle(&self, instance: &Instance) -> Option<String> {
         let group = self.group_of(instance);
-        let obstacle = |node: NodeId| {
+        let obstacle_on = |node: NodeId| {
             if group.instances.iter().all(|other| self.is_assigned_standby(node, other.id)) {
                 group.volumes.iter().find_map(|volume| self.name_conflict(node, volume))
             } else {
                 Some("no member keeps copies of all instances that share its storage volumes".to_owned())
             }
         };
-        self.standbys_of(instance.id).map(obstacle).collect::<Option<Vec<_>>>()?.pop()
+        self.standbys_of(instance.id).map(obstacle_on).collect::<Option<Vec<_>>>()?.pop()
     }
 
     /// Returns warnings about the gaps in an instance's protection, if its configuration asks for standby copies.
@@ -187,17 +188,23 @@ impl ClusterState {
             return vec![format!("the instance cannot fail over: {why}")];
         }
         let group = self.group_of(instance);
-        let changes = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
-        let is_mixed = group.needs_atomic_copy() && self.feature_level < LEVEL_11;
-        let pool = if is_mixed { group.volume_ids().filter(changes).find_map(|id| self.dir_pool_of(id)) } else { None };
-        let mixed = pool.map(|pool| {
+        let is_writable = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
+        let may_be_inconsistent = group.needs_atomic_copy() && self.feature_level < LEVEL_11;
+        let pool = if may_be_inconsistent {
+            group.volume_ids().filter(is_writable).find_map(|id| self.dir_pool_of(id))
+        } else {
+            None
+        };
+        let consistency_warning = pool.map(|pool| {
             format!("standby copies of files in dir pool {pool} are not from one moment until all members are upgraded")
         });
-        let local = self.bound_devices(&instance.project, &instance.spec).into_iter();
-        let local = local.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
+        let device_warnings = self.bound_devices(&instance.project, &instance.spec).into_iter();
+        let device_warnings =
+            device_warnings.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
         let lacks_voters = self.wants_failover(instance) && !has_three_voters(self);
-        let voters = lacks_voters.then(|| format!("the instance does not fail over by itself: {NEEDS_THIRD_MEMBER}"));
-        voters.into_iter().chain(mixed).chain(local).collect()
+        let voter_warning =
+            lacks_voters.then(|| format!("the instance does not fail over by itself: {NEEDS_THIRD_MEMBER}"));
+        voter_warning.into_iter().chain(consistency_warning).chain(device_warnings).collect()
     }
 
     fn wants_standby_copies(&self, instance: &Instance) -> bool {
@@ -208,8 +215,8 @@ impl ClusterState {
     /// Whether a root or storage volume was lost with its owner under this epoch. That owner may have data which the standby
     /// copy lacked.
     pub fn was_abandoned(&self, id: VolumeId, epoch: Epoch) -> bool {
-        let root = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned);
-        root.or_else(|| self.abandoned_volumes.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
+        let root_epochs = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned);
+        root_epochs.or_else(|| self.abandoned_volumes.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
     }
 
     /// Whether the expanded configuration asks for other members to take over the instance.
@@ -218,7 +225,8 @@ impl ClusterState {
         key.read(self.config_value(&instance.project, &instance.spec, key.name()))
     }
 
-    /// Returns the member that a confirmed plan names for an instance whose owner is evacuated or fenced.
+    /// Returns the member to which the instance is to move, if the operator confirmed a plan when its owner was
+    /// evacuated or fenced.
     pub fn planned_member(&self, instance: &Instance) -> Option<NodeId> {
         let (owner, _) = instance.placement.owner()?;
         self.members.get(&owner)?.planned.get(&instance.id).copied()

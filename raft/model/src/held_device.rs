@@ -8,34 +8,41 @@ use crate::instance::{Config, Devices, Instance, Kind, Spec};
 use crate::rejected::invalid;
 use crate::{ClusterState, Rejected, microvm};
 
-/// Refuses a profile change that would remove such a device from an instance. The member cannot revert a profile.
-pub fn check_profile_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Rejected> {
-    check_none_detached(held_devices(before, user), || after.expanded_devices(&user.project, &user.spec))
+/// Refuses a profile change that would remove a disk or an interface from a running microVM. This cannot be left to the
+/// member, which cannot revert a profile.
+pub fn check_profile_user(
+    old_state: &ClusterState,
+    new_state: &ClusterState,
+    instance: &Instance,
+) -> Result<(), Rejected> {
+    check_none_detached(held_devices(old_state, instance), || {
+        new_state.expanded_devices(&instance.project, &instance.spec)
+    })
 }
 
 /// Checks that an instance keeps its storage volumes with `spec`. Other devices are checked by its member, which knows
 /// whether they are attached yet.
 pub(crate) fn check_volumes(state: &ClusterState, instance: &Instance, spec: &Spec) -> Result<(), Rejected> {
     let mut volumes = held_devices(state, instance);
-    volumes.retain(|_, properties| matches!(device::parse(properties), Ok(Device::Volume(_))));
+    volumes.retain(|_, device_config| matches!(device::parse(device_config), Ok(Device::Volume(_))));
     check_none_detached(volumes, || state.expanded_devices(&instance.project, spec))
 }
 
 /// Returns the devices of a microVM that may run; none for any other instance.
 fn held_devices(state: &ClusterState, instance: &Instance) -> Devices {
     let Instance { project, spec, .. } = instance;
-    let holds = spec.kind == Kind::VirtualMachine
+    let is_running_microvm = spec.kind == Kind::VirtualMachine
         && instance.may_run()
         && microvm::is_microvm(&state.expanded_config(project, spec));
-    if holds { state.expanded_devices(project, spec) } else { Devices::new() }
+    if is_running_microvm { state.expanded_devices(project, spec) } else { Devices::new() }
 }
 
-fn check_none_detached(held: Devices, new_devices: impl FnOnce() -> Devices) -> Result<(), Rejected> {
-    if held.is_empty() {
+fn check_none_detached(old_devices: Devices, new_devices: impl FnOnce() -> Devices) -> Result<(), Rejected> {
+    if old_devices.is_empty() {
         return Ok(());
     }
     let new_devices = new_devices();
-    match held.into_iter().find(|(name, properties)| would_detach(properties, new_devices.get(name))) {
+    match old_devices.into_iter().find(|(name, device_config)| would_detach(device_config, new_devices.get(name))) {
         None => Ok(()),
         Some((name, _)) => {
             Err(invalid(&format!("devices.{name}"), "a microVM cannot lose it while it runs: stop it first"))
@@ -43,14 +50,16 @@ fn check_none_detached(held: Devices, new_devices: impl FnOnce() -> Devices) -> 
     }
 }
 
-/// Whether replacing the `present` device with `wanted` would detach a disk or an interface from the guest.
-fn would_detach(present: &Config, wanted: Option<&Config>) -> bool {
-    let Ok(present) = device::parse(present) else { return false };
-    match (present, wanted.and_then(|properties| device::parse(properties).ok())) {
-        (Device::Drive(has), Some(Device::Drive(wanted))) => has.source != wanted.source,
-        (Device::Volume(has), Some(Device::Volume(wanted))) => (has.pool, has.volume) != (wanted.pool, wanted.volume),
+/// Whether replacing the device `old_config` with `new_config` would detach a disk or an interface from the guest.
+fn would_detach(old_config: &Config, new_config: Option<&Config>) -> bool {
+    let Ok(old_device) = device::parse(old_config) else { return false };
+    match (old_device, new_config.and_then(|config| device::parse(config).ok())) {
+        (Device::Drive(old_drive), Some(Device::Drive(new_drive))) => old_drive.source != new_drive.source,
+        (Device::Volume(old_disk), Some(Device::Volume(new_disk))) => {
+            (old_disk.pool, old_disk.volume) != (new_disk.pool, new_disk.volume)
+        }
         (Device::Nic(_), Some(Device::Nic(_))) => false,
-        (present, _) => matches!(present, Device::Drive(_) | Device::Volume(_) | Device::Nic(_)),
+        (old_device, _) => matches!(old_device, Device::Drive(_) | Device::Volume(_) | Device::Nic(_)),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Images, from which root file systems are created. The metadata is replicated; the files are stored on the members
-//! that hold them.
+//! Images, from which root file systems are created. The metadata is replicated; the files are stored on some of the
+//! members, which are called the image's holders.
 //!
 //! Each project that has [images of its own](own) has its own records and aliases. The files are shared: they are
 //! identified by the fingerprint alone, and all records with the same fingerprint name the same holders.
@@ -145,7 +145,7 @@ impl Image {
     }
 
     /// Returns when the image was last used: when an instance was last created from it, or else when it was uploaded.
-    /// An image that replaces an older version inherits its time, because an update does not count as use.
+    /// An image that replaces an older version inherits that version's time, because an update does not count as use.
     pub fn last_use(&self) -> Timestamp {
         if self.last_used_at == Timestamp::NEVER { self.uploaded_at } else { self.last_used_at }
     }

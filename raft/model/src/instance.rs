@@ -1,7 +1,8 @@
 //! An instance: its desired state, its placement, and the last status that its owner reported.
 //!
-//! Three facts, three writers: the user writes [`Spec`] and [`Run`], the placement controller writes [`Placement`], and
-//! the agent that holds the epoch writes [`Report`]. A report only describes; it never changes what the user wants.
+//! Each part has one writer: the user writes [`Spec`] and [`Run`], the placement controller writes [`Placement`], and
+//! the owner's agent writes [`Report`]. A report only describes; it never changes what the user wants. A request is
+//! settled once the owner has executed it, or reported its failure.
 //!
 //! ```text
 //!  user     Run { intent, request: 7, start: 3 }      `request` counts every start, stop, restart and pause by
@@ -55,7 +56,7 @@ pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Memory of a virtual machine without `limits.memory`, in bytes.
 pub const DEFAULT_VM_MEMORY: u64 = 1 << 30;
-/// File with the hardware that a virtual machine keeps, in the engine's directory on its volume.
+/// File that records the virtual hardware of a VM, in the engine's directory on the VM's volume.
 pub const VM_HARDWARE_FILE: &str = "hardware.json";
 /// Directory with the TPM state of a virtual machine, next to [`VM_HARDWARE_FILE`].
 pub const VM_TPM_DIRECTORY: &str = "tpm";
@@ -65,12 +66,14 @@ pub fn is_tpm_directory(name: &[u8]) -> bool {
     name.strip_prefix(VM_TPM_DIRECTORY.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }
 
-/// Whether a file of a virtual machine has its UEFI variables. It is named after their template, except in LXD 5.0.
+/// Whether a file of a virtual machine holds its UEFI variables. That file is named after the firmware's template,
+/// except in LXD 5.0.
 pub fn is_uefi_variables(name: &[u8]) -> bool {
     name == b"qemu.nvram" || name.starts_with(b"OVMF_VARS") && name.ends_with(b".fd")
 }
 
-/// The share for the agent of a virtual machine, and the CD with the same files. Each start writes them again.
+/// Names of the shared directory for a VM's guest agent, and of the CD image with the same files. Each start
+/// regenerates both.
 pub const VM_GENERATED_FILES: [&str; 2] = ["config", "agent.iso"];
 
 /// Initial contents of the root file system.
@@ -126,18 +129,18 @@ pub struct Spec {
 
 impl Spec {
     /// Returns the MAC address of an interface: the one that its device specifies, or the one generated for it.
-    pub fn mac(&self, device: &str, configured: Option<Mac>) -> Option<Mac> {
-        configured.or_else(|| self.config.get(&keys::instance::hwaddr_key(device))?.parse().ok())
+    pub fn mac(&self, device: &str, configured_mac: Option<Mac>) -> Option<Mac> {
+        configured_mac.or_else(|| self.config.get(&keys::instance::hwaddr_key(device))?.parse().ok())
     }
 
-    /// Whether both have the same devices, profiles and keys, apart from `user.*`.
+    /// Whether both specs have the same devices, profiles and keys, apart from `user.*`.
     pub fn is_same_for_guest(&self, other: &Spec) -> bool {
-        let is_used = |(key, _): &(&String, &String)| keys::instance::USER.wildcard_part(key).is_none();
+        let affects_guest = |(key, _): &(&String, &String)| keys::instance::USER.wildcard_part(key).is_none();
         (&self.devices, &self.profiles) == (&other.devices, &other.profiles)
-            && self.config.iter().filter(is_used).eq(other.config.iter().filter(is_used))
+            && self.config.iter().filter(affects_guest).eq(other.config.iter().filter(affects_guest))
     }
 
-    /// Whether both differ at most in their descriptions and `user.*` keys.
+    /// Whether both specs differ at most in their descriptions and `user.*` keys.
     pub fn is_same_except_user_metadata(&self, other: &Spec) -> bool {
         let Spec { kind, architecture, origin, ephemeral, description: _, config: _, devices: _, profiles: _ } = self;
         (kind, architecture, origin, ephemeral) == (&other.kind, &other.architecture, &other.origin, &other.ephemeral)
@@ -263,7 +266,7 @@ impl Placement {
         }
     }
 
-    /// Whether `node` must handle the instance: it is placed there, or moving there.
+    /// Whether the instance is placed on `node`, or is moving to it.
     pub fn concerns(&self, node: NodeId) -> bool {
         self.owner().is_some_and(|(owner, _)| owner == node) || self.moving_to(node).is_some()
     }
@@ -299,14 +302,15 @@ pub struct Restore {
     pub request: u64,
 }
 
-/// Occasional work on an instance, besides running it.
+/// State of the operations on an instance other than starting and stopping it: restores, rebuilds, moves, refreshes,
+/// evacuations and failover.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PendingWork {
     /// Last restore that was requested, done or not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// Configuration before the restore in progress. The instance gets it back if that fails.
+    /// Configuration before the restore in progress. The instance reverts to it if the restore fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_spec: Option<Box<Spec>>,
     /// Why the last restore failed.
@@ -321,7 +325,7 @@ pub struct PendingWork {
     /// The root file system that the rebuild in progress will replace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_root: Option<Box<FormerRoot>>,
-    /// Epoch of the root volume, if a failed rebuild has left it earlier than the owner's epoch.
+    /// Epoch of the root volume, if it is lower than the owner's epoch because a rebuild has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_root: Option<Epoch>,
     /// Why the last move failed.
@@ -373,6 +377,7 @@ pub struct Instance {
     /// Counter of user edits to `spec` or the name.
     pub generation: Generation,
     pub spec: Spec,
+    /// Where the user wants the instance to be placed.
     pub target: Target,
     pub run: Run,
     pub placement: Placement,
@@ -393,8 +398,8 @@ impl Instance {
 
     /// Returns the restore that the owner has not settled yet.
     pub fn pending_restore(&self) -> Option<Restore> {
-        let pending = |r: &Restore| self.current_report().is_none_or(|report| report.request < r.request);
-        self.pending.restore.filter(pending)
+        let is_unsettled = |r: &Restore| self.current_report().is_none_or(|report| report.request < r.request);
+        self.pending.restore.filter(is_unsettled)
     }
 
     /// Whether the root file system exists, according to the owner.

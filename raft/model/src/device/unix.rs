@@ -41,7 +41,7 @@ pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
 pub(super) fn parse(kind: FileKind, properties: &Properties) -> Result<Device, InvalidKey> {
     let (source, path) = match (SOURCE.text(properties), PATH.text(properties)) {
         (Some(source), Some(path)) => (source, path),
-        (Some(both), None) | (None, Some(both)) => (both, both),
+        (Some(shared_path), None) | (None, Some(shared_path)) => (shared_path, shared_path),
         (None, None) => {
             return Err(key_error(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0"));
         }

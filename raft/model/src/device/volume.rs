@@ -34,8 +34,8 @@ pub(super) fn parse(
     if source.starts_with('/') {
         return Err(key_error(SOURCE.name(), "must be the name of a storage volume: paths of the member need no pool"));
     }
-    let (name, within) = split_source(source);
-    if within.split('/').any(|part| part == "..") {
+    let (name, subpath) = split_source(source);
+    if subpath.split('/').any(|part| part == "..") {
         return Err(key_error(SOURCE.name(), "must be free of .."));
     }
     if options.shift {
@@ -50,7 +50,7 @@ pub(super) fn parse(
     Ok(Device::Volume(VolumeDisk {
         pool,
         volume: VolumeName::new(name).map_err(|e| key_error(SOURCE.name(), e))?,
-        subpath: within.trim_matches('/').to_owned(),
+        subpath: subpath.trim_matches('/').to_owned(),
         path: path.map(str::to_owned),
         readonly: READONLY.checked(properties)?,
         required: REQUIRED.checked(properties)?,
@@ -63,7 +63,7 @@ fn split_source(source: &str) -> (&str, &str) {
     source.split_once('/').unwrap_or((source, ""))
 }
 
-/// Whether a device is this volume, or a part of it. Much cheaper than parsing it.
+/// Whether a device refers to this volume, or to a path in it. Much cheaper than parsing the device.
 pub fn is_volume(properties: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
     let has_name = |source: &str| split_source(source).0 == volume.as_str();
     POOL.text(properties) == Some(pool.as_str())
@@ -75,7 +75,7 @@ pub fn is_volume(properties: &Properties, pool: &PoolName, volume: &VolumeName) 
 pub fn set_volume(properties: &mut Properties, pool: &PoolName, volume: &VolumeName) {
     let source = SOURCE.text(properties).unwrap_or_default();
     let source = match source.split_once('/') {
-        Some((_, within)) => format!("{volume}/{within}"),
+        Some((_, subpath)) => format!("{volume}/{subpath}"),
         None => volume.to_string(),
     };
     properties.insert(SOURCE.name().to_owned(), source);

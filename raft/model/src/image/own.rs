@@ -1,5 +1,5 @@
-//! Images of projects. A project has its own images and aliases, or uses those of the default project. Images for its
-//! instances are looked up there and nowhere else.
+//! Images of projects. A project either has its own images and aliases, or uses those of the default project. Images
+//! for its instances are looked up only in that one project.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ impl ClusterState {
     /// Returns the project whose images and aliases `project` uses: itself, or the default project.
     pub fn image_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if has_own_images(project, &found.config) => project.clone(),
+            Some(record) if has_own_images(project, &record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }

@@ -1,4 +1,4 @@
-//! Addresses that are fixed for the interfaces of an instance.
+//! MAC and IP addresses that the configuration of an instance assigns statically to its interfaces.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,14 +26,14 @@ impl fmt::Display for Address {
 
 /// Returns the addresses fixed in a spec itself, not in its profiles, including hardware addresses that were generated.
 pub(crate) fn in_spec(spec: &Spec) -> Vec<Address> {
-    let generated = keys::instance::VOLATILE_HWADDR.of(&spec.config);
-    let generated = generated.filter_map(|(_, mac)| mac.parse().ok().map(Address::Mac));
-    generated.chain(spec.devices.values().flat_map(in_device)).collect()
+    let entries = keys::instance::VOLATILE_HWADDR.of(&spec.config);
+    let generated_macs = entries.filter_map(|(_, mac)| mac.parse().ok().map(Address::Mac));
+    generated_macs.chain(spec.devices.values().flat_map(in_device)).collect()
 }
 
-/// Returns the addresses fixed in the properties of a device.
-pub(crate) fn in_device(properties: &BTreeMap<String, String>) -> impl Iterator<Item = Address> + use<> {
-    let ipv4 = nic::IPV4_ADDRESS.of(properties).map(|ip| Address::Ip(ip.into()));
-    let ipv6 = nic::IPV6_ADDRESS.of(properties).map(|ip| Address::Ip(ip.into()));
-    nic::HWADDR.of(properties).map(Address::Mac).into_iter().chain(ipv4).chain(ipv6)
+/// Returns the addresses fixed in the configuration of a device.
+pub(crate) fn in_device(device_config: &BTreeMap<String, String>) -> impl Iterator<Item = Address> + use<> {
+    let ipv4 = nic::IPV4_ADDRESS.of(device_config).map(|ip| Address::Ip(ip.into()));
+    let ipv6 = nic::IPV6_ADDRESS.of(device_config).map(|ip| Address::Ip(ip.into()));
+    nic::HWADDR.of(device_config).map(Address::Mac).into_iter().chain(ipv4).chain(ipv6)
 }

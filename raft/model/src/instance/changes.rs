@@ -26,16 +26,16 @@ impl Changes {
         self.newer.push_front_mut(id);
     }
 
-    /// Returns the instances that changed after `earlier`; `None` if that is not known any more.
+    /// Returns the instances that changed since the log `earlier`; `None` if the log does not reach back that far.
     pub(super) fn since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
         // Later versions of the state share this list node. Its address cannot be reused while `earlier` is alive.
-        let seen = earlier.newer.first()?;
-        let mut changed = BTreeSet::new();
+        let last_seen_entry = earlier.newer.first()?;
+        let mut changed_ids = BTreeSet::new();
         for id in self.newer.iter().chain(&self.older) {
-            if std::ptr::eq(id, seen) {
-                return Some(changed);
+            if std::ptr::eq(id, last_seen_entry) {
+                return Some(changed_ids);
             }
-            changed.insert(*id);
+            changed_ids.insert(*id);
         }
         None
     }

@@ -34,8 +34,8 @@ impl Instance {
 impl Spec {
     /// Returns the config keys that describe the image of the root file system.
     pub fn image_config(&self) -> Config {
-        let about = self.config.iter().filter(|(key, _)| describes_image(key));
-        about.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let image_keys = self.config.iter().filter(|(key, _)| describes_image(key));
+        image_keys.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
     /// Replaces the config keys that describe the image.
@@ -52,7 +52,8 @@ impl FormerRoot {
         FormerRoot { epoch, architecture, origin, image: spec.image_config() }
     }
 
-    /// Restores the description of this root file system in `spec`. Other changes that a user made meanwhile are kept.
+    /// Restores the image keys, architecture and origin of this root file system in `spec`. Other changes that a user
+    /// made during the rebuild are kept.
     pub(crate) fn restore_description(self, spec: &mut Spec) {
         spec.set_image_config(self.image);
         spec.architecture = self.architecture;

@@ -81,8 +81,8 @@ impl LiveStage {
 impl Instance {
     /// Whether the guest can keep running while the instance is moved to another member.
     pub fn can_move_live(&self) -> bool {
-        let runs = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
-        runs && self.is_settled()
+        let is_running = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
+        is_running && self.is_settled()
     }
 }
 

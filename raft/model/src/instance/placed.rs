@@ -1,4 +1,4 @@
-//! Why an instance is on its member. Level 10.
+//! Records why an instance is on its member (from feature level 10).
 
 use serde::{Deserialize, Serialize};
 
@@ -37,18 +37,18 @@ impl Placed {
         Box::new(Placed { cause, from: None, why: why.to_owned() })
     }
 
-    pub(crate) fn after_move(instance: &Instance, moving: &Move) -> Box<Self> {
-        let chosen = &instance.pending.chosen;
+    pub(crate) fn after_move(instance: &Instance, current_move: &Move) -> Box<Self> {
+        let explanation = &instance.pending.chosen;
         let cause = match instance.pending.evacuation.as_ref().map(|evacuation| evacuation.stage) {
-            _ if moving.stage() == Some(LiveStage::Lost) => Cause::Failover,
+            _ if current_move.stage() == Some(LiveStage::Lost) => Cause::Failover,
             Some(Stage::Leaving { .. }) => Cause::Evacuation,
             Some(Stage::Returning) => Cause::Return,
-            _ if matches!(moving.plan.target, Target::Member(_)) => Cause::Target,
+            _ if matches!(current_move.plan.target, Target::Member(_)) => Cause::Target,
             // In a user's move, the leader chooses the destination later. Only a rebalancing move starts with one.
-            _ if chosen.is_none() && moving.live.is_some() => Cause::Rebalancing,
+            _ if explanation.is_none() && current_move.live.is_some() => Cause::Rebalancing,
             _ => Cause::Move,
         };
-        let why = if cause == Cause::Failover { String::new() } else { chosen.clone().unwrap_or_default() };
-        Box::new(Placed { cause, from: Some(moving.from), why })
+        let why = if cause == Cause::Failover { String::new() } else { explanation.clone().unwrap_or_default() };
+        Box::new(Placed { cause, from: Some(current_move.from), why })
     }
 }

@@ -37,6 +37,7 @@ pub struct Report {
     pub request: u64,
     /// Why the request failed, or what has gone wrong since.
     pub reason: Option<Reason>,
+    /// Time of the report.
     pub at: Timestamp,
 }
 
@@ -56,8 +57,8 @@ impl Report {
         self.reason.as_ref().map_or(1, Reason::since)
     }
 
-    /// Whether the guest is down, but its owner will start it without a request: repeatedly if a start after host boot
-    /// has failed, or after the next boot.
+    /// Whether the guest is down, but its owner will start it without a request. The owner does so by retrying if a
+    /// start after host boot has failed, and otherwise after the next boot.
     pub fn starts_by_itself(&self) -> bool {
         self.phase == Phase::Stopped && self.reason.is_some()
     }
