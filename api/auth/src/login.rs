@@ -1,4 +1,6 @@
-//! Logins. Each has two secrets: a cookie, which scripts cannot read, and a proof, which browsers do not send by themselves.
+//! Authenticates, lists and ends logins (browser sessions). Each login has two secrets: a cookie, which scripts cannot
+//! read, and a proof, a token that the page sends in a header. Browsers never send the proof by themselves, which
+//! prevents cross-site request forgery.
 
 pub mod start;
 pub mod ticket;
@@ -31,7 +33,7 @@ pub struct LoginCredentials<'a> {
 #[derive(Debug)]
 pub enum SecondSecret<'a> {
     Proof(&'a str),
-    /// A ticket, and the path and query that it came with.
+    /// A ticket, which is a signature that replaces the proof in a download URL, and the path and query that it signs.
     Ticket {
         ticket: &'a str,
         url: &'a str,
@@ -51,36 +53,44 @@ pub fn split_login_id(text: &str) -> Option<(LoginId, &str)> {
 pub async fn identify(
     service: &Service,
     auth: &Authenticator,
-    presented: &LoginCredentials<'_>,
-    remote: SocketAddr,
+    credentials: &LoginCredentials<'_>,
+    client_address: SocketAddr,
 ) -> Result<Identity, Error> {
-    let found =
-        find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.open.get(&presented.id).cloned())).await?;
+    let stored_login =
+        find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.open.get(&credentials.id).cloned())).await?;
     let view = service.latest_view();
     let now = clock::now();
-    let valid = |(_, login): &(LoginStore, Login)| {
-        let second = match presented.second_secret {
+    let is_valid = |(_, login): &(LoginStore, Login)| {
+        let has_second_secret = match credentials.second_secret {
             SecondSecret::Proof(proof) => hash_secret(proof) == login.proof_hash,
             SecondSecret::Ticket { ticket, url } => ticket::is_valid(login, ticket, url, now),
         };
-        second && hash_secret(presented.cookie) == login.cookie_hash && now < login.expires_at
+        has_second_secret && hash_secret(credentials.cookie) == login.cookie_hash && now < login.expires_at
     };
-    let (store, login) = found.filter(valid).ok_or_else(login_ended_error)?;
-    let certificate = identity::certificate(&view, &login.identity).and_then(|known| pem_to_der(&known.certificate));
+    let (store, login) = stored_login.filter(is_valid).ok_or_else(login_ended_error)?;
+    let certificate = identity::certificate(&view, &login.identity).and_then(|record| pem_to_der(&record.certificate));
     if certificate.is_some_and(|der| identity::check_certificate(&der).is_err()) {
         return Err(login_ended_error());
     }
-    token::check_source_address(&view, &login.identity, remote.ip())?;
+    token::check_source_address(&view, &login.identity, client_address.ip())?;
     Ok(match store {
-        LoginStore::Cluster => Identity::authenticated(&login.identity, Some(presented.id), remote.to_string()),
-        // The state does not know this login, which therefore counts as the unix socket itself, until it expires.
+        LoginStore::Cluster => {
+            Identity::authenticated(&login.identity, Some(credentials.id), client_address.to_string())
+        }
+        // The replicated state does not contain this login, so until it expires it is treated as a caller on the unix
+        // socket.
         LoginStore::Memory => Identity {
             rights: Rights::admin().with_expiry(login.expires_at, now).ok_or_else(login_ended_error)?.into(),
             local_login: Some(LocalLogin {
-                end_signal: auth.watch_memory_login(presented.id).ok_or_else(login_ended_error)?,
+                end_signal: auth.watch_memory_login(credentials.id).ok_or_else(login_ended_error)?,
                 expires_at: login.expires_at,
             }),
-            ..Identity::new(new_forwarded_identity(Trust::Full, Protocol::Unix, login.identity.id, remote.to_string()))
+            ..Identity::new(new_forwarded_identity(
+                Trust::Full,
+                Protocol::Unix,
+                login.identity.id,
+                client_address.to_string(),
+            ))
         },
     })
 }
@@ -102,7 +112,7 @@ fn to_wire(view: &StateView, id: LoginId, login: &Login, is_current: bool) -> wi
     }
 }
 
-fn is_own(call: &Call, login: &Login) -> bool {
+fn is_caller_login(call: &Call, login: &Login) -> bool {
     call.caller.id().as_ref() == Some(&login.identity)
 }
 
@@ -115,24 +125,27 @@ pub fn list(
 ) -> Vec<(String, wire::Login)> {
     let stores = auth.logins_by_store(&call.view);
     let now = clock::now();
-    let is_listed = |login: &Login| is_own(call, login) || includes_managed && reach::may_manage(call, &login.identity);
-    let open = stores.iter().flat_map(|(_, logins)| logins.open.iter());
-    let mut found: Vec<_> = open.filter(|(_, login)| now < login.expires_at && is_listed(login)).collect();
-    found.sort_by_key(|(_, login)| login.created_at);
-    let entry = |(id, login): (&LoginId, &Login)| {
+    let is_listed =
+        |login: &Login| is_caller_login(call, login) || includes_managed && reach::may_manage(call, &login.identity);
+    let open_logins = stores.iter().flat_map(|(_, logins)| logins.open.iter());
+    let mut listed_logins: Vec<_> =
+        open_logins.filter(|(_, login)| now < login.expires_at && is_listed(login)).collect();
+    listed_logins.sort_by_key(|(_, login)| login.created_at);
+    let to_list_entry = |(id, login): (&LoginId, &Login)| {
         (format!("/1.0/auth/logins/{}", id.0), to_wire(&call.view, *id, login, Some(*id) == current_login))
     };
-    found.into_iter().map(entry).collect()
+    listed_logins.into_iter().map(to_list_entry).collect()
 }
 
 /// Ends a login of the caller, or of an identity that it manages.
 pub async fn end(call: &mut Call, auth: &Authenticator, id: LoginId) -> Result<(), Error> {
-    let find = |view: &StateView| auth.find(view, |logins| logins.open.get(&id).cloned());
-    if !matches!(find(&call.view), Some((LoginStore::Memory, _))) {
+    let find_login = |view: &StateView| auth.find(view, |logins| logins.open.get(&id).cloned());
+    if !matches!(find_login(&call.view), Some((LoginStore::Memory, _))) {
         call.refresh_with_quorum().await?;
         call.caller.revalidate(&call.view)?;
     }
-    let may_end = |(_, login): &(LoginStore, Login)| is_own(call, login) || reach::may_manage(call, &login.identity);
-    let (store, _) = find(&call.view).filter(may_end).ok_or_else(|| Error::NotFound("Login".into()))?;
+    let may_end =
+        |(_, login): &(LoginStore, Login)| is_caller_login(call, login) || reach::may_manage(call, &login.identity);
+    let (store, _) = find_login(&call.view).filter(may_end).ok_or_else(|| Error::NotFound("Login".into()))?;
     auth.apply(call, store, LoginCommand::End(id)).await
 }

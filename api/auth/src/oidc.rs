@@ -50,19 +50,21 @@ struct Caches {
 
 impl Oidc {
     fn caches(&self, service: &Service) -> Result<Arc<Caches>, Error> {
-        let unset = "OpenID Connect is not configured: use a certificate, or a token from `basalt auth token create`";
-        let settings =
-            Settings::from_state(&service.latest_view()).ok_or_else(|| Error::Unauthenticated(unset.into()))?;
+        let not_configured_message =
+            "OpenID Connect is not configured: use a certificate, or a token from `basalt auth token create`";
+        let settings = Settings::from_state(&service.latest_view())
+            .ok_or_else(|| Error::Unauthenticated(not_configured_message.into()))?;
         let mut caches = self.0.lock();
         caches.take_if(|caches| caches.provider.settings != settings);
-        let new = || {
+        let new_caches = || {
             let provider = Provider::new(settings, service.ports.https.clone());
             Arc::new(Caches { provider, tokens: TokenCache::default(), code_exchange_budget: FailureBudget::default() })
         };
-        Ok(caches.get_or_insert_with(new).clone())
+        Ok(caches.get_or_insert_with(new_caches).clone())
     }
 
-    /// Returns the identity of an access token. This member's state has its record afterwards.
+    /// Returns the identity of an access token, after making sure that this member's state has a record of that
+    /// identity.
     ///
     /// # Errors
     /// The token is refused, the provider is unavailable, or the record has to be written without a quorum.
@@ -114,7 +116,8 @@ impl std::fmt::Debug for Oidc {
     }
 }
 
-/// The issuer has no space, so no two pairs give the same text.
+/// Derives an identity's id from its issuer and subject. An issuer contains no space, so different pairs never hash the
+/// same text.
 fn identity_id_for(issuer: &str, subject: &str) -> IdentityId {
     IdentityId::new(Method::Oidc, sha256(format!("{issuer} {subject}").as_bytes()))
 }

@@ -1,4 +1,4 @@
-//! Mappings from the groups of the identity provider to ours.
+//! Mappings from the groups of the identity provider to the groups of this cluster.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use basalt_types::network::Rename;
 
 use crate::reach;
 
-/// The provider chooses the names, which may contain slashes and blanks.
+/// Returns the URL of a mapping. The name is escaped, because the provider chooses it and it may contain slashes and
+/// blanks.
 fn url(name: &str) -> String {
     let escaped: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
     format!("/1.0/auth/identity-provider-groups/{}", escaped.replace('+', "%20"))
@@ -23,8 +24,8 @@ fn to_wire(name: &str, mapping: &ProviderGroup) -> wire::ProviderGroup {
 }
 
 fn find<'a>(call: &'a Call, name: &str) -> Result<&'a ProviderGroup, Error> {
-    let found = call.view.access.provider_groups.get(name);
-    found.ok_or_else(|| Error::NotFound(format!("Identity provider group {name:?}")))
+    let mapping = call.view.access.provider_groups.get(name);
+    mapping.ok_or_else(|| Error::NotFound(format!("Identity provider group {name:?}")))
 }
 
 pub async fn list(call: Call) -> ListResult<wire::ProviderGroup> {
@@ -39,8 +40,8 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::ProviderGroup> 
 pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
     let location = url(&body.name);
     let groups = reach::find_grantable_groups(&call, &body.groups)?;
-    let add = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
-    call.propose(Command::Access(add)).await?;
+    let command = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
+    call.propose(Command::Access(command)).await?;
     call.publish_event("identity-provider-group-created", location.clone(), None);
     outcome::created(&location)
 }

@@ -10,9 +10,10 @@ use basalt_service::{Call, Error};
 /// Whether the caller may grant all of these permissions, and take them away.
 pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
     let rights = &call.caller.rights;
-    let in_tenant =
+    let is_in_managed_project =
         |p: &Permission| p.project.as_ref().is_some_and(|project| rights.has_in_project(Need::Tenancy, project));
-    rights.has_on_server(Need::Cluster) || rights.has_anywhere(Need::Tenancy) && permissions.into_iter().all(in_tenant)
+    rights.has_on_server(Need::Cluster)
+        || rights.has_anywhere(Need::Tenancy) && permissions.into_iter().all(is_in_managed_project)
 }
 
 /// Whether the caller may change an identity, or replace its credentials.
@@ -29,8 +30,8 @@ pub(crate) fn may_inspect<'a>(call: &Call, permissions: impl IntoIterator<Item =
 
 /// Whether `id` is a token that the caller made.
 pub(crate) fn is_own_token(call: &Call, id: &IdentityId) -> bool {
-    let maker = call.view.access.identities.get(id).and_then(Identity::creator);
-    maker.is_some_and(|maker| call.caller.id().as_ref() == Some(maker))
+    let creator = call.view.access.identities.get(id).and_then(Identity::creator);
+    creator.is_some_and(|creator| call.caller.id().as_ref() == Some(creator))
 }
 
 /// Whether the caller may see an identity.
@@ -44,15 +45,16 @@ pub(crate) fn may_see(call: &Call, id: &IdentityId) -> bool {
 /// Returns the groups with these names, if the caller may add identities to all of them.
 ///
 /// # Errors
-/// A group does not exist, or is out of the caller's reach. The error is the same in both cases.
+/// A group does not exist, or the caller may not grant it. The error is the same in both cases.
 pub fn find_grantable_groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
     let is_grantable =
         |group: &AuthGroupName| call.view.access.groups.get(group).is_some_and(|g| may_grant(call, &g.permissions));
-    let find = |text: &String| {
-        let missing = || Error::invalid("groups", format!("there is no group {text:?}: see `basalt auth group list`"));
-        AuthGroupName::new(text.as_str()).ok().filter(is_grantable).ok_or_else(missing)
+    let find_group = |text: &String| {
+        let no_group_error =
+            || Error::invalid("groups", format!("there is no group {text:?}: see `basalt auth group list`"));
+        AuthGroupName::new(text.as_str()).ok().filter(is_grantable).ok_or_else(no_group_error)
     };
-    names.iter().map(find).collect()
+    names.iter().map(find_group).collect()
 }
 
 /// Finds an identity that the caller may manage, by its id or its name.
@@ -66,18 +68,22 @@ pub fn find_manageable_identity(call: &Call, method: Method, text: &str) -> Resu
 pub(crate) fn find_identity_where(
     call: &Call,
     method: Method,
-    text: &str,
+    id_or_name: &str,
     is_accessible: impl Fn(&IdentityId) -> bool,
 ) -> Result<IdentityId, Error> {
-    let all = all_identity_ids(&call.view);
-    let exact = IdentityId::new(method, text);
-    // An id takes precedence, even if it is out of reach: users of a provider can choose their names.
-    let is_id = all.contains(&exact);
-    let has_name = |id: &IdentityId| id.method == method && display_name(&call.view, id) == text;
-    let mut found = all.into_iter().filter(|id| if is_id { *id == exact } else { has_name(id) }).filter(is_accessible);
-    match (found.next(), found.next()) {
-        (Some(only), None) => Ok(only),
-        (Some(_), Some(_)) => Err(Error::invalid("name", format!("several identities are named {text:?}: use the id"))),
-        (None, _) => Err(Error::NotFound(format!("Identity {:?}", exact.to_string()))),
+    let all_ids = all_identity_ids(&call.view);
+    let literal_id = IdentityId::new(method, id_or_name);
+    // An id takes precedence over a name, even if the caller may not access that identity, because users of a provider
+    // can choose their names.
+    let is_id = all_ids.contains(&literal_id);
+    let has_name = |id: &IdentityId| id.method == method && display_name(&call.view, id) == id_or_name;
+    let mut candidates =
+        all_ids.into_iter().filter(|id| if is_id { *id == literal_id } else { has_name(id) }).filter(is_accessible);
+    match (candidates.next(), candidates.next()) {
+        (Some(identity_id), None) => Ok(identity_id),
+        (Some(_), Some(_)) => {
+            Err(Error::invalid("name", format!("several identities are named {id_or_name:?}: use the id")))
+        }
+        (None, _) => Err(Error::NotFound(format!("Identity {:?}", literal_id.to_string()))),
     }
 }

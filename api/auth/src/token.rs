@@ -1,4 +1,5 @@
-//! API tokens. They are shaped like a JWT, because stock clients may parse them, but the last part is random, not a signature.
+//! API tokens. They have the form of a JWT, because the LXD and Incus clients may parse them, but the last part is
+//! random, not a signature.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -24,9 +25,9 @@ use crate::reach;
 
 const ISSUER: &str = "basalt";
 /// Default lifetime in seconds, which is also the maximum for callers who are not administrators.
-const DEFAULT_LIFETIME: u64 = 90 * 86_400;
+const DEFAULT_LIFETIME_SECS: u64 = 90 * 86_400;
 /// Maximum lifetime of a token that expires, in seconds.
-const MAX_LIFETIME: u64 = 36_500 * 86_400;
+const MAX_LIFETIME_SECS: u64 = 36_500 * 86_400;
 const MAX_TOKENS_PER_CREATOR: usize = 100;
 const MAX_SUBNETS: usize = 64;
 
@@ -46,12 +47,13 @@ pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
         return Err(Error::Refused(format!("you have {MAX_TOKENS_PER_CREATOR} tokens: delete one first")));
     }
     let id = IdentityId::new(Method::Bearer, Uuid::new_v4());
-    let json = [json!({"alg": "HS256", "typ": "JWT"}), json!({"iss": ISSUER, "sub": id.id})];
-    let [header, claims] = json.map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
+    let json_parts = [json!({"alg": "HS256", "typ": "JWT"}), json!({"iss": ISSUER, "sub": id.id})];
+    let [header, claims] = json_parts.map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
     let token = format!("{header}.{claims}.{}", BASE64URL_NOPAD.encode(&random::<32>()?));
-    let maker = Some(caller.clone()).filter(|caller| caller.method != Method::Unix);
-    let bearer = Bearer { hash: hash_secret(&token), expires_at, subnets: parse_subnets(&body.subnets)?, maker };
-    let shown = ApiToken {
+    let creator = Some(caller.clone()).filter(|caller| caller.method != Method::Unix);
+    let bearer =
+        Bearer { hash: hash_secret(&token), expires_at, subnets: parse_subnets(&body.subnets)?, maker: creator };
+    let wire_token = ApiToken {
         id: id.id.clone(),
         name: body.name.clone(),
         token,
@@ -65,7 +67,7 @@ pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
     let record = Identity { id, name: body.name, groups, disabled: false, created_at, generation, credential };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(record)))).await?;
     call.publish_event("identity-created", url, None);
-    Ok((shown, None))
+    Ok((wire_token, None))
 }
 
 /// Returns the caller if it may create a token or a link. An OpenID Connect access token may not, because the new
@@ -80,26 +82,27 @@ pub(crate) fn require_credential_creator(call: &Call) -> Result<IdentityId, Erro
 
 /// Returns the named groups, which must be the caller's own or ones that it may hand out; by default all of its own.
 fn resolve_groups(call: &Call, caller: &IdentityId, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
-    let mut own = call.view.access.groups_of(caller);
-    if names.is_empty() && own.is_empty() {
+    let mut groups = call.view.access.groups_of(caller);
+    if names.is_empty() && groups.is_empty() {
         return Err(Error::invalid("groups", "a token gets its rights from groups: name at least one"));
     }
-    own.retain(|group| names.is_empty() || names.iter().any(|name| name == group.as_str()));
-    let others: Vec<String> = names.iter().filter(|name| own.iter().all(|g| g.as_str() != *name)).cloned().collect();
-    own.extend(reach::find_grantable_groups(call, &others)?);
-    Ok(own)
+    groups.retain(|group| names.is_empty() || names.iter().any(|name| name == group.as_str()));
+    let other_names: Vec<String> =
+        names.iter().filter(|name| groups.iter().all(|g| g.as_str() != *name)).cloned().collect();
+    groups.extend(reach::find_grantable_groups(call, &other_names)?);
+    Ok(groups)
 }
 
 fn resolve_expiry(call: &Call, text: &str) -> Result<Timestamp, Error> {
     let lifetime_secs = match text {
-        "" => Some(DEFAULT_LIFETIME),
+        "" => Some(DEFAULT_LIFETIME_SECS),
         "never" => None,
         _ => Some(parse_expiry(text).map_err(|why| Error::invalid("expiry", why))?),
     };
-    if lifetime_secs.is_some_and(|lifetime_secs| !(1..=MAX_LIFETIME).contains(&lifetime_secs)) {
+    if lifetime_secs.is_some_and(|lifetime_secs| !(1..=MAX_LIFETIME_SECS).contains(&lifetime_secs)) {
         return Err(Error::invalid("expiry", "must be between one second and 100 years, or `never`"));
     }
-    if lifetime_secs.is_none_or(|lifetime_secs| lifetime_secs > DEFAULT_LIFETIME)
+    if lifetime_secs.is_none_or(|lifetime_secs| lifetime_secs > DEFAULT_LIFETIME_SECS)
         && !call.caller.rights.has_on_server(Need::Cluster)
     {
         return Err(Error::invalid("expiry", "only an administrator can choose more than 90d"));
@@ -111,14 +114,15 @@ fn parse_subnets(texts: &[String]) -> Result<Vec<IpNet>, Error> {
     if texts.len() > MAX_SUBNETS {
         return Err(Error::invalid("subnets", format!("at most {MAX_SUBNETS} are allowed")));
     }
-    let parse = |text: &String| {
+    let parse_subnet = |text: &String| {
         let subnet = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
         subnet.map_err(|_| Error::invalid("subnets", format!("{text:?} is not a subnet such as 192.0.2.0/24")))
     };
-    texts.iter().map(parse).collect()
+    texts.iter().map(parse_subnet).collect()
 }
 
-/// Returns the identity that a token names, if the token is one of ours. Such a token is never shown to a provider.
+/// Returns the identity that a token names, if the token claims to be issued by Basalt. Such a token is never sent to
+/// an identity provider.
 pub fn unverified_subject(token: &str) -> Option<IdentityId> {
     let claims = BASE64URL_NOPAD.decode(token.split('.').nth(1)?.as_bytes()).ok()?;
     let claims: Value = serde_json::from_slice(&claims).ok()?;
@@ -130,14 +134,15 @@ pub async fn identify(
     service: &Service,
     id: &IdentityId,
     token: &str,
-    remote: SocketAddr,
+    client_address: SocketAddr,
 ) -> Result<identity::Identity, Error> {
     let hash = find_or_ask_quorum(service, |view| bearer(view, id).map(|bearer| bearer.hash.clone())).await?;
     if hash != Some(hash_secret(token)) {
         return Err(invalid_token_error());
     }
-    check_source_address(&service.latest_view(), id, remote.ip())?;
-    // The login may have started on another member a moment ago.
+    check_source_address(&service.latest_view(), id, client_address.ip())?;
+    // The token may require its creator to be logged in, and that login may have started on another member a moment
+    // ago.
     let is_usable = |view: &StateView| (!view.access.awaits_login(id, &**view, clock::now())).then_some(());
     if find_or_ask_quorum(service, is_usable).await?.is_none() {
         return Err(Error::Unauthenticated(
@@ -146,7 +151,7 @@ pub async fn identify(
                 .into(),
         ));
     }
-    Ok(identity::Identity::authenticated(id, None, remote.to_string()))
+    Ok(identity::Identity::authenticated(id, None, client_address.to_string()))
 }
 
 pub fn invalid_token_error() -> Error {
@@ -165,11 +170,13 @@ fn creator_chain<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<I
     std::iter::successors(Some(id), |id| bearer(view, id)?.maker.as_ref())
 }
 
-/// Checks the subnets of a token. They also bind the tokens and logins that were made with it.
+/// Checks that `address` is in the subnets to which a token is limited. The limit also applies to the tokens and logins
+/// that were created with that token.
 pub(crate) fn check_source_address(view: &StateView, id: &IdentityId, address: IpAddr) -> Result<(), Error> {
     let address = address.to_canonical();
-    let allows = |token: &Bearer| token.subnets.is_empty() || token.subnets.iter().any(|net| net.contains(&address));
-    if creator_chain(view, id).filter_map(|id| bearer(view, id)).all(allows) {
+    let allows_address =
+        |token: &Bearer| token.subnets.is_empty() || token.subnets.iter().any(|net| net.contains(&address));
+    if creator_chain(view, id).filter_map(|id| bearer(view, id)).all(allows_address) {
         return Ok(());
     }
     Err(Error::Forbidden(format!("this token cannot be used from {address}")))

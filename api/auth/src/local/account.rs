@@ -1,4 +1,5 @@
-//! A local user's own password and second factor. Each change asks for the password, so a stolen login cannot make it.
+//! Lets a local user change their own password and second factor. Each change requires the password, so a stolen login
+//! is not enough.
 
 use basalt_model::access::IdentityId;
 use basalt_model::access::identity::Local;
@@ -11,21 +12,21 @@ use super::{begin_password_attempt, credentials, totp, verify_password};
 use crate::authenticator::delay::CountedAttempt;
 use crate::authenticator::{Authenticator, password, propose_login_command};
 
-fn own_credentials(call: &Call) -> Option<(IdentityId, &Local)> {
+fn caller_credentials(call: &Call) -> Option<(IdentityId, &Local)> {
     let id = call.caller.id()?;
-    credentials(&call.view, &id).map(|local| (id, local))
+    credentials(&call.view, &id).map(|user_credentials| (id, user_credentials))
 }
 
 pub fn describe_account(call: &Call) -> Account {
-    own_credentials(call).map_or_else(Account::default, |(id, local)| Account {
+    caller_credentials(call).map_or_else(Account::default, |(id, user_credentials)| Account {
         local: true,
-        totp: local.totp_secret.is_some(),
+        totp: user_credentials.totp_secret.is_some(),
         totp_required: totp::is_required(&call.view, &id),
-        recovery_codes: local.recovery_codes.len(),
+        recovery_codes: user_credentials.recovery_codes.len(),
     })
 }
 
-/// A change by a user whose password was checked.
+/// A change of credentials in progress, begun after the user's password was checked.
 struct CredentialEdit<'a> {
     user: IdentityId,
     credentials: CredentialsSwap,
@@ -34,14 +35,19 @@ struct CredentialEdit<'a> {
 
 impl<'a> CredentialEdit<'a> {
     async fn begin(call: &Call, auth: &'a Authenticator, password: &str) -> Result<Self, Error> {
-        let not_local = || Error::Refused("only a local user has a password: log in as one first".into());
-        let (user, stored_credentials) = own_credentials(call).ok_or_else(not_local)?;
-        let trial = begin_password_attempt(call, auth, &user, &user.to_string())?;
-        let before = verify_password(auth, Some(stored_credentials), password).await.map_err(|error| match error {
-            Error::Forbidden(_) => Error::invalid("password", "is not your current password"),
-            other => other,
-        })?;
-        Ok(CredentialEdit { user, credentials: CredentialsSwap { after: before.clone(), before }, attempt: trial })
+        let not_local_error = || Error::Refused("only a local user has a password: log in as one first".into());
+        let (user, stored_credentials) = caller_credentials(call).ok_or_else(not_local_error)?;
+        let attempt = begin_password_attempt(call, auth, &user, &user.to_string())?;
+        let old_credentials =
+            verify_password(auth, Some(stored_credentials), password).await.map_err(|error| match error {
+                Error::Forbidden(_) => Error::invalid("password", "is not your current password"),
+                other => other,
+            })?;
+        Ok(CredentialEdit {
+            user,
+            credentials: CredentialsSwap { after: old_credentials.clone(), before: old_credentials },
+            attempt,
+        })
     }
 
     async fn commit(self, call: &Call) -> Result<(), Error> {
@@ -84,12 +90,12 @@ pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> 
 
 /// Removes the second factor. If one is required, the next login enrols it.
 pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> Result<(), Error> {
-    if own_credentials(call).is_some_and(|(_, local)| local.totp_secret.is_none()) {
+    if caller_credentials(call).is_some_and(|(_, user_credentials)| user_credentials.totp_secret.is_none()) {
         return Err(Error::Conflict("TOTP is not enabled".into()));
     }
     let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
-    let after = &mut edit.credentials.after;
-    totp::consume_code(after, &body.code, clock::now())?;
-    *after = Local { password_hash: after.password_hash.take(), ..Local::default() };
+    let new_credentials = &mut edit.credentials.after;
+    totp::consume_code(new_credentials, &body.code, clock::now())?;
+    *new_credentials = Local { password_hash: new_credentials.password_hash.take(), ..Local::default() };
     edit.commit(call).await
 }

@@ -31,30 +31,31 @@ pub(crate) fn generate_secret(user: &str) -> Result<TotpSecret, Error> {
 }
 
 /// Sets the secret if `code` belongs to it, and returns new recovery codes.
-pub(crate) fn enrol(local: &mut Local, secret: &str, code: &str, now: Timestamp) -> Result<Vec<String>, Error> {
+pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Timestamp) -> Result<Vec<String>, Error> {
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;
-    let wrong = || Error::invalid("code", "does not match the secret: check the clock of your device");
-    local.last_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(wrong)?;
-    local.totp_secret = Some(Secret(secret.to_owned()));
+    let mismatch_error = || Error::invalid("code", "does not match the secret: check the clock of your device");
+    credentials.last_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(mismatch_error)?;
+    credentials.totp_secret = Some(Secret(secret.to_owned()));
     let codes = (0..RECOVERY_CODE_COUNT).map(|_| generate_recovery_code()).collect::<Result<Vec<_>, _>>()?;
-    local.recovery_codes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
+    credentials.recovery_codes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
     Ok(codes)
 }
 
 /// Accepts a code or a recovery code, and marks it as used.
-pub(crate) fn consume_code(local: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
+pub(crate) fn consume_code(credentials: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
     let code = normalize_code(code);
-    let key = local.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
-    match key.and_then(|key| matching_step(&key, &code, local.last_step, now)) {
-        Some(step) => local.last_step = step,
-        None if local.recovery_codes.remove(&hash_secret(&code)) => {}
+    let key = credentials.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
+    match key.and_then(|key| matching_step(&key, &code, credentials.last_step, now)) {
+        Some(step) => credentials.last_step = step,
+        None if credentials.recovery_codes.remove(&hash_secret(&code)) => {}
         None => return Err(Error::Forbidden("the code is wrong or was used already: wait for the next one".into())),
     }
     Ok(())
 }
 
-/// Returns the step after `last_used_step` that has this code, allowing for one step of difference between the clocks.
+/// Returns the time step later than `last_used_step` whose code is `code`, allowing for one step of difference between
+/// the clocks.
 fn matching_step(key: &[u8], code: &str, last_used_step: u64, now: Timestamp) -> Option<u64> {
     let current_step = now.secs() / STEP_SECONDS;
     if code.len() != 6 {
@@ -68,11 +69,11 @@ fn matching_step(key: &[u8], code: &str, last_used_step: u64, now: Timestamp) ->
 fn code_at(key: &[u8], step: u64) -> u32 {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key), &step.to_be_bytes());
     let hash = tag.as_ref();
-    let at = usize::from(hash[hash.len() - 1] & 0xf);
-    u32::from_be_bytes([hash[at] & 0x7f, hash[at + 1], hash[at + 2], hash[at + 3]]) % 1_000_000
+    let offset = usize::from(hash[hash.len() - 1] & 0xf);
+    u32::from_be_bytes([hash[offset] & 0x7f, hash[offset + 1], hash[offset + 2], hash[offset + 3]]) % 1_000_000
 }
 
-/// Returns 80 random bits, which a fast hash protects well enough.
+/// Returns a new recovery code. It has 80 random bits, so storing it with a fast hash is safe.
 fn generate_recovery_code() -> Result<String, Error> {
     let text = BASE32_NOPAD.encode(&random::<10>()?).to_ascii_lowercase();
     Ok([&text[..4], &text[4..8], &text[8..12], &text[12..]].join("-"))

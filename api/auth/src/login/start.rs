@@ -18,9 +18,9 @@ use crate::name::check_name;
 use crate::{link, token};
 
 /// Shortest login, in seconds: a mistyped `auth.login_expiry` must leave time to correct it.
-const MIN_LIFETIME: u64 = 60;
+const MIN_LIFETIME_SECS: u64 = 60;
 /// Longest login in a member's memory, in seconds. The other members cannot end it.
-const MAX_LIFETIME_IN_MEMORY: u64 = 3600;
+const MAX_LIFETIME_IN_MEMORY_SECS: u64 = 3600;
 
 /// The identity and method of a login attempt, as far as they are known from the request.
 #[derive(Debug, Default)]
@@ -34,6 +34,7 @@ pub struct AttemptDetails {
 pub struct Cookie {
     pub login: LoginId,
     pub secret: String,
+    /// Lifetime of the cookie in seconds.
     pub max_age: u64,
 }
 
@@ -43,10 +44,13 @@ struct PendingLogin {
     source: Source,
     store: LoginStore,
     link_hash: Option<Fingerprint>,
+    /// Upper bound on the expiry of the login, taken from its link.
     latest_expiry: Option<Timestamp>,
 }
 
-/// Starts a login, or says what else the request needs. Fills in `attempt` in either case, and on failure.
+/// Starts a login, or returns which further step the client must take (a TOTP code, or enrolling TOTP). Fills in
+/// `attempt` for the audit log in either case, and also on failure. A login has two secrets: the returned cookie, and a
+/// proof, which the client sends in a header.
 pub async fn start(
     call: &Call,
     auth: &Authenticator,
@@ -56,7 +60,7 @@ pub async fn start(
     if body.link.is_empty() == body.name.is_empty() {
         return Err(Error::invalid("name", "give either the name of a user or a link"));
     }
-    let grant = if body.link.is_empty() {
+    let pending_login = if body.link.is_empty() {
         let identity = IdentityId::new(Method::Local, &body.name);
         PendingLogin {
             identity,
@@ -78,87 +82,99 @@ pub async fn start(
         }
     };
     // The name is untrusted input and is logged, so only valid names are recorded.
-    let has_valid_name = grant.link_hash.is_some() || check_name(&body.name).is_ok();
-    *attempt =
-        AttemptDetails { identity: has_valid_name.then(|| grant.identity.clone()), method: grant.source.as_str() };
-    if grant.source == Source::Password {
-        return start_with_password(call, auth, grant, body).await;
+    let has_valid_name = pending_login.link_hash.is_some() || check_name(&body.name).is_ok();
+    *attempt = AttemptDetails {
+        identity: has_valid_name.then(|| pending_login.identity.clone()),
+        method: pending_login.source.as_str(),
+    };
+    if pending_login.source == Source::Password {
+        return start_with_password(call, auth, pending_login, body).await;
     }
     if let Some(address) = caller_address(call) {
-        token::check_source_address(&call.latest_view(), &grant.identity, address)?;
+        token::check_source_address(&call.latest_view(), &pending_login.identity, address)?;
     }
-    store_login(call, auth, grant, None).await
+    store_login(call, auth, pending_login, None).await
 }
 
 async fn start_with_password(
     call: &Call,
     auth: &Authenticator,
-    grant: PendingLogin,
+    pending_login: PendingLogin,
     body: &LoginPost,
 ) -> Result<(LoginResult, Option<Cookie>), Error> {
-    if grant.link_hash.is_some() {
+    if pending_login.link_hash.is_some() {
         password::check_new_password("password", &body.password)?;
     }
     let view = call.confirmed_view().await?;
-    // The holder of a link is not delayed by those who guess the user's password.
-    let subject = grant.link_hash.as_ref().map_or_else(|| grant.identity.to_string(), ToString::to_string);
-    let trial = local::begin_password_attempt(call, auth, &grant.identity, &subject)?;
-    let stored_credentials = local::credentials(&view, &grant.identity);
-    let (before, mut after) = if grant.link_hash.is_some() {
-        let before = stored_credentials.ok_or_else(local::wrong_password_error)?.clone();
+    // Failures with a link are counted separately, so that attempts to guess the user's password do not delay the
+    // holder of the link.
+    let subject =
+        pending_login.link_hash.as_ref().map_or_else(|| pending_login.identity.to_string(), ToString::to_string);
+    let attempt = local::begin_password_attempt(call, auth, &pending_login.identity, &subject)?;
+    let stored_credentials = local::credentials(&view, &pending_login.identity);
+    let (old_credentials, mut new_credentials) = if pending_login.link_hash.is_some() {
+        let old_credentials = stored_credentials.ok_or_else(local::wrong_password_error)?.clone();
         let password_hash = Some(auth.hasher.hash(&body.password).await?);
-        (before.clone(), Local { password_hash, ..before })
+        (old_credentials.clone(), Local { password_hash, ..old_credentials })
     } else {
-        let before = local::verify_password(auth, stored_credentials, &body.password).await?;
-        (before.clone(), before)
+        let old_credentials = local::verify_password(auth, stored_credentials, &body.password).await?;
+        (old_credentials.clone(), old_credentials)
     };
     let mut recovery_codes = Vec::new();
     let now = clock::now();
-    let incomplete = |next: &str, totp| Ok((LoginResult { next: next.into(), totp, ..LoginResult::default() }, None));
-    if before.totp_secret.is_some() {
+    let require_step =
+        |next_step: &str, totp| Ok((LoginResult { next: next_step.into(), totp, ..LoginResult::default() }, None));
+    if old_credentials.totp_secret.is_some() {
         if body.code.is_empty() {
-            trial.uncount();
-            return incomplete("code", None);
+            attempt.uncount();
+            return require_step("code", None);
         }
-        totp::consume_code(&mut after, &body.code, now)?;
+        totp::consume_code(&mut new_credentials, &body.code, now)?;
     } else if !body.totp_secret.is_empty() {
-        recovery_codes = totp::enrol(&mut after, &body.totp_secret, &body.code, now)?;
-    } else if totp::is_required(&view, &grant.identity) {
-        trial.uncount();
-        return incomplete("enrol", Some(totp::generate_secret(&grant.identity.id)?));
+        recovery_codes = totp::enrol(&mut new_credentials, &body.totp_secret, &body.code, now)?;
+    } else if totp::is_required(&view, &pending_login.identity) {
+        attempt.uncount();
+        return require_step("enrol", Some(totp::generate_secret(&pending_login.identity.id)?));
     }
-    trial.record_success();
-    let (result, cookie) = store_login(call, auth, grant, Some(Box::new(CredentialsSwap { before, after }))).await?;
+    attempt.record_success();
+    let (result, cookie) = store_login(
+        call,
+        auth,
+        pending_login,
+        Some(Box::new(CredentialsSwap { before: old_credentials, after: new_credentials })),
+    )
+    .await?;
     Ok((LoginResult { recovery_codes, ..result }, cookie))
 }
 
 async fn store_login(
     call: &Call,
     auth: &Authenticator,
-    grant: PendingLogin,
+    pending_login: PendingLogin,
     credentials: Option<Box<CredentialsSwap>>,
 ) -> Result<(LoginResult, Option<Cookie>), Error> {
     let id = LoginId(Uuid::new_v4());
     let cookie = random_secret();
     let proof = random_secret();
     let now = clock::now();
-    let lifetime_secs = keys::cluster::AUTH_LOGIN_EXPIRY.of(&call.latest_view().config).max(MIN_LIFETIME);
-    let expiry = now.plus_secs(if grant.store == LoginStore::Memory {
-        lifetime_secs.min(MAX_LIFETIME_IN_MEMORY)
+    let lifetime_secs = keys::cluster::AUTH_LOGIN_EXPIRY.of(&call.latest_view().config).max(MIN_LIFETIME_SECS);
+    let expiry = now.plus_secs(if pending_login.store == LoginStore::Memory {
+        lifetime_secs.min(MAX_LIFETIME_IN_MEMORY_SECS)
     } else {
         lifetime_secs
     });
     let login = Login {
-        identity: grant.identity,
+        identity: pending_login.identity,
         cookie_hash: hash_secret(&cookie),
         proof_hash: hash_secret(&proof),
-        source: grant.source,
+        source: pending_login.source,
         address: caller_address(call).map(|address| address.to_string()).unwrap_or_default(),
         created_at: now,
-        expires_at: grant.latest_expiry.map_or(expiry, |until| until.min(expiry)),
+        expires_at: pending_login.latest_expiry.map_or(expiry, |latest_expiry| latest_expiry.min(expiry)),
     };
-    let command = LoginCommand::Start { id, login: Box::new(login.clone()), link: grant.link_hash, credentials };
-    auth.apply(call, grant.store, command).await?;
+    let command =
+        LoginCommand::Start { id, login: Box::new(login.clone()), link: pending_login.link_hash, credentials };
+    auth.apply(call, pending_login.store, command).await?;
     let result = LoginResult {
         proof: format!("{}.{proof}", id.0),
         login: Some(super::to_wire(&call.latest_view(), id, &login, true)),

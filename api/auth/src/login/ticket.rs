@@ -1,7 +1,8 @@
-//! Tickets, which replace the proof where a browser cannot send a header: in a download.
+//! Tickets authenticate downloads, for which a browser cannot send the header that carries a login's second secret (its
+//! proof).
 //!
-//! A ticket is a signature of one URL and an expiry, with the hash of the proof as its key. So nothing is stored, any member
-//! can check it, and it ends with its login.
+//! A ticket is a signature of one URL and an expiry, with the hash of the proof as its key. Nothing is stored, so any
+//! member can check a ticket, and a ticket becomes invalid when its login ends.
 
 use basalt_model::Timestamp;
 use basalt_model::access::login::{Login, LoginId};
@@ -14,7 +15,7 @@ use ring::hmac;
 use crate::authenticator::Authenticator;
 
 /// Lifetime in seconds.
-const TICKET_LIFETIME: u64 = 60;
+const TICKET_LIFETIME_SECS: u64 = 60;
 const QUERY_PREFIX: &str = "ticket=";
 
 fn signing_key(login: &Login) -> hmac::Key {
@@ -23,15 +24,16 @@ fn signing_key(login: &Login) -> hmac::Key {
 
 /// Adds a ticket to a URL.
 pub fn create(call: &Call, auth: &Authenticator, current_login: Option<LoginId>, url: &str) -> Result<Ticket, Error> {
-    let own = |id| auth.find(&call.view, |logins| logins.open.get(&id).cloned()).map(|(_, login)| (id, login));
-    let Some((id, login)) = current_login.and_then(own).filter(|(_, login)| super::is_own(call, login)) else {
+    let find_login = |id| auth.find(&call.view, |logins| logins.open.get(&id).cloned()).map(|(_, login)| (id, login));
+    let Some((id, login)) = current_login.and_then(find_login).filter(|(_, login)| super::is_caller_login(call, login))
+    else {
         return Err(Error::Refused("only a login needs tickets: request the URL with your credential".into()));
     };
     if !url.starts_with("/1.0/") || url.contains('#') || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Error::invalid("url", "must be an escaped path below /1.0, with its query"));
     }
     let separator = if url.contains('?') { '&' } else { '?' };
-    let ticket = sign(&login, url, clock::now().secs() + TICKET_LIFETIME);
+    let ticket = sign(&login, url, clock::now().secs() + TICKET_LIFETIME_SECS);
     Ok(Ticket { url: format!("{url}{separator}{QUERY_PREFIX}{}.{ticket}", id.0) })
 }
 
@@ -41,9 +43,9 @@ fn sign(login: &Login, url: &str, expiry: u64) -> String {
 }
 
 /// Splits a path and query into the URL that was signed and its ticket.
-pub fn split_off_ticket(target: &str) -> Option<(&str, &str)> {
-    let (url, last) = target.rsplit_once(['?', '&'])?;
-    Some((url, last.strip_prefix(QUERY_PREFIX)?))
+pub fn split_off_ticket(path_and_query: &str) -> Option<(&str, &str)> {
+    let (url, last_parameter) = path_and_query.rsplit_once(['?', '&'])?;
+    Some((url, last_parameter.strip_prefix(QUERY_PREFIX)?))
 }
 
 pub(super) fn is_valid(login: &Login, ticket: &str, url: &str, now: Timestamp) -> bool {

@@ -17,14 +17,15 @@ const MAX_GROUPS: usize = 1000;
 pub(super) struct Claims(Map<String, Value>);
 
 impl Claims {
-    /// Returns a claim. Unless a claim has the whole name, its dots lead into objects, as in `realm_access.roles`.
+    /// Returns a claim. If no claim has exactly this name, the name is read as a dotted path into nested objects, as in
+    /// `realm_access.roles`.
     pub(super) fn get(&self, name: &str) -> Option<&Value> {
-        let nested = || {
+        let find_nested = || {
             let mut path = name.split('.');
-            let first = self.0.get(path.next()?)?;
-            path.try_fold(first, |object, field| object.get(field))
+            let top_level_claim = self.0.get(path.next()?)?;
+            path.try_fold(top_level_claim, |object, field| object.get(field))
         };
-        self.0.get(name).or_else(nested).filter(|value| !value.is_null())
+        self.0.get(name).or_else(find_nested).filter(|value| !value.is_null())
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
@@ -33,8 +34,8 @@ impl Claims {
 
     /// Returns the texts of a claim that is a list, or a single text.
     pub(super) fn texts(&self, name: &str) -> impl Iterator<Item = &str> {
-        let all = self.get(name).map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
-        all.into_iter().flatten().filter_map(Value::as_str)
+        let values = self.get(name).map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
+        values.into_iter().flatten().filter_map(Value::as_str)
     }
 
     /// Whether the name and the groups are present.

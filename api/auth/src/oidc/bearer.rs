@@ -1,4 +1,4 @@
-//! Access tokens in the header `Authorization`.
+//! Checks and caches the OpenID Connect access tokens that clients send in the `Authorization` header.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,26 +25,27 @@ const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// The access tokens that this member has accepted.
 #[derive(Default)]
 pub(super) struct TokenCache {
-    /// By hash: the subject, and the time of the next check.
-    accepted: Mutex<BTreeMap<Fingerprint, (String, Instant)>>,
+    /// Maps the hash of each token to its subject and the time of its next check.
+    accepted_tokens: Mutex<BTreeMap<Fingerprint, (String, Instant)>>,
+    /// Limits the provider requests for invalid tokens that are not JWTs.
     opaque_token_budget: FailureBudget,
 }
 
 impl TokenCache {
     /// Returns the subject of a token that needs no check yet.
     pub(super) fn cached_subject(&self, token: &str) -> Option<String> {
-        let known = self.accepted.lock().get(&sha256(token.as_bytes())).cloned();
-        known.filter(|(_, until)| Instant::now() < *until).map(|(subject, _)| subject)
+        let entry = self.accepted_tokens.lock().get(&sha256(token.as_bytes())).cloned();
+        entry.filter(|(_, recheck_at)| Instant::now() < *recheck_at).map(|(subject, _)| subject)
     }
 
     pub(super) fn remember(&self, token: &str, subject: String, recheck_at: Instant) {
-        let mut accepted = self.accepted.lock();
-        accepted.insert(sha256(token.as_bytes()), (subject, recheck_at));
-        if accepted.len() > MAX_CACHED_TOKENS
-            && let Some(oldest) =
-                accepted.iter().min_by_key(|(_, (_, recheck_at))| *recheck_at).map(|(hash, _)| hash.clone())
+        let mut accepted_tokens = self.accepted_tokens.lock();
+        accepted_tokens.insert(sha256(token.as_bytes()), (subject, recheck_at));
+        if accepted_tokens.len() > MAX_CACHED_TOKENS
+            && let Some(oldest_hash) =
+                accepted_tokens.iter().min_by_key(|(_, (_, recheck_at))| *recheck_at).map(|(hash, _)| hash.clone())
         {
-            accepted.remove(&oldest);
+            accepted_tokens.remove(&oldest_hash);
         }
     }
 
@@ -77,7 +78,7 @@ impl TokenCache {
         };
         // A previously valid token is exempt from the budget once, so that invalid tokens cannot lock out users who are
         // logged in.
-        let was_valid = self.accepted.lock().remove(&hash).is_some();
+        let was_valid = self.accepted_tokens.lock().remove(&hash).is_some();
         let claims = if was_valid {
             request_userinfo.await
         } else {
@@ -88,12 +89,12 @@ impl TokenCache {
 }
 
 fn check_audience(claims: &Claims, settings: &Settings) -> Result<(), String> {
-    let has = |claim, wanted: &str| claims.texts(claim).any(|found| found == wanted);
-    let is_for = |client: &str| ["aud", "azp", "client_id"].into_iter().any(|claim| has(claim, client));
+    let has_claim = |claim, expected_value: &str| claims.texts(claim).any(|value| value == expected_value);
+    let is_for_client = |client: &str| ["aud", "azp", "client_id"].into_iter().any(|claim| has_claim(claim, client));
     match &settings.audience {
-        Some(audience) if has("aud", audience) => Ok(()),
+        Some(audience) if has_claim("aud", audience) => Ok(()),
         Some(audience) => Err(format!("its audience is not {audience}")),
-        None if is_for(&settings.client_id) || is_for(&settings.device_client_id) => Ok(()),
+        None if is_for_client(&settings.client_id) || is_for_client(&settings.device_client_id) => Ok(()),
         None => Err(format!("its audience is not the client {}", settings.device_client_id)),
     }
 }

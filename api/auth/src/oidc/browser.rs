@@ -2,7 +2,7 @@
 //!
 //! No member stores anything about a login in progress. Its cookie holds an expiry and random bytes. `state`, `nonce`
 //! and the verifier are HMACs of the cookie under a key of the cluster, so every member can compute them, and a matching
-//! `state` proves that the cookie is ours.
+//! `state` proves that this cluster issued the cookie.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster::CORE_WEB_URL;
@@ -28,8 +28,9 @@ pub const LOGIN_TIMEOUT_SECONDS: u64 = 600;
 
 /// Returns the public URL of the console, or an error if `core.web_url` is not set.
 pub fn web_url(state: &ClusterState) -> Result<String, Error> {
-    let unset = || Error::Refused("logins through the provider need the URL of the console: set core.web_url".into());
-    CORE_WEB_URL.of(&state.config).ok_or_else(unset)
+    let not_set_error =
+        || Error::Refused("logins through the provider need the URL of the console: set core.web_url".into());
+    CORE_WEB_URL.of(&state.config).ok_or_else(not_set_error)
 }
 
 #[derive(Deserialize)]
@@ -69,8 +70,8 @@ impl BrowserFlow {
         let flow = BrowserFlow::from_cookie(state, cookie.to_owned())?;
         let expiry = cookie.split('.').next().and_then(|expiry| expiry.parse::<u64>().ok());
         // The time that a comparison of hashes takes reveals nothing about the expected value.
-        let matches = sha256(returned_state.as_bytes()) == sha256(flow.derive_secret("state").as_bytes());
-        if matches && expiry.is_some_and(|expiry| clock::now().0 < expiry) {
+        let has_matching_state = sha256(returned_state.as_bytes()) == sha256(flow.derive_secret("state").as_bytes());
+        if has_matching_state && expiry.is_some_and(|expiry| clock::now().0 < expiry) {
             return Ok(flow);
         }
         Err(Error::Refused("the login took more than 10 minutes, or was not begun in this browser: try again".into()))
@@ -82,13 +83,13 @@ impl BrowserFlow {
 
     /// Returns the URL of the provider's login page.
     pub(super) async fn authorization_url(&self, provider: &Provider) -> Result<String, Error> {
-        let published = provider.get_or_fetch_metadata(None).await?;
+        let metadata = provider.get_or_fetch_metadata(None).await?;
         let settings = &provider.settings;
-        let endpoint = &published.endpoints.authorization_endpoint;
+        let endpoint = &metadata.endpoints.authorization_endpoint;
         if !endpoint.starts_with("https://") {
             return Err(provider_unavailable_error("its authorization_endpoint is not an https URL"));
         }
-        // No token is kept, so none has to be refreshed.
+        // Basalt keeps no token of the provider, so it does not request a refresh token.
         let scopes: Vec<&str> = settings.scopes.iter().map(String::as_str).filter(|s| *s != "offline_access").collect();
         let challenge =
             URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, self.derive_secret("verifier").as_bytes()));
@@ -108,24 +109,26 @@ impl BrowserFlow {
 
     /// Returns the user for whom the provider has issued `code`.
     pub(super) async fn authenticate(&self, provider: &Provider, code: &str) -> Result<Account, Error> {
-        let granted = self.exchange_code(provider, code).await?;
-        let jwt = Jwt::parse(&granted.id_token).ok_or_else(|| token_refused_error("it is not a signed JWT"))?;
+        let tokens = self.exchange_code(provider, code).await?;
+        let jwt = Jwt::parse(&tokens.id_token).ok_or_else(|| token_refused_error("it is not a signed JWT"))?;
         provider.verify(&jwt).await?;
         let claims = jwt.claims;
         let client = provider.settings.client_id.as_str();
-        if !claims.texts("aud").any(|found| found == client) || claims.text("azp").is_some_and(|azp| azp != client) {
+        if !claims.texts("aud").any(|audience| audience == client)
+            || claims.text("azp").is_some_and(|azp| azp != client)
+        {
             return Err(token_refused_error(format!("its audience is not the client {client}")));
         }
         if claims.text("nonce") != Some(&self.derive_secret("nonce")) {
             return Err(token_refused_error("it belongs to another login"));
         }
-        provider.resolve_account(claims, &granted.access_token).await
+        provider.resolve_account(claims, &tokens.access_token).await
     }
 
     async fn exchange_code(&self, provider: &Provider, code: &str) -> Result<TokenResponse, Error> {
-        let published = provider.get_or_fetch_metadata(None).await?;
+        let metadata = provider.get_or_fetch_metadata(None).await?;
         let settings = &provider.settings;
-        let url = &published.endpoints.token_endpoint;
+        let url = &metadata.endpoints.token_endpoint;
         let verifier = self.derive_secret("verifier");
         let mut request = Request::post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut form = vec![
@@ -135,12 +138,17 @@ impl BrowserFlow {
             ("code_verifier", &verifier),
             ("client_id", &settings.client_id),
         ];
-        let methods = published.endpoints.token_endpoint_auth_methods_supported.as_ref();
+        let methods = metadata.endpoints.token_endpoint_auth_methods_supported.as_ref();
         match &settings.client_secret {
-            Some(secret) if methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_basic")) => {
-                let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-                let login = STANDARD.encode(format!("{}:{}", encoded(&settings.client_id), encoded(secret)));
-                request = request.header(AUTHORIZATION, format!("Basic {login}"));
+            Some(secret)
+                if methods.is_none_or(|supported_methods| {
+                    supported_methods.iter().any(|method| method == "client_secret_basic")
+                }) =>
+            {
+                let url_encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+                let basic_credentials =
+                    STANDARD.encode(format!("{}:{}", url_encode(&settings.client_id), url_encode(secret)));
+                request = request.header(AUTHORIZATION, format!("Basic {basic_credentials}"));
             }
             Some(secret) => form.push(("client_secret", secret)),
             None => {}

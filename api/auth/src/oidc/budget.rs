@@ -10,26 +10,28 @@ use tokio::time::Instant;
 pub(super) const MAX_FAILED_ATTEMPTS: u32 = 20;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The start of the current period, and its attempts that have not succeeded.
+/// A limit on failed attempts per period. Holds the start of the current period, and the number of its attempts that
+/// have not succeeded.
 #[derive(Default)]
 pub(super) struct FailureBudget(Mutex<Option<(Instant, u32)>>);
 
 impl FailureBudget {
     /// Runs `attempt` if the budget allows it. It is counted in advance, because a caller may disconnect.
     pub(super) async fn run_counted<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        if self.update_count(|spent| spent.saturating_add(1)) > MAX_FAILED_ATTEMPTS {
+        if self.update_count(|count| count.saturating_add(1)) > MAX_FAILED_ATTEMPTS {
             let why = "too many logins have failed at the OpenID Connect provider: try again in 10 seconds";
             return Err(Error::Unavailable(why.into()));
         }
         let result = attempt.await?;
-        self.update_count(|spent| spent.saturating_sub(1));
+        self.update_count(|count| count.saturating_sub(1));
         Ok(result)
     }
 
-    fn update_count(&self, change: fn(u32) -> u32) -> u32 {
+    fn update_count(&self, adjust: fn(u32) -> u32) -> u32 {
         let mut period = self.0.lock();
-        let (start, spent) = period.filter(|(start, _)| start.elapsed() < PERIOD).unwrap_or((Instant::now(), 0));
-        *period = Some((start, change(spent).min(MAX_FAILED_ATTEMPTS)));
-        change(spent)
+        let (period_start, count) =
+            period.filter(|(period_start, _)| period_start.elapsed() < PERIOD).unwrap_or((Instant::now(), 0));
+        *period = Some((period_start, adjust(count).min(MAX_FAILED_ATTEMPTS)));
+        adjust(count)
     }
 }

@@ -11,18 +11,25 @@ use super::account::Claims;
 /// Seconds by which the provider's clock may differ.
 const MAX_CLOCK_SKEW_SECONDS: f64 = 60.0;
 
-/// A public key of the provider. Fields that its type does not have are empty.
+/// A public key of the provider, with the field names of a JSON Web Key. Fields that its type does not have are empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
+    /// The key id.
     kid: Option<String>,
     #[serde(rename = "use")]
     purpose: Option<String>,
+    /// The algorithm.
     alg: Option<String>,
+    /// The elliptic curve.
     crv: String,
+    /// The RSA modulus.
     n: String,
+    /// The RSA exponent.
     e: String,
+    /// The x coordinate of the curve point.
     x: String,
+    /// The y coordinate of the curve point.
     y: String,
 }
 
@@ -30,16 +37,19 @@ pub(super) struct Key {
 struct Header {
     alg: String,
     kid: Option<String>,
+    /// Critical extensions. None is supported.
     crit: Option<Value>,
 }
 
 enum Algorithm {
     Rsa(&'static RsaParameters),
-    /// The name of the curve, and the bytes before the coordinates of a point.
+    /// The name of the curve, the bytes that precede the coordinates in an encoded point, and the verification
+    /// algorithm.
     Curve(&'static str, &'static [u8], &'static dyn VerificationAlgorithm),
 }
 
-/// Only asymmetric algorithms are listed: with a shared secret, a public key could serve as that secret.
+/// Returns the algorithm with this name. Only asymmetric algorithms are accepted: with a symmetric one, an attacker
+/// could use a public key as the shared secret.
 fn algorithm(name: &str) -> Option<Algorithm> {
     Some(match name {
         "RS256" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
@@ -75,31 +85,26 @@ pub(super) struct Jwt<'a> {
 impl<'a> Jwt<'a> {
     /// Returns `None` for a token of another format.
     pub(super) fn parse(token: &'a str) -> Option<Self> {
-        let (signed, signature) = token.rsplit_once('.')?;
-        let (header, claims) = signed.split_once('.')?;
+        let (signing_input, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signing_input.split_once('.')?;
         let header = serde_json::from_slice(&decode_base64(header)?).ok()?;
-        Some(Jwt {
-            header,
-            claims: serde_json::from_slice(&decode_base64(claims)?).ok()?,
-            signing_input: signed,
-            signature,
-        })
+        Some(Jwt { header, claims: serde_json::from_slice(&decode_base64(claims)?).ok()?, signing_input, signature })
     }
 
     /// Checks the algorithm, issuer and validity period, but not the signature or audience. Returns the remaining
     /// validity in seconds.
-    pub(super) fn check_claims_and_algorithm(&self, issuer: &str, now: f64) -> Result<f64, String> {
+    pub(super) fn check_claims_and_algorithm(&self, issuer: &str, now_secs: f64) -> Result<f64, String> {
         if algorithm(&self.header.alg).is_none() || self.header.crit.is_some() {
             return Err("its signature is not one of RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA".into());
         }
         if self.claims.text("iss") != Some(issuer) {
             return Err(format!("its issuer is not {issuer}"));
         }
-        let time = |name| self.claims.get(name).and_then(Value::as_f64);
-        match time("exp").map(|expiry| expiry + MAX_CLOCK_SKEW_SECONDS - now) {
+        let time_claim = |name| self.claims.get(name).and_then(Value::as_f64);
+        match time_claim("exp").map(|expiry| expiry + MAX_CLOCK_SKEW_SECONDS - now_secs) {
             None => Err("it has no expiry".into()),
             Some(remaining_secs) if remaining_secs <= 0.0 => Err("it has expired".into()),
-            Some(_) if time("nbf").is_some_and(|start| start - MAX_CLOCK_SKEW_SECONDS > now) => {
+            Some(_) if time_claim("nbf").is_some_and(|not_before| not_before - MAX_CLOCK_SKEW_SECONDS > now_secs) => {
                 Err("it is not valid yet".into())
             }
             Some(remaining_secs) => Ok(remaining_secs),

@@ -58,8 +58,11 @@ struct FetchHistory {
 }
 
 impl FetchHistory {
-    fn failure_within(&self, time: Duration) -> Option<Error> {
-        self.last_failure.as_ref().filter(|(at, _)| at.elapsed() < time).map(|(_, error)| error.clone())
+    fn failure_within(&self, interval: Duration) -> Option<Error> {
+        self.last_failure
+            .as_ref()
+            .filter(|(failed_at, _)| failed_at.elapsed() < interval)
+            .map(|(_, error)| error.clone())
     }
 }
 
@@ -126,8 +129,8 @@ impl Provider {
 
     /// Returns the claims of the user of an access token; `None` if the provider does not disclose them for it.
     pub(super) async fn fetch_userinfo(&self, token: &str) -> Result<Option<Claims>, Error> {
-        let published = self.get_or_fetch_metadata(None).await?;
-        let Some(url) = &published.endpoints.userinfo_endpoint else { return Ok(None) };
+        let metadata = self.get_or_fetch_metadata(None).await?;
+        let Some(url) = &metadata.endpoints.userinfo_endpoint else { return Ok(None) };
         let response = self.send(Request::get(url).header(AUTHORIZATION, format!("Bearer {token}")), String::new());
         match response.await? {
             response if matches!(response.status().as_u16(), 400 | 401 | 403) => Ok(None),
@@ -137,43 +140,47 @@ impl Provider {
 
     /// Returns the endpoints and keys, with the key of `token` if the provider has it.
     pub(super) async fn get_or_fetch_metadata(&self, token: Option<&Jwt<'_>>) -> Result<Arc<ProviderMetadata>, Error> {
-        let cached = || self.cached_metadata.lock().clone();
-        let usable = |published: &Arc<ProviderMetadata>| token.is_none_or(|token| token.has_key_in(&published.keys));
-        if let Some(old) = cached().filter(usable) {
-            // One request waits for new keys. The others use the old ones, as all do during an outage.
-            if old.fetched_at.elapsed() >= KEY_REFRESH_INTERVAL
-                && let Ok(mut attempts) = self.fetch_history.try_lock()
-                && attempts.failure_within(MIN_FETCH_INTERVAL).is_none()
+        let read_cache = || self.cached_metadata.lock().clone();
+        let is_usable = |metadata: &Arc<ProviderMetadata>| token.is_none_or(|token| token.has_key_in(&metadata.keys));
+        if let Some(old_metadata) = read_cache().filter(is_usable) {
+            // One request waits for the new keys. Concurrent requests use the old keys, as all requests do while the
+            // provider is down.
+            if old_metadata.fetched_at.elapsed() >= KEY_REFRESH_INTERVAL
+                && let Ok(mut history) = self.fetch_history.try_lock()
+                && history.failure_within(MIN_FETCH_INTERVAL).is_none()
             {
-                return Ok(self.refresh_metadata(&mut attempts).await.unwrap_or(old));
+                return Ok(self.refresh_metadata(&mut history).await.unwrap_or(old_metadata));
             }
-            return Ok(old);
+            return Ok(old_metadata);
         }
-        let mut attempts = self.fetch_history.lock().await;
-        let is_rate_limited = attempts.last_unknown_key_fetch.is_some_and(|at| at.elapsed() < MIN_FETCH_INTERVAL);
-        let old = cached();
-        if let Some(old) = old.clone().filter(|old| is_rate_limited || usable(old)) {
-            return Ok(old);
+        let mut history = self.fetch_history.lock().await;
+        let is_rate_limited =
+            history.last_unknown_key_fetch.is_some_and(|fetched_at| fetched_at.elapsed() < MIN_FETCH_INTERVAL);
+        let old_metadata = read_cache();
+        if let Some(old_metadata) =
+            old_metadata.clone().filter(|old_metadata| is_rate_limited || is_usable(old_metadata))
+        {
+            return Ok(old_metadata);
         }
-        if let Some(error) = attempts.failure_within(RETRY_INTERVAL) {
+        if let Some(error) = history.failure_within(RETRY_INTERVAL) {
             return Err(error);
         }
-        let new = self.refresh_metadata(&mut attempts).await?;
-        attempts.last_unknown_key_fetch = old.map(|_| Instant::now());
-        Ok(new)
+        let new_metadata = self.refresh_metadata(&mut history).await?;
+        history.last_unknown_key_fetch = old_metadata.map(|_| Instant::now());
+        Ok(new_metadata)
     }
 
-    async fn refresh_metadata(&self, attempts: &mut FetchHistory) -> Result<Arc<ProviderMetadata>, Error> {
+    async fn refresh_metadata(&self, history: &mut FetchHistory) -> Result<Arc<ProviderMetadata>, Error> {
         // Recorded in advance, so that the attempt counts as failed if the caller disconnects.
-        attempts.last_failure =
+        history.last_failure =
             Some((Instant::now(), provider_unavailable_error("the request for its keys was interrupted; try again")));
-        let fetched = self.fetch_metadata().await.map(Arc::new);
-        attempts.last_failure = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));
-        match &fetched {
-            Ok(new) => *self.cached_metadata.lock() = Some(new.clone()),
+        let result = self.fetch_metadata().await.map(Arc::new);
+        history.last_failure = result.as_ref().err().map(|error| (Instant::now(), error.clone()));
+        match &result {
+            Ok(metadata) => *self.cached_metadata.lock() = Some(metadata.clone()),
             Err(error) => tracing::warn!(%error, "cannot fetch the keys of the OpenID Connect provider"),
         }
-        fetched
+        result
     }
 
     async fn fetch_metadata(&self) -> Result<ProviderMetadata, Error> {

@@ -1,4 +1,4 @@
-//! The keys `oidc.*`, and what clients learn of them.
+//! Reads the `oidc.*` configuration keys, and builds the response headers that tell clients how to log in.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster as keys;
@@ -24,16 +24,16 @@ impl Settings {
     pub(super) fn from_state(state: &ClusterState) -> Option<Self> {
         let config = &state.config;
         let issuer = keys::OIDC_ISSUER.of(config)?;
-        let client = keys::OIDC_CLIENT_ID.of(config)?;
-        let listed = keys::OIDC_SCOPES.of(config);
-        let others = listed.split([' ', ',']).filter(|scope| !matches!(*scope, "" | "openid"));
+        let client_id = keys::OIDC_CLIENT_ID.of(config)?;
+        let scopes_text = keys::OIDC_SCOPES.of(config);
+        let extra_scopes = scopes_text.split([' ', ',']).filter(|scope| !matches!(*scope, "" | "openid"));
         Some(Settings {
             issuer,
             client_secret: keys::OIDC_CLIENT_SECRET.of(config),
-            device_client_id: keys::OIDC_DEVICE_CLIENT_ID.of(config).unwrap_or_else(|| client.clone()),
-            client_id: client,
+            device_client_id: keys::OIDC_DEVICE_CLIENT_ID.of(config).unwrap_or_else(|| client_id.clone()),
+            client_id,
             audience: keys::OIDC_AUDIENCE.of(config),
-            scopes: ["openid"].into_iter().chain(others).map(str::to_owned).collect(),
+            scopes: ["openid"].into_iter().chain(extra_scopes).map(str::to_owned).collect(),
             name_claim: keys::OIDC_CLAIM.of(config),
             groups_claim: keys::OIDC_GROUPS_CLAIM.of(config),
             allows_opaque_tokens: keys::OIDC_OPAQUE_TOKENS.of(config),
