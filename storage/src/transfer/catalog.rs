@@ -1,5 +1,6 @@
-//! The tree that a chain of change streams produces, in memory and without file content: for each file, the catalog
-//! records where its data is in the streams. Single files can then be read without creating a volume.
+//! A catalog is the directory tree that a chain of change streams (a full stream and its increments) produces, held in
+//! memory and without file content. For each file, it records where the data is in the streams. Single files can then
+//! be read without creating a volume.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,6 +20,7 @@ const MEMORY_LIMIT: usize = 1 << 30;
 /// Memory of an entry without its name and content, including the overhead of its directory and the allocator.
 const ENTRY_OVERHEAD: usize = 200;
 
+/// The entries of a directory, by name.
 type Entries = BTreeMap<Vec<u8>, Arc<Entry>>;
 
 /// A file of any type.
@@ -27,7 +29,7 @@ pub struct Entry {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// In seconds since 1970.
+    /// Modification time in seconds since the Unix epoch.
     pub modified: i64,
     pub content: Content,
 }
@@ -54,6 +56,7 @@ pub struct Layout {
 struct Extent {
     start: u64,
     end: u64,
+    /// Index of the stream that holds the data.
     stream: usize,
     /// Position of the extent's first byte in the payload of the stream.
     position: u64,
@@ -81,14 +84,16 @@ impl Layout {
                 let (offset, length) = block::locate(position);
                 Segment::Data { stream, offset, length: length.min(end - start) }
             }
-            next => Segment::Hole { length: next.map_or(self.size, |next| next.start) - offset },
+            next_extent => {
+                Segment::Hole { length: next_extent.map_or(self.size, |next_extent| next_extent.start) - offset }
+            }
         })
     }
 
     /// Returns the extents, clipped to a range of the file.
     fn extents_in(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
-        let first = self.extents.partition_point(|extent| extent.end <= range.start);
-        self.extents[first..].iter().map_while(move |extent| {
+        let first_index = self.extents.partition_point(|extent| extent.end <= range.start);
+        self.extents[first_index..].iter().map_while(move |extent| {
             let start = extent.start.max(range.start);
             let end = extent.end.min(range.end);
             (start < end).then(|| Extent { start, end, position: extent.position + (start - extent.start), ..*extent })
@@ -99,19 +104,21 @@ impl Layout {
 /// The files of a volume. The default is an empty volume.
 #[derive(Debug, Default)]
 pub struct Catalog {
+    /// The entries of the volume's own directory, such as `rootfs`.
     top: Entries,
+    /// Number of streams that have been applied.
     streams: usize,
 }
 
 impl Catalog {
     /// Reads the next change stream of the chain to its end.
     pub async fn apply(self, error_context: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
-        let (blocks, read) = block::channel();
-        let scan = Scan { input: Reader::new(read), stream: self.streams, memory: 0 };
-        let scanned = spawn_blocking("catalog changes", move || scan.read_tree(&self.top));
+        let (blocks, block_receiver) = block::channel();
+        let scan = Scan { input: Reader::new(block_receiver), stream: self.streams, memory: 0 };
+        let scan_task = spawn_blocking("catalog changes", move || scan.read_tree(&self.top));
         let ignored_progress = Progress::new();
         tokio::select! {
-            done = scanned => done?.map_err(|error| stream_read_error(error_context, error)),
+            result = scan_task => result?.map_err(|error| stream_read_error(error_context, error)),
             never = block::read(blocks, input, &ignored_progress) => match never {},
         }
     }
@@ -141,9 +148,12 @@ struct OpenDirectory<'a> {
     entries: Entries,
 }
 
+/// Reads one change stream into a new catalog.
 struct Scan {
     input: Reader,
+    /// Index of this stream in the chain.
     stream: usize,
+    /// Estimated bytes of memory that the new entries use.
     memory: usize,
 }
 
@@ -152,13 +162,13 @@ impl Scan {
         let mut parents = Vec::new();
         let mut current =
             OpenDirectory { meta: Meta::default(), old_entries: Some(old_entries), entries: Entries::new() };
-        let missing = || malformed_error("refers to a file that does not exist");
+        let missing_file_error = || malformed_error("refers to a file that does not exist");
         loop {
             let old_entries = current.old_entries;
-            let old_entry = |name: &[u8]| old_entries?.get(name);
+            let find_old_entry = |name: &[u8]| old_entries?.get(name);
             let (name, entry) = match Record::read(&mut self.input)? {
                 Record::Dir(meta) if parents.len() < crate::confined::MAX_DEPTH => {
-                    let old_entries = old_entry(&meta.name).and_then(|entry| entry.entries());
+                    let old_entries = find_old_entry(&meta.name).and_then(|entry| entry.entries());
                     parents.push(std::mem::replace(
                         &mut current,
                         OpenDirectory { meta, old_entries, entries: Entries::new() },
@@ -166,16 +176,16 @@ impl Scan {
                     continue;
                 }
                 Record::Up => {
-                    let done = std::mem::replace(
+                    let finished_directory = std::mem::replace(
                         &mut current,
                         parents.pop().ok_or_else(|| malformed_error("leaves its tree"))?,
                     );
-                    named_entry(done.meta, Content::Directory(done.entries))
+                    named_entry(finished_directory.meta, Content::Directory(finished_directory.entries))
                 }
                 Record::File(meta, size) => named_entry(meta, self.read_file_layout(&Layout::default(), size)?),
-                Record::Patch(meta, size) => match old_entry(&meta.name).map(|entry| &entry.content) {
-                    Some(Content::File(old_entries)) => named_entry(meta, self.read_file_layout(old_entries, size)?),
-                    Some(_) | None => return Err(missing()),
+                Record::Patch(meta, size) => match find_old_entry(&meta.name).map(|entry| &entry.content) {
+                    Some(Content::File(old_layout)) => named_entry(meta, self.read_file_layout(old_layout, size)?),
+                    Some(_) | None => return Err(missing_file_error()),
                 },
                 Record::Symlink(meta, target) => {
                     self.account_memory(target.len())?;
@@ -183,12 +193,13 @@ impl Scan {
                 }
                 Record::Special(meta, ..) => named_entry(meta, Content::Special),
                 Record::Keep(name) => {
-                    let kept = old_entry(&name).cloned().ok_or_else(missing)?;
-                    (name, kept)
+                    let unchanged_entry = find_old_entry(&name).cloned().ok_or_else(missing_file_error)?;
+                    (name, unchanged_entry)
                 }
-                Record::HardLink { name, existing } => {
-                    (name, find_link_target(parents.iter().chain([&current]), &existing).ok_or_else(missing)?)
-                }
+                Record::HardLink { name, existing } => (
+                    name,
+                    find_link_target(parents.iter().chain([&current]), &existing).ok_or_else(missing_file_error)?,
+                ),
                 Record::Mark(_) => continue,
                 Record::End { .. } if parents.is_empty() => {
                     unpack::check_end(self.input)?;
@@ -203,26 +214,26 @@ impl Scan {
         }
     }
 
-    /// Reads the runs of a file. The ranges between them keep their previous content.
+    /// Reads the runs (ranges of data or holes) of a file. The ranges between them keep their previous content.
     fn read_file_layout(&mut self, old_layout: &Layout, size: u64) -> io::Result<Content> {
         let mut extents = Vec::new();
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let (run, part) = match Run::read(&mut self.input)?.split_kind() {
+            let (run, run_kind) = match Run::read(&mut self.input)?.split_kind() {
                 (Run::END, RunKind::Data) => break,
                 (_, RunKind::Same) => continue,
                 other => other,
             };
-            let end = run.checked_end(at..size)?;
+            let end = run.checked_end(offset..size)?;
             self.account_memory(size_of::<Extent>())?;
-            extents.extend(old_layout.extents_in(at..run.offset));
-            if part == RunKind::Data {
+            extents.extend(old_layout.extents_in(offset..run.offset));
+            if run_kind == RunKind::Data {
                 let position = self.input.skip(run.length)?;
                 extents.push(Extent { start: run.offset, end, stream: self.stream, position });
             }
-            at = end;
+            offset = end;
         }
-        extents.extend(old_layout.extents_in(at..size));
+        extents.extend(old_layout.extents_in(offset..size));
         extents.shrink_to_fit();
         Ok(Content::File(Arc::new(Layout { size, extents })))
     }
@@ -239,11 +250,17 @@ impl Scan {
 
 /// Finds the target of a hard link. Its path passes through directories that are still open, then through complete
 /// ones.
-fn find_link_target<'a>(mut open: impl Iterator<Item = &'a OpenDirectory<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
+fn find_link_target<'a>(
+    mut open_directories: impl Iterator<Item = &'a OpenDirectory<'a>>,
+    path: &[u8],
+) -> Option<Arc<Entry>> {
     let mut names = path.split(|byte| *byte == b'/').peekable();
-    let top = open.next()?;
-    let deepest = open.take_while(|open| names.next_if(|name| *name == open.meta.name).is_some()).last().unwrap_or(top);
-    let first = deepest.entries.get(names.next()?)?;
-    let found = names.try_fold(first, |entry, name| entry.entries()?.get(name))?;
-    found.entries().is_none().then(|| found.clone())
+    let top_directory = open_directories.next()?;
+    let deepest_directory = open_directories
+        .take_while(|directory| names.next_if(|name| *name == directory.meta.name).is_some())
+        .last()
+        .unwrap_or(top_directory);
+    let first_entry = deepest_directory.entries.get(names.next()?)?;
+    let target = names.try_fold(first_entry, |entry, name| entry.entries()?.get(name))?;
+    target.entries().is_none().then(|| target.clone())
 }

@@ -1,23 +1,24 @@
-//! Changes between two states of a volume, for pools of any kind: what a refresh sends, and each snapshot after the
-//! first one.
+//! Computes, sends and applies the changes between two states of a volume, for pools with any driver. A state is a
+//! snapshot or the current content. Changes are sent to update an existing copy, and for each snapshot after the first.
 //!
 //! ```text
-//!   sender                                        receiver
-//!   Before::Nothing                               an empty state
-//!   Before::Tree       the same state, here too   the state before, or a snapshot
-//!   Before::Described  <----describe------------  any other content, such as half of a broken transfer
+//!   sender (ReceiverContent)                      receiver
+//!   Nothing                                       an empty state
+//!   Tree               the same state, here too   the previous state, or a snapshot
+//!   Described          <----describe------------  any other content, such as half of a broken transfer
 //!       |
 //!       +--compare with the state to be sent--records--> receive_changes
 //! ```
 //!
-//! Records name every entry, so whatever the receiver has beyond them is removed: its tree becomes that of the sender,
-//! whatever it was before. A file that both have is compared by its content, and only the parts that differ are sent.
+//! The stream has a record for every entry, and the receiver removes all entries that are not named. So its tree
+//! becomes equal to the sender's, whatever it held before. A file that both sides have is compared by content, and only
+//! the differing parts are sent.
 //!
 //! **Detecting unchanged files.** Size and modification time are not enough: files are replaced by others of the same
-//! size and time (`rsync -t`, rebuilt packages). A description therefore has checksums. Two states of one pool are
-//! compared by content, unless a file has the same inode and ctime in both, since no user can set the ctime. The ctime
-//! also shows which checksums of an earlier description are still valid: a volume [caches](remember) its last
-//! description, and only changed files are read again.
+//! size and time (`rsync -t`, rebuilt packages). A description, which is a stream that lists the files of a state,
+//! therefore has checksums. Two states of one pool are compared by content, unless a file has the same inode and ctime
+//! in both, since no user can set the ctime. The ctime also shows which checksums of an earlier description are still
+//! valid: a volume [caches](cache_checksums) its last description, and only changed files are read again.
 //!
 //! **If nothing differs**, nothing is written: the receiver then need not copy anything either.
 
@@ -45,7 +46,7 @@ pub use estimate::Baseline;
 use kept::ChecksumCache;
 use known::{BaseTree, Description, ReceiverState};
 
-/// A state of a volume that can be read.
+/// A snapshot or the current content of a volume, opened for reading.
 #[derive(Debug, Clone)]
 pub struct State {
     pub view: Arc<TreeView>,
@@ -77,45 +78,46 @@ impl Debug for ReceiverContent<'_> {
     }
 }
 
-/// Writes how a state differs from what the receiver has; nothing if it does not. A description is read to its end.
+/// Writes how a state differs from the receiver's content. Writes nothing if they are equal. If the receiver's content
+/// is given as a description, that stream is read to its end.
 pub async fn send_changes(
-    before: ReceiverContent<'_>,
+    receiver_content: ReceiverContent<'_>,
     state: &State,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    send_changes_with(before, state, None, out).await
+    send_changes_with(receiver_content, state, None, out).await
 }
 
 /// Like [`send_changes`], given the descriptions of both states: only what differs is read.
 pub async fn send_described_changes(
-    before: &mut (dyn AsyncRead + Send + Unpin),
+    receiver_description: &mut (dyn AsyncRead + Send + Unpin),
     state: &State,
     description: &mut (dyn AsyncRead + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let (blocks, read) = block::channel();
+    let (blocks, block_receiver) = block::channel();
     let ignored_progress = Progress::new();
-    let own_checksums = ChecksumCache::current(block::Reader::new(read));
+    let own_checksums = ChecksumCache::current(block::Reader::new(block_receiver));
     tokio::select! {
-        done = send_changes_with(ReceiverContent::Described(before), state, Some(own_checksums), out) => done,
+        result = send_changes_with(ReceiverContent::Described(receiver_description), state, Some(own_checksums), out) => result,
         never = block::read(blocks, description, &ignored_progress) => match never {},
     }
 }
 
 async fn send_changes_with(
-    before: ReceiverContent<'_>,
-    now: &State,
+    receiver_content: ReceiverContent<'_>,
+    new_state: &State,
     own_checksums: Option<ChecksumCache>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
     let (blocks, block_receiver) = block::channel();
-    let now = now.clone();
-    let error_context = now.view.volume().display().to_string();
+    let new_state = new_state.clone();
+    let error_context = new_state.view.volume().display().to_string();
     let ignored_progress = Progress::new();
-    let is_original = matches!(before, ReceiverContent::Original(_));
-    let (known, described) = match before {
+    let is_original = matches!(receiver_content, ReceiverContent::Original(_));
+    let (receiver_state, description_input) = match receiver_content {
         ReceiverContent::Nothing => (Ok(ReceiverState::Nothing), None),
-        ReceiverContent::Tree(state) => (BaseTree::open(&state, &now).map(ReceiverState::Tree), None),
+        ReceiverContent::Tree(state) => (BaseTree::open(&state, &new_state).map(ReceiverState::Tree), None),
         ReceiverContent::Described(input) | ReceiverContent::Original(input) => {
             let (sender, description) = block::channel();
             let mut description = Description::new(block::Reader::new(description));
@@ -123,41 +125,43 @@ async fn send_changes_with(
             (Ok(ReceiverState::Described(Box::new(description))), Some((sender, input)))
         }
     };
-    let known = known.map_err(|error| Error::io(&error_context, "open the previous state", error))?;
-    let compare = spawn_blocking("compare volumes", move || compare::write_changes(known, &now, own_checksums, blocks));
-    let work = async { tokio::join!(compare, block::write(block_receiver, out, &ignored_progress)) };
-    let (compared, written) = match described {
+    let receiver_state = receiver_state.map_err(|error| Error::io(&error_context, "open the previous state", error))?;
+    let compare_task = spawn_blocking("compare volumes", move || {
+        compare::write_changes(receiver_state, &new_state, own_checksums, blocks)
+    });
+    let work = async { tokio::join!(compare_task, block::write(block_receiver, out, &ignored_progress)) };
+    let (compare_result, write_result) = match description_input {
         None => work.await,
         // `block::read` never returns: it forwards its errors to the comparison.
         Some((sender, input)) => tokio::select! {
-            done = work => done,
+            results = work => results,
             never = block::read(sender, input, &ignored_progress) => match never {},
         },
     };
-    let compared = compared?;
+    let compare_result = compare_result?;
     // A broken connection makes the comparison fail as well: report the cause.
-    written.map_err(|error| Error::io(&error_context, "write changes", error))?;
-    compared.map_err(|error| Error::io(&error_context, "compare volumes", error))
+    write_result.map_err(|error| Error::io(&error_context, "write changes", error))?;
+    compare_result.map_err(|error| Error::io(&error_context, "compare volumes", error))
 }
 
 /// Applies a stream of changes to a state under construction. `progress` counts the processed bytes of the volume,
 /// whether they were sent or not. A truncated, damaged or malicious stream is [`Error::Invalid`].
 pub async fn receive_changes(
     error_context: &str,
-    into: &Attached,
+    target: &Attached,
     input: &mut (dyn AsyncRead + Send + Unpin),
     progress: &Progress,
 ) -> Result<(), Error> {
-    let (blocks, read) = block::channel();
-    let name = error_context.to_owned();
-    let into = into.clone();
-    let counted = progress.clone();
-    let apply = spawn_blocking("apply changes", move || {
-        unpack::apply_changes(&name, &into, block::Reader::new(read), &counted)
+    let (blocks, block_receiver) = block::channel();
+    let owned_context = error_context.to_owned();
+    let target = target.clone();
+    let task_progress = progress.clone();
+    let apply_task = spawn_blocking("apply changes", move || {
+        unpack::apply_changes(&owned_context, &target, block::Reader::new(block_receiver), &task_progress)
     });
     let ignored_progress = Progress::new();
     tokio::select! {
-        done = apply => done?,
+        result = apply_task => result?,
         never = block::read(blocks, input, &ignored_progress) => match never {},
     }
 }
@@ -167,8 +171,9 @@ pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -
     describe_with(state, Options::default(), out, pending()).await
 }
 
-/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent
-/// map to `map`, and reads only what has changed since `earlier_map`, which is such a map or empty.
+/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this also writes an
+/// extent map (a cache of the disk's checksums) to `map`. It then reads only the parts that have changed since
+/// `earlier_map`, which is a previously written map or empty.
 pub async fn describe_since(
     state: State,
     earlier_map: &mut (dyn AsyncRead + Send + Unpin),
@@ -178,8 +183,8 @@ pub async fn describe_since(
     describe_snapshot(state, earlier_map, map, None, out).await
 }
 
-/// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only
-/// once.
+/// Combines [`describe_since`] without an earlier map and [`send_changes`] to an empty receiver, and reads the data
+/// only once.
 pub async fn describe_and_send(
     state: State,
     changes: &mut (dyn AsyncWrite + Send + Unpin),
@@ -191,32 +196,33 @@ pub async fn describe_and_send(
     let ignored_progress = Progress::new();
     let error_context = state.view.volume().display().to_string();
     let describe = describe_snapshot(state, &mut earlier_map, map, Some(block::Writer::new(blocks)), out);
-    let (described, written) = tokio::join!(describe, block::write(block_receiver, changes, &ignored_progress));
-    written.map_err(|error| Error::io(error_context, "write changes", error))?;
-    described
+    let (describe_result, write_result) =
+        tokio::join!(describe, block::write(block_receiver, changes, &ignored_progress));
+    write_result.map_err(|error| Error::io(error_context, "write changes", error))?;
+    describe_result
 }
 
 async fn describe_snapshot(
     state: State,
     earlier_map: &mut (dyn AsyncRead + Send + Unpin),
     map: &mut (dyn AsyncWrite + Send + Unpin),
-    full: Option<block::Writer>,
+    full_stream: Option<block::Writer>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let (old_blocks, old) = block::channel();
-    let (new_blocks, new) = block::channel();
+    let (old_blocks, old_receiver) = block::channel();
+    let (new_blocks, new_receiver) = block::channel();
     let ignored_progress = Progress::new();
     let error_context = state.view.volume().display().to_string();
-    let maps = if state.is_live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
-    let describe =
-        describe_with(state, Options { cache_update: None, extent_maps: maps, full_stream: full }, out, pending());
-    let work = async { tokio::join!(describe, block::write(new, map, &ignored_progress)) };
-    let (described, written) = tokio::select! {
-        done = work => done,
+    let maps =
+        if state.is_live { None } else { Some((block::Reader::new(old_receiver), block::Writer::new(new_blocks))) };
+    let describe = describe_with(state, Options { cache_update: None, extent_maps: maps, full_stream }, out, pending());
+    let work = async { tokio::join!(describe, block::write(new_receiver, map, &ignored_progress)) };
+    let (describe_result, write_result) = tokio::select! {
+        results = work => results,
         never = block::read(old_blocks, earlier_map, &ignored_progress) => match never {},
     };
-    written.map_err(|error| Error::io(error_context, "write extent map", error))?;
-    described
+    write_result.map_err(|error| Error::io(error_context, "write extent map", error))?;
+    describe_result
 }
 
 /// Updates the checksum cache beside the files of a volume, reading only the files that have changed. A description or
@@ -232,20 +238,20 @@ pub async fn cache_checksums_until(state: State, stop: impl Future<Output = ()>)
     let volume = state.view.volume().to_owned();
     let error_context = state.view.volume().display().to_string();
     let directory = volume.clone();
-    let next = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
-    let NewCache { old_cache: kept, reliable_before: settled, file } =
-        next.map_err(|error| Error::io(&error_context, "open checksums", error))?;
+    let new_cache = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
+    let NewCache { old_cache, reliable_before, file } =
+        new_cache.map_err(|error| Error::io(&error_context, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
-    let options = Options { cache_update: Some((kept, settled)), ..Options::default() };
-    let done = describe_with(state, options, &mut file, stop).await;
+    let options = Options { cache_update: Some((old_cache, reliable_before)), ..Options::default() };
+    let result = describe_with(state, options, &mut file, stop).await;
     // Waits for a write that is in progress.
     drop(file.into_std().await);
-    if done.is_err() {
+    if result.is_err() {
         // An incomplete cache is unusable and would only take space.
-        let removed = spawn_blocking("remove checksums", move || describe::remove_cache(&volume)).await?;
-        removed.map_err(|error| Error::io(error_context, "remove checksums", error))?;
+        let remove_result = spawn_blocking("remove checksums", move || describe::remove_cache(&volume)).await?;
+        remove_result.map_err(|error| Error::io(error_context, "remove checksums", error))?;
     }
-    done
+    result
 }
 
 async fn describe_with(
@@ -263,35 +269,40 @@ async fn describe_with(
         tokio::select! {
             biased;
             () = stop => Err(io::ErrorKind::Interrupted.into()),
-            written = block::write(block_receiver, out, &ignored_progress) => written,
+            write_result = block::write(block_receiver, out, &ignored_progress) => write_result,
         }
     };
-    let (described, written) = tokio::join!(describe, write);
-    let described = described?;
-    written.map_err(|error| Error::io(&error_context, "write description", error))?;
-    described.map_err(|error| Error::io(&error_context, "describe volume", error))
+    let (describe_result, write_result) = tokio::join!(describe, write);
+    let describe_result = describe_result?;
+    write_result.map_err(|error| Error::io(&error_context, "write description", error))?;
+    describe_result.map_err(|error| Error::io(&error_context, "describe volume", error))
 }
 
 /// Whether two states of this pool are the same.
-pub async fn is_same(one: State, other: State) -> Result<bool, Error> {
-    let error_context = other.view.volume().display().to_string();
+pub async fn is_same(first_state: State, second_state: State) -> Result<bool, Error> {
+    let error_context = second_state.view.volume().display().to_string();
     let compare = move || -> io::Result<bool> {
-        // Nobody receives the changes, so the first one ends the comparison.
+        // The channel has no receiver, so the first change ends the comparison.
         let (blocks, _) = block::channel();
-        match compare::write_changes(ReceiverState::Tree(BaseTree::open(&one, &other)?), &other, None, blocks) {
+        match compare::write_changes(
+            ReceiverState::Tree(BaseTree::open(&first_state, &second_state)?),
+            &second_state,
+            None,
+            blocks,
+        ) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-            done => done.map(|()| true),
+            result => result.map(|()| true),
         }
     };
-    let compared = spawn_blocking("compare volumes", compare).await?;
-    compared.map_err(|error| Error::io(error_context, "compare volumes", error))
+    let compare_result = spawn_blocking("compare volumes", compare).await?;
+    compare_result.map_err(|error| Error::io(error_context, "compare volumes", error))
 }
 
 /// Returns the approximate number of bytes in a state, and the size of its disk or ISO image.
 pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
     let error_context = state.view.volume().display().to_string();
-    let measured = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
-    measured.map_err(|error| Error::io(error_context, "measure volume", error))
+    let result = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
+    result.map_err(|error| Error::io(error_context, "measure volume", error))
 }
 
 /// Estimates the bytes needed to send a state, reading only samples of large files. A dropped call stops reading, and
@@ -305,15 +316,15 @@ pub async fn estimate(baseline: Baseline, state: State, lock_guard: impl Send + 
         drop((baseline, state, lock_guard));
         bytes
     };
-    let estimated = spawn_blocking("estimate changes", estimate).await?;
-    estimated.map_err(|error| Error::io(error_context, "estimate changes", error))
+    let result = spawn_blocking("estimate changes", estimate).await?;
+    result.map_err(|error| Error::io(error_context, "estimate changes", error))
 }
 
 /// The size of the disk or ISO image in a state.
 pub async fn disk_size(state: State) -> Result<Option<u64>, Error> {
     let error_context = state.view.volume().display().to_string();
-    let found = spawn_blocking("find disk", move || disk::image(&state.view)).await?;
-    found.map(|image| image.map(|(_, size)| size)).map_err(|error| Error::io(error_context, "find disk", error))
+    let result = spawn_blocking("find disk", move || disk::image(&state.view)).await?;
+    result.map(|image| image.map(|(_, size)| size)).map_err(|error| Error::io(error_context, "find disk", error))
 }
 
 #[cfg(test)]

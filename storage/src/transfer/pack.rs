@@ -1,4 +1,5 @@
-//! Writes the entries of trees as records. Blocks.
+//! Writes the entries of a directory tree as the records of a volume stream. The data of a file follows its record as
+//! runs, each with an offset and a length. All functions do blocking I/O.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -21,10 +22,13 @@ static ZEROS: [u8; ZERO_SCAN_BYTES] = [0; ZERO_SCAN_BYTES];
 /// Writes the entries of one tree.
 pub(super) struct Packer<'a> {
     pub(super) out: &'a mut Writer,
+    /// Translates the host's user and group ids to those of the guest.
     pub(super) ids: Unshift,
-    /// The first name that was written of each file with several hard links.
+    /// The first path that was written for each file with several hard links, by device and inode number.
     pub(super) linked: HashMap<(u64, u64), Vec<u8>>,
+    /// Number of entries so far.
     pub(super) entries: u64,
+    /// Whether the files cannot change, so that a short read is an error.
     pub(super) must_be_complete: bool,
 }
 
@@ -34,14 +38,14 @@ impl Packer<'_> {
         if attributes.links < 2 || attributes.kind == NodeKind::Dir {
             return None;
         }
-        if let Some(first) = self.linked.get(&attributes.identity) {
-            return Some(Record::HardLink { name: name_of(path), existing: first.clone() });
+        if let Some(first_path) = self.linked.get(&attributes.identity) {
+            return Some(Record::HardLink { name: name_of(path), existing: first_path.clone() });
         }
         self.linked.insert(attributes.identity, record::path_bytes(path));
         None
     }
 
-    /// The runs of a file.
+    /// Writes the data of a file as runs, followed by the end marker.
     pub(super) fn write_data(&mut self, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
         if attributes.size > 0 {
@@ -54,48 +58,48 @@ impl Packer<'_> {
         Run::END.write(self.out)
     }
 
-    fn write_content(&mut self, file: &File, size: u64, dense: bool) -> io::Result<()> {
-        let mut at = 0;
-        while at < size {
-            let (start, end) = if dense {
+    fn write_content(&mut self, file: &File, size: u64, is_dense: bool) -> io::Result<()> {
+        let mut offset = 0;
+        while offset < size {
+            let (start, end) = if is_dense {
                 (0, size)
             } else {
-                match next_data_extent(file, at, size)? {
-                    Some(run) => run,
+                match next_data_extent(file, offset, size)? {
+                    Some(extent) => extent,
                     None => break,
                 }
             };
-            if dense {
+            if is_dense {
                 Run { offset: start, length: end - start }.write(self.out)?;
                 self.out.put_file(file, start, end - start, self.must_be_complete)?;
             } else {
                 self.write_without_zeros(file, start, end)?;
             }
-            at = end;
+            offset = end;
         }
         Ok(())
     }
 
-    /// Data of a sparse file, without its zeros: some file systems do not report holes, and return them as data.
-    fn write_without_zeros(&mut self, file: &File, mut at: u64, end: u64) -> io::Result<()> {
-        let mut piece = vec![0; ZERO_SCAN_BYTES];
-        while at < end {
-            let want = ZERO_SCAN_BYTES.min(usize::try_from(end - at).unwrap_or(ZERO_SCAN_BYTES));
-            let mut got = 0;
-            while got < want {
-                match file.read_at(&mut piece[got..want], at + got as u64) {
+    /// Writes a data extent of a sparse file without its zeros, because some file systems report holes as data.
+    fn write_without_zeros(&mut self, file: &File, mut offset: u64, end: u64) -> io::Result<()> {
+        let mut buffer = vec![0; ZERO_SCAN_BYTES];
+        while offset < end {
+            let chunk_length = ZERO_SCAN_BYTES.min(usize::try_from(end - offset).unwrap_or(ZERO_SCAN_BYTES));
+            let mut filled_length = 0;
+            while filled_length < chunk_length {
+                match file.read_at(&mut buffer[filled_length..chunk_length], offset + filled_length as u64) {
                     Ok(0) if self.must_be_complete => return Err(io::ErrorKind::UnexpectedEof.into()),
                     Ok(0) => break,
-                    Ok(more) => got += more,
+                    Ok(bytes_read) => filled_length += bytes_read,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => return Err(error),
                 }
             }
-            if piece[..got] != ZEROS[..got] {
-                Run { offset: at, length: got as u64 }.write(self.out)?;
-                self.out.put(&piece[..got])?;
+            if buffer[..filled_length] != ZEROS[..filled_length] {
+                Run { offset, length: filled_length as u64 }.write(self.out)?;
+                self.out.put(&buffer[..filled_length])?;
             }
-            at += want as u64;
+            offset += chunk_length as u64;
         }
         Ok(())
     }
@@ -113,7 +117,7 @@ pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Rec
         }
     }
     xattrs.extend(Properties::read(node)?.encode());
-    // File systems list them in any order, and descriptions are compared.
+    // Sort the attributes, because file systems list them in any order and records are compared for equality.
     xattrs.sort();
     let uid = ids.guest_id(attributes.uid);
     let gid = ids.guest_id(attributes.gid);

@@ -1,4 +1,5 @@
-//! Compares a tree with what the receiver has, and writes the changes. Blocks.
+//! Compares a directory tree with the receiver's content, and writes the changes as records. Output is held back until
+//! the first difference is found, so equal trees produce no stream. All functions do blocking I/O.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -25,26 +26,26 @@ use crate::{TreeView, disk};
 /// Number of bytes in unchanged files after which progress is reported to the receiver.
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
-/// Writes how a state differs from what the receiver has; nothing if it does not.
+/// Writes how a state differs from the receiver's content. Writes nothing if they are equal. `own_checksums` holds the
+/// checksums of `state`, if they are known.
 pub(super) fn write_changes(
-    known: ReceiverState,
+    receiver: ReceiverState,
     state: &State,
     own_checksums: Option<ChecksumCache>,
     blocks: mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> io::Result<()> {
-    let mut out = match known {
+    let mut out = match receiver {
         ReceiverState::Nothing => Writer::new(blocks),
         ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::holding(blocks),
     };
     let view = &state.view;
     let ids = Unshift::of(view.id_map());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
-    let checksum_cache = match &known {
+    let checksum_cache = match &receiver {
         ReceiverState::Described(_) => own_checksums.unwrap_or_else(|| ChecksumCache::open(view.volume())),
         ReceiverState::Nothing | ReceiverState::Tree(_) => ChecksumCache::NOTHING,
     };
-    let mut comparison =
-        Comparison { packer, receiver: known, checksum_cache, unreported_bytes: 0, entry_counts: Vec::new() };
+    let mut comparison = Comparison { packer, receiver, checksum_cache, unreported_bytes: 0, entry_counts: Vec::new() };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if is_stamp_or_disk(path) { Ok(()) } else { comparison.visit(path, node, visit) }
     })?;
@@ -58,7 +59,7 @@ pub(super) fn write_changes(
 struct Comparison<'a> {
     packer: Packer<'a>,
     receiver: ReceiverState,
-    /// Checksums of the files that are compared with a description.
+    /// Checksums of the sender's files, for comparison with the checksums in the receiver's description.
     checksum_cache: ChecksumCache,
     /// Bytes in unchanged files not yet reported to the receiver.
     unreported_bytes: u64,
@@ -82,12 +83,12 @@ impl Comparison<'_> {
         if is_root { Ok(()) } else { self.compare_entry(path, node) }
     }
 
-    /// While nothing differs, looks for entries that only the receiver has.
+    /// Checks whether the receiver has extra entries in `directory`, unless a difference was already found.
     fn leave_directory(&mut self, directory: &Path) -> io::Result<()> {
         let entries = self.entry_counts.pop().unwrap_or_default();
-        if let ReceiverState::Tree(known) = &self.receiver
+        if let ReceiverState::Tree(base_tree) = &self.receiver
             && self.packer.out.is_holding()
-            && known.count_entries(directory)? != entries
+            && base_tree.count_entries(directory)? != entries
         {
             self.packer.out.release()?;
         }
@@ -103,25 +104,27 @@ impl Comparison<'_> {
             }
             return link.write(self.packer.out);
         }
-        let old = match &self.receiver {
-            ReceiverState::Tree(known) => known.node(path)?,
+        let old_node = match &self.receiver {
+            ReceiverState::Tree(base_tree) => base_tree.node(path)?,
             ReceiverState::Nothing | ReceiverState::Described(_) => None,
         };
         let is_file = attributes.kind == NodeKind::File;
-        let is_shared = match (&self.receiver, &old) {
-            (ReceiverState::Tree(known), Some(old)) => is_file && known.is_same_file(old.attributes(), attributes),
+        let is_known_unchanged = match (&self.receiver, &old_node) {
+            (ReceiverState::Tree(base_tree), Some(old_node)) => {
+                is_file && base_tree.is_same_file(old_node.attributes(), attributes)
+            }
             (ReceiverState::Tree(_) | ReceiverState::Nothing | ReceiverState::Described(_), _) => false,
         };
-        if is_shared {
+        if is_known_unchanged {
             return self.write_keep_record(path, attributes);
         }
         let mut new_record = describe(self.packer.ids, path, node)?;
-        let mut old_record = match (&mut self.receiver, &old) {
-            (ReceiverState::Tree(known), Some(old)) => Some(describe(known.ids, path, old)?),
-            (ReceiverState::Described(known), _) => known.find(path)?,
+        let mut old_record = match (&mut self.receiver, &old_node) {
+            (ReceiverState::Tree(base_tree), Some(old_node)) => Some(describe(base_tree.ids, path, old_node)?),
+            (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
-        if matches!(&self.receiver, ReceiverState::Described(known) if known.is_original) {
+        if matches!(&self.receiver, ReceiverState::Described(description) if description.is_original) {
             old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
         match (new_record, old_record) {
@@ -132,12 +135,13 @@ impl Comparison<'_> {
                 new_record.write(self.packer.out)
             }
             (Record::File(meta, size), Some(Record::File(old_meta, old_size))) => {
-                let is_equal = (&meta, size) == (&old_meta, old_size);
-                self.compare_file(path, meta, size, is_equal, node, old.as_ref())
+                let has_same_metadata = (&meta, size) == (&old_meta, old_size);
+                self.compare_file(path, meta, size, has_same_metadata, node, old_node.as_ref())
             }
             // If the old entry has other hard links, they may now be separate files, so it cannot simply be kept.
             (new_record, Some(old_record))
-                if new_record == old_record && old.as_ref().is_none_or(|old| old.attributes().links < 2) =>
+                if new_record == old_record
+                    && old_node.as_ref().is_none_or(|old_node| old_node.attributes().links < 2) =>
             {
                 self.write_keep_record(path, attributes)
             }
@@ -152,35 +156,36 @@ impl Comparison<'_> {
     /// Whether the receiver has the same two names for one file.
     fn has_link(&mut self, path: &Path, link: &Record) -> io::Result<bool> {
         match (&mut self.receiver, link) {
-            (ReceiverState::Tree(known), Record::HardLink { existing, .. }) => {
-                let first = known.node(Path::new(OsStr::from_bytes(existing)))?;
-                let identity = |node: Option<Node>| node.map(|node| node.attributes().identity);
-                Ok(identity(first) == identity(known.node(path)?))
+            (ReceiverState::Tree(base_tree), Record::HardLink { existing, .. }) => {
+                let first_node = base_tree.node(Path::new(OsStr::from_bytes(existing)))?;
+                let identity_of = |node: Option<Node>| node.map(|node| node.attributes().identity);
+                Ok(identity_of(first_node) == identity_of(base_tree.node(path)?))
             }
-            (ReceiverState::Described(known), link) => Ok(known.find(path)?.as_ref() == Some(link)),
+            (ReceiverState::Described(description), link) => Ok(description.find(path)?.as_ref() == Some(link)),
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => Ok(false),
         }
     }
 
-    /// Compares a file that also exists at the receiver, possibly with other attributes or content.
+    /// Compares a file that also exists at the receiver, possibly with other attributes or content. `has_same_metadata`
+    /// says whether the size and the attributes are equal.
     fn compare_file(
         &mut self,
         path: &Path,
         meta: Meta,
         size: u64,
-        is_equal: bool,
+        has_same_metadata: bool,
         node: &Node,
-        old: Option<&Node>,
+        old_node: Option<&Node>,
     ) -> io::Result<()> {
         let attributes = node.attributes();
-        if is_equal && size == 0 {
-            return self.keep_unchanged_file(path, attributes, old);
+        if has_same_metadata && size == 0 {
+            return self.keep_unchanged_file(path, attributes, old_node);
         }
-        let Comparison { packer, receiver: known, checksum_cache, .. } = self;
-        let earlier = match (old, known) {
-            (Some(old), _) => ReceiverFile::file(old.reopen(true, false, false)?),
-            (None, ReceiverState::Described(known)) if known.has_sums => {
-                ReceiverFile::Sums(known, checksum_cache.find(path, attributes))
+        let Comparison { packer, receiver, checksum_cache, .. } = self;
+        let receiver_file = match (old_node, receiver) {
+            (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
+            (None, ReceiverState::Described(description)) if description.has_sums => {
+                ReceiverFile::Sums(description, checksum_cache.find(path, attributes))
             }
             (None, _) => {
                 packer.out.release()?;
@@ -189,11 +194,11 @@ impl Comparison<'_> {
             }
         };
         let mut differences =
-            Differences::new(node.reopen(true, false, false)?, size, earlier, packer.must_be_complete);
-        // Equal times prove nothing: anybody can set them, and tools that copy or unpack files do.
-        if is_equal && differences.is_empty()? {
+            Differences::new(node.reopen(true, false, false)?, size, receiver_file, packer.must_be_complete);
+        // Equal timestamps do not show equal content: any user can set them, and tools that copy or unpack files do.
+        if has_same_metadata && differences.is_empty()? {
             drop(differences);
-            return self.keep_unchanged_file(path, attributes, old);
+            return self.keep_unchanged_file(path, attributes, old_node);
         }
         packer.out.release()?;
         Record::Patch(meta, size).write(packer.out)?;
@@ -201,8 +206,8 @@ impl Comparison<'_> {
     }
 
     /// Keeps an unchanged file. A changed link count counts as a difference, because hard links were added or removed.
-    fn keep_unchanged_file(&mut self, path: &Path, attributes: &Attributes, old: Option<&Node>) -> io::Result<()> {
-        if old.is_some_and(|old| old.attributes().links != attributes.links) {
+    fn keep_unchanged_file(&mut self, path: &Path, attributes: &Attributes, old_node: Option<&Node>) -> io::Result<()> {
+        if old_node.is_some_and(|old_node| old_node.attributes().links != attributes.links) {
             self.packer.out.release()?;
         }
         self.write_keep_record(path, attributes)
@@ -220,33 +225,33 @@ impl Comparison<'_> {
 
     /// Compares the disk or ISO image, which has no entry in the tree.
     fn compare_disk(&mut self, view: &TreeView) -> io::Result<()> {
-        let Comparison { packer, receiver: known, checksum_cache, .. } = self;
-        let found = disk::image(view)?;
-        let is_unchanged = match (&*known, &found) {
-            (ReceiverState::Tree(known), Some((path, _))) => known.has_same_disk(path)?,
+        let Comparison { packer, receiver, checksum_cache, .. } = self;
+        let local_disk = disk::image(view)?;
+        let is_unchanged = match (&*receiver, &local_disk) {
+            (ReceiverState::Tree(base_tree), Some((path, _))) => base_tree.has_same_disk(path)?,
             (ReceiverState::Tree(_) | ReceiverState::Nothing | ReceiverState::Described(_), _) => false,
         };
-        let (earlier, old_size) = match known {
-            ReceiverState::Tree(known) => match &known.disk {
+        let (receiver_file, old_size) = match receiver {
+            ReceiverState::Tree(base_tree) => match &base_tree.disk {
                 Some((path, size)) => (ReceiverFile::file(File::open(path)?), Some(*size)),
                 None => (ReceiverFile::Empty, None),
             },
-            ReceiverState::Described(known) => match known.skip_to_disk()? {
+            ReceiverState::Described(description) => match description.skip_to_disk()? {
                 Some(size) => {
-                    let own = match &found {
+                    let local_checksums = match &local_disk {
                         Some((path, size)) => checksum_cache.find_disk(path, *size)?,
                         None => None,
                     };
-                    (ReceiverFile::Sums(known, own), Some(size))
+                    (ReceiverFile::Sums(description, local_checksums), Some(size))
                 }
                 None => (ReceiverFile::Empty, None),
             },
             ReceiverState::Nothing => (ReceiverFile::Empty, None),
         };
-        let Some((path, size)) = found else {
+        let Some((path, size)) = local_disk else {
             return if old_size.is_some() { packer.out.release() } else { Ok(()) };
         };
-        let mut differences = Differences::new(File::open(&path)?, size, earlier, packer.must_be_complete);
+        let mut differences = Differences::new(File::open(&path)?, size, receiver_file, packer.must_be_complete);
         if old_size == Some(size) && (is_unchanged || differences.is_empty()?) {
             return Record::Mark(data_size(&File::open(&path)?, size)?).write(packer.out);
         }
@@ -258,30 +263,32 @@ impl Comparison<'_> {
     /// Checks for entries that only the receiver has, reports the remaining progress, and returns the number of
     /// entries.
     fn end(self) -> io::Result<u64> {
-        let Comparison { packer, receiver: known, unreported_bytes: same, .. } = self;
-        if let ReceiverState::Described(known) = known {
-            if known.has_extra_entries {
+        let Comparison { packer, receiver, unreported_bytes, .. } = self;
+        if let ReceiverState::Described(description) = receiver {
+            if description.has_extra_entries {
                 packer.out.release()?;
             }
-            known.end()?;
+            description.end()?;
         }
-        Record::Mark(same).write(packer.out)?;
+        Record::Mark(unreported_bytes).write(packer.out)?;
         Ok(packer.entries)
     }
 }
 
+/// Removes the extended attributes that depend on the pool, the host or the release.
 fn keep_basic_xattrs(record: &mut Record) {
     if let Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, ..) = record {
         meta.xattrs.retain(|(name, _)| is_basic_xattr(name));
     }
 }
 
-/// About how many bytes of a file have to be compared or sent. File systems that compress allocate less than that.
+/// Estimates how many bytes of a file have to be compared or sent. The allocated size is used only for very sparse
+/// files, because file systems that compress allocate less than the data.
 fn estimated_bytes(attributes: &Attributes) -> u64 {
     if attributes.allocated < attributes.size / 8 { attributes.allocated } else { attributes.size }
 }
 
-/// About how many bytes a state has, and the size of its disk.
+/// Returns the approximate number of bytes in a state, and the size of its disk.
 pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
     let mut bytes = 0u64;
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
@@ -296,11 +303,11 @@ pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
 
 /// Number of bytes in a file that are not holes.
 pub(super) fn data_size(file: &File, size: u64) -> io::Result<u64> {
-    let mut at = 0;
+    let mut offset = 0;
     let mut bytes = 0u64;
-    while let Some((start, end)) = next_data_extent(file, at, size)? {
+    while let Some((start, end)) = next_data_extent(file, offset, size)? {
         bytes += end - start;
-        at = end;
+        offset = end;
     }
     Ok(bytes)
 }

@@ -1,4 +1,5 @@
-//! Finds the ranges in which a file differs from the receiver's file of the same name.
+//! Finds the ranges in which a file differs from the receiver's file of the same name. Files are compared in pieces of
+//! `PIECE_BYTES`, by content or by checksum.
 
 use std::fs::File;
 use std::io;
@@ -17,18 +18,19 @@ use crate::transfer::record::Run;
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 pub(super) fn piece_checksum(piece: &[u8]) -> Checksum {
-    // Unlike `sha2`, this has vector code for processors without SHA instructions.
+    // Unlike `sha2`, `ring` has vector code for processors without SHA instructions.
     let digest = digest(&SHA256, piece);
-    std::array::from_fn(|at| digest.as_ref()[at])
+    std::array::from_fn(|i| digest.as_ref()[i])
 }
 
 /// The receiver's version of a file.
 pub(super) enum ReceiverFile<'a> {
-    /// Nothing but zeros.
+    /// The receiver has no data: the file is missing or all zeros.
     Empty,
-    /// A local file with the same content, and a read buffer.
+    /// A local file with the same content as the receiver's, and a read buffer.
     File(File, Vec<u8>),
-    /// The checksums that come next in the receiver's description, and the cached checksums of the local file, if any.
+    /// The checksums that come next in the receiver's description (its list of files), and the cached checksums of the
+    /// local file, if any.
     Sums(&'a mut Description, Option<&'a mut Description>),
 }
 
@@ -37,24 +39,25 @@ impl ReceiverFile<'_> {
         ReceiverFile::File(file, Vec::new())
     }
 
-    /// Returns the offset of the receiver's next data at or after `at`.
-    fn next_data(&mut self, at: u64, size: u64) -> io::Result<Option<u64>> {
+    /// Returns the offset of the receiver's next data at or after `position`.
+    fn next_data(&mut self, position: u64, size: u64) -> io::Result<Option<u64>> {
         match self {
             ReceiverFile::Empty => Ok(None),
-            ReceiverFile::File(file, _) => Ok(next_data_extent(file, at, size)?.map(|(start, _)| start)),
+            ReceiverFile::File(file, _) => Ok(next_data_extent(file, position, size)?.map(|(start, _)| start)),
             ReceiverFile::Sums(description, _) => next_piece(description, size),
         }
     }
 
-    pub(super) fn has_piece(&mut self, at: u64, piece: &[u8]) -> io::Result<bool> {
+    /// Whether the receiver's file has the bytes `piece` at offset `position`.
+    pub(super) fn has_piece(&mut self, position: u64, piece: &[u8]) -> io::Result<bool> {
         match self {
             ReceiverFile::Empty => Ok(is_zero(piece)),
             ReceiverFile::File(file, buffer) => {
-                read(file, at, piece.len(), buffer, false)?;
+                read(file, position, piece.len(), buffer, false)?;
                 Ok(buffer.as_slice() == piece)
             }
-            ReceiverFile::Sums(description, _) => match description.take_sum(at / PIECE_BYTES as u64)? {
-                Some(known) => Ok(known == piece_checksum(piece)),
+            ReceiverFile::Sums(description, _) => match description.take_sum(position / PIECE_BYTES as u64)? {
+                Some(checksum) => Ok(checksum == piece_checksum(piece)),
                 None => Ok(is_zero(piece)),
             },
         }
@@ -63,20 +66,26 @@ impl ReceiverFile<'_> {
 
 /// Returns the offset of the next piece that has a checksum in a description.
 fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64>> {
-    let next = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE_BYTES as u64));
-    Ok(next.filter(|start| *start < size))
+    let next_offset = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE_BYTES as u64));
+    Ok(next_offset.filter(|start| *start < size))
 }
 
 /// Reads a piece. Beyond the end of the file, pads with zeros, or fails if `must_be_complete` is set.
-pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, must_be_complete: bool) -> io::Result<()> {
+pub(super) fn read(
+    file: &File,
+    position: u64,
+    length: usize,
+    piece: &mut Vec<u8>,
+    must_be_complete: bool,
+) -> io::Result<()> {
     piece.truncate(length);
     append_zeros(piece, length - piece.len());
     let mut filled = 0;
     while filled < length {
-        match file.read_at(&mut piece[filled..], at + filled as u64) {
+        match file.read_at(&mut piece[filled..], position + filled as u64) {
             Ok(0) if must_be_complete => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(0) => break,
-            Ok(got) => filled += got,
+            Ok(bytes_read) => filled += bytes_read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -101,23 +110,26 @@ pub(super) struct Differences<'a> {
     /// Whether the file cannot change, so that a short read is an error.
     must_be_complete: bool,
     receiver: ReceiverFile<'a>,
-    at: u64,
-    /// The current run of data in the file. Finding its end takes time in proportion to its length.
+    /// Offset up to which the file has been compared.
+    position: u64,
+    /// Start and end of the current data extent in the file. It is cached, because finding its end takes time in
+    /// proportion to its length.
     data_extent: Option<(u64, u64)>,
     piece: Vec<u8>,
+    /// Unchanged bytes that have not yet been reported to the receiver as progress.
     unreported_bytes: u64,
     /// The first difference, if `is_empty` has found one.
     first_difference: Option<Run>,
 }
 
 impl<'a> Differences<'a> {
-    pub(super) fn new(file: File, size: u64, earlier: ReceiverFile<'a>, must_be_complete: bool) -> Self {
+    pub(super) fn new(file: File, size: u64, receiver: ReceiverFile<'a>, must_be_complete: bool) -> Self {
         Differences {
             file,
             size,
             must_be_complete,
-            receiver: earlier,
-            at: 0,
+            receiver,
+            position: 0,
             data_extent: None,
             piece: Vec::new(),
             unreported_bytes: 0,
@@ -127,20 +139,20 @@ impl<'a> Differences<'a> {
 
     /// Whether there are no differences. Must be called before [`write`](Self::write).
     pub(super) fn is_empty(&mut self) -> io::Result<bool> {
-        let mut same = 0;
-        let found = loop {
+        let mut unchanged_bytes = 0;
+        let first_difference = loop {
             match self.next_step()? {
                 ComparisonStep::Change(run) => break Some(run),
-                ComparisonStep::Same(bytes) => same += bytes,
+                ComparisonStep::Same(bytes) => unchanged_bytes += bytes,
                 ComparisonStep::End => break None,
             }
         };
-        self.unreported_bytes += same;
-        self.first_difference = found;
-        Ok(found.is_none())
+        self.unreported_bytes += unchanged_bytes;
+        self.first_difference = first_difference;
+        Ok(first_difference.is_none())
     }
 
-    /// Writes all differences, with the end of the runs.
+    /// Writes all differing ranges, followed by the end marker.
     pub(super) fn write(&mut self, out: &mut Writer) -> io::Result<()> {
         if let Some(run) = self.first_difference.take() {
             self.write_piece(run, out)?;
@@ -155,9 +167,9 @@ impl<'a> Differences<'a> {
     }
 
     fn write_piece(&self, run: Run, out: &mut Writer) -> io::Result<()> {
-        for (offset, bytes, zeros) in split_at_zeros(run.offset, &self.piece, 16 * PAGE_BYTES) {
+        for (offset, bytes, is_zeros) in split_at_zeros(run.offset, &self.piece, 16 * PAGE_BYTES) {
             let length = bytes.len() as u64;
-            if zeros {
+            if is_zeros {
                 Run::hole(offset, length).write(out)?;
             } else {
                 Run { offset, length }.write(out)?;
@@ -168,22 +180,22 @@ impl<'a> Differences<'a> {
     }
 
     fn next_step(&mut self) -> io::Result<ComparisonStep> {
-        while self.at < self.size {
+        while self.position < self.size {
             let local_start = match &mut self.receiver {
-                ReceiverFile::Sums(_, Some(cached)) => next_piece(cached, self.size)?,
+                ReceiverFile::Sums(_, Some(local_checksums)) => next_piece(local_checksums, self.size)?,
                 ReceiverFile::Empty | ReceiverFile::File(..) | ReceiverFile::Sums(_, None) => {
-                    if self.data_extent.is_none_or(|(_, end)| end <= self.at) {
-                        self.data_extent = next_data_extent(&self.file, self.at, self.size)?;
+                    if self.data_extent.is_none_or(|(_, end)| end <= self.position) {
+                        self.data_extent = next_data_extent(&self.file, self.position, self.size)?;
                     }
                     self.data_extent.map(|(start, _)| start)
                 }
             };
-            let receiver_start = self.receiver.next_data(self.at, self.size)?;
+            let receiver_start = self.receiver.next_data(self.position, self.size)?;
             // Where neither has data, both have zeros.
             let Some(start) = local_start.into_iter().chain(receiver_start).min() else { break };
-            let start = (start - start % PIECE_BYTES as u64).max(self.at);
+            let start = (start - start % PIECE_BYTES as u64).max(self.position);
             let length = PIECE_BYTES.min(usize::try_from(self.size - start).unwrap_or(PIECE_BYTES));
-            self.at = start + length as u64;
+            self.position = start + length as u64;
             if !self.is_same(start, length)? {
                 return Ok(ComparisonStep::Change(Run { offset: start, length: length as u64 }));
             }
@@ -192,18 +204,18 @@ impl<'a> Differences<'a> {
                 return Ok(ComparisonStep::Same(std::mem::take(&mut self.unreported_bytes)));
             }
         }
-        self.at = self.size;
+        self.position = self.size;
         match std::mem::take(&mut self.unreported_bytes) {
             0 => Ok(ComparisonStep::End),
-            same => Ok(ComparisonStep::Same(same)),
+            unchanged_bytes => Ok(ComparisonStep::Same(unchanged_bytes)),
         }
     }
 
     /// Whether the receiver has the same data in this piece. If not, the data is in `self.piece` afterwards.
     fn is_same(&mut self, start: u64, length: usize) -> io::Result<bool> {
-        if let ReceiverFile::Sums(theirs, Some(cached)) = &mut self.receiver {
-            let piece = start / PIECE_BYTES as u64;
-            if theirs.take_sum(piece)? == cached.take_sum(piece)? {
+        if let ReceiverFile::Sums(receiver_checksums, Some(local_checksums)) = &mut self.receiver {
+            let piece_number = start / PIECE_BYTES as u64;
+            if receiver_checksums.take_sum(piece_number)? == local_checksums.take_sum(piece_number)? {
                 return Ok(true);
             }
             read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;

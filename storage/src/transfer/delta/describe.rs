@@ -1,4 +1,5 @@
-//! Writes descriptions of states. Blocks.
+//! Writes the description of a snapshot or volume: a stream that lists its files, with a checksum for each piece
+//! (fixed-size block) of their data. All functions do blocking I/O.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -25,8 +26,8 @@ use crate::{TreeView, disk, filesystem};
 /// A new checksum cache, which replaces the one beside the volume's files.
 pub(super) struct NewCache {
     pub(super) old_cache: ChecksumCache,
-    /// A ctime from this second on does not prove that a file is unchanged, because another change may get the same
-    /// one.
+    /// Unix time in seconds. A file whose ctime is in this second or later could change again without getting a
+    /// different ctime.
     pub(super) reliable_before: i64,
     pub(super) file: File,
 }
@@ -36,13 +37,13 @@ impl NewCache {
         let reliable_before = filesystem::unix_time() - 1;
         // Sync first: writes to a dirty page of a mapped file do not update the file's ctime.
         filesystem::sync(volume)?;
-        let kept = ChecksumCache::open(volume);
+        let old_cache = ChecksumCache::open(volume);
         remove_cache(volume)?;
-        Ok(NewCache { old_cache: kept, reliable_before, file: Tree::open(volume)?.create(CHECKSUMS_FILE, 0o600)? })
+        Ok(NewCache { old_cache, reliable_before, file: Tree::open(volume)?.create(CHECKSUMS_FILE, 0o600)? })
     }
 }
 
-/// Removes the description beside the files.
+/// Removes the checksum cache from the volume's directory.
 pub(super) fn remove_cache(volume: &Path) -> io::Result<()> {
     ignore_missing(Tree::open(volume)?.remove(CHECKSUMS_FILE))
 }
@@ -50,30 +51,31 @@ pub(super) fn remove_cache(volume: &Path) -> io::Result<()> {
 /// Optional inputs and outputs of [`describe`].
 #[derive(Default)]
 pub(super) struct Options {
-    /// Set when writing a checksum cache: see [`NewCache`]. Files that were changed from that second on get no
-    /// checksums.
+    /// Set when writing a checksum cache: the `old_cache` and `reliable_before` of a [`NewCache`]. Files that were
+    /// changed from that second on get no checksums.
     pub(super) cache_update: Option<(ChecksumCache, i64)>,
-    /// The earlier and the new [`ExtentMap`].
+    /// Input for the earlier [`ExtentMap`], and output for the new one.
     pub(super) extent_maps: Option<(Reader, Writer)>,
-    /// Receives the whole state, as changes to an empty one. The earlier map must then be empty.
+    /// Also receives all data of the state, as a stream of changes to an empty volume. The earlier map must then be
+    /// empty.
     pub(super) full_stream: Option<Writer>,
 }
 
 /// Describes a state.
 pub(super) fn describe(
     state: &State,
-    Options { cache_update: next, extent_maps: maps, full_stream: full }: Options,
+    Options { cache_update, extent_maps, full_stream }: Options,
     mut out: Writer,
 ) -> io::Result<()> {
     let view = &state.view;
-    let (kept, reliable_before) = match next {
-        _ if full.is_some() => (ChecksumCache::NOTHING, None),
-        Some((kept, reliable_before)) => (kept, Some(reliable_before)),
+    let (checksum_cache, reliable_before) = match cache_update {
+        _ if full_stream.is_some() => (ChecksumCache::NOTHING, None),
+        Some((old_cache, reliable_before)) => (old_cache, Some(reliable_before)),
         None => (ChecksumCache::open(view.volume()), None),
     };
     let ids = Unshift::of(view.id_map());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
-    let mut describer = Describer { packer, checksum_cache: kept, reliable_before, full_stream: full };
+    let mut describer = Describer { packer, checksum_cache, reliable_before, full_stream };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if path.as_os_str().is_empty() || is_stamp_or_disk(path) {
             Ok(())
@@ -81,11 +83,11 @@ pub(super) fn describe(
             describer.describe_node(path, node, visit)
         }
     })?;
-    describer.describe_disk(view, maps)?;
-    if let Some(mut full) = describer.full_stream {
-        Record::End { entries: describer.packer.entries }.write(&mut full)?;
-        Record::Last.write(&mut full)?;
-        full.end()?;
+    describer.describe_disk(view, extent_maps)?;
+    if let Some(mut full_stream) = describer.full_stream {
+        Record::End { entries: describer.packer.entries }.write(&mut full_stream)?;
+        Record::Last.write(&mut full_stream)?;
+        full_stream.end()?;
     }
     Record::Last.write(&mut out)?;
     out.end()
@@ -101,11 +103,12 @@ struct Describer<'a> {
 impl Describer<'_> {
     fn write_record(&mut self, record: &Record) -> io::Result<()> {
         record.write(self.packer.out)?;
-        self.full_stream.as_mut().map_or(Ok(()), |full| record.write(full))
+        self.full_stream.as_mut().map_or(Ok(()), |stream| record.write(stream))
     }
 
+    /// Ends the data of the current file in `full_stream`.
     fn end_runs(&mut self) -> io::Result<()> {
-        self.full_stream.as_mut().map_or(Ok(()), |full| Run::END.write(full))
+        self.full_stream.as_mut().map_or(Ok(()), |stream| Run::END.write(stream))
     }
 
     fn describe_node(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
@@ -113,18 +116,18 @@ impl Describer<'_> {
             return self.write_record(&Record::Up);
         }
         self.packer.entries += 1;
-        let found = node.attributes();
-        if let Some(link) = self.packer.hard_link_record(path, found) {
+        let attributes = node.attributes();
+        if let Some(link) = self.packer.hard_link_record(path, attributes) {
             return self.write_record(&link);
         }
         let record = describe_entry(self.packer.ids, path, node)?;
         self.write_record(&record)?;
         let Record::File(_, size) = record else { return Ok(()) };
-        if size == 0 || !self.write_version(Some(found))? {
+        if size == 0 || !self.write_version(Some(attributes))? {
             return self.end_runs();
         }
-        match self.checksum_cache.find(path, found) {
-            Some(cached) => cached.copy_sums(self.packer.out),
+        match self.checksum_cache.find(path, attributes) {
+            Some(cached_checksums) => cached_checksums.copy_sums(self.packer.out),
             None => self.write_checksums(&node.reopen(true, false, false)?, size, None),
         }
     }
@@ -142,19 +145,20 @@ impl Describer<'_> {
             return map.end();
         }
         match self.checksum_cache.find_disk(&path, size)? {
-            Some(cached) => cached.copy_sums(self.packer.out),
+            Some(cached_checksums) => cached_checksums.copy_sums(self.packer.out),
             None => self.write_checksums(&File::open(path)?, size, None),
         }
     }
 
-    /// Writes the version of a file, and returns whether its checksums follow. Those of a device are never kept.
-    fn write_version(&mut self, found: Option<&Attributes>) -> io::Result<bool> {
+    /// Writes the version (inode and ctime) of a file, and returns whether its checksums follow. A checksum cache omits
+    /// the checksums of devices and of recently changed files.
+    fn write_version(&mut self, attributes: Option<&Attributes>) -> io::Result<bool> {
         let Some(reliable_before) = self.reliable_before else {
             FileVersion::UNKNOWN.write(self.packer.out)?;
             return Ok(true);
         };
-        match found.filter(|found| found.status_changed.0 < reliable_before) {
-            Some(found) => FileVersion::of(found).write(self.packer.out).map(|()| true),
+        match attributes.filter(|attributes| attributes.status_changed.0 < reliable_before) {
+            Some(attributes) => FileVersion::of(attributes).write(self.packer.out).map(|()| true),
             None => {
                 FileVersion::UNKNOWN.write(self.packer.out)?;
                 self.packer.out.put(&0u64.to_le_bytes()).map(|()| false)
@@ -165,29 +169,29 @@ impl Describer<'_> {
     /// Writes the checksum of each piece that is not all zeros.
     fn write_checksums(&mut self, file: &File, size: u64, mut map: Option<&mut ExtentMap<'_>>) -> io::Result<()> {
         let out = &mut *self.packer.out;
-        let whole = self.packer.must_be_complete && self.full_stream.is_some();
-        let mut at = 0;
+        let must_be_complete = self.packer.must_be_complete && self.full_stream.is_some();
+        let mut position = 0;
         let mut piece = Vec::new();
-        while let Some((start, end)) = next_data_extent(file, at, size)? {
+        while let Some((start, end)) = next_data_extent(file, position, size)? {
             for start in (start - start % PIECE_BYTES as u64..end).step_by(PIECE_BYTES) {
                 let length = PIECE_BYTES.min(usize::try_from(size - start).unwrap_or(PIECE_BYTES));
-                at = start + length as u64;
+                position = start + length as u64;
                 out.check_receiver()?;
-                let mut compute = || {
-                    read(file, start, length, &mut piece, whole)?;
-                    if let Some(full) = &mut self.full_stream {
+                let mut compute_checksum = || {
+                    read(file, start, length, &mut piece, must_be_complete)?;
+                    if let Some(full_stream) = &mut self.full_stream {
                         for (offset, bytes, _) in
-                            split_at_zeros(start, &piece, 16 * PAGE_BYTES).filter(|(.., zeros)| !zeros)
+                            split_at_zeros(start, &piece, 16 * PAGE_BYTES).filter(|(.., is_zeros)| !is_zeros)
                         {
-                            Run { offset, length: bytes.len() as u64 }.write(full)?;
-                            full.put(bytes)?;
+                            Run { offset, length: bytes.len() as u64 }.write(full_stream)?;
+                            full_stream.put(bytes)?;
                         }
                     }
                     io::Result::Ok((!is_zero(&piece)).then(|| piece_checksum(&piece)))
                 };
                 let checksum = match &mut map {
-                    Some(map) => map.checksum(start..at, compute)?,
-                    None => compute()?,
+                    Some(map) => map.checksum(start..position, compute_checksum)?,
+                    None => compute_checksum()?,
                 };
                 if let Some(checksum) = checksum {
                     out.put(&(start / PIECE_BYTES as u64 + 1).to_le_bytes())?;

@@ -1,5 +1,5 @@
-//! Estimates the bytes that sending a state takes, from the attributes of its files and from samples of large ones.
-//! Blocks.
+//! Estimates how many bytes it takes to send a snapshot or volume, from the attributes of its files and from samples of
+//! large files. All functions do blocking I/O.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -22,39 +22,40 @@ use crate::sparse::PAGE_BYTES;
 
 /// Typical bytes for the name and attributes of a file.
 const ENTRY_BYTES: u64 = 128;
-/// The size of a sample, and the largest number of samples from one file.
+/// The size of a sample in bytes, and the largest number of samples from one file.
 type Sampling = (usize, u64);
-/// Sampling for native streams, which send the blocks that were written.
+/// Sampling for the file system's own (native) send streams, which contain the blocks that were written.
 const PAGE_SAMPLING: Sampling = (PAGE_BYTES, 4096);
-/// Sampling for comparisons, which send whole pieces.
+/// Sampling for transfers by comparison, which send whole pieces of `PIECE_BYTES`.
 const PIECE_SAMPLING: Sampling = (PIECE_BYTES, 512);
 
 /// What the receiver has before a state is sent.
 #[derive(Debug)]
 pub enum Baseline {
     Nothing,
-    /// This state, which is compared with the next one.
+    /// The receiver has this state, and the changes are found by comparing it with the new state.
     Compared(State),
-    /// Nothing or this state, from which the file system sends its own stream.
+    /// The receiver has this state, or nothing, and the file system's own send stream is used.
     Native(Option<State>),
-    /// The volume as it was at this time, of which this pool has no snapshot.
+    /// The receiver has the volume as it was at this time, and this pool has no snapshot of that content.
     Copied(SystemTime),
 }
 
-/// Inode, size and time of modification.
+/// Inode number, size in bytes, and modification time (seconds and nanoseconds).
 type Identity = (u64, u64, (i64, u32));
 
-fn identity(found: &Attributes) -> Identity {
-    (found.identity.1, found.size, found.modified)
+fn identity(attributes: &Attributes) -> Identity {
+    (attributes.identity.1, attributes.size, attributes.modified)
 }
 
 struct Estimate {
-    earlier: Option<BaseTree>,
-    /// Files that cost nothing if they appear again under another name.
+    /// The state that the receiver has, if this pool has it too.
+    base_tree: Option<BaseTree>,
+    /// Files whose content is not sent again if they appear under another name.
     seen_files: HashSet<Identity>,
-    /// In a native stream, reflinks cost nothing either.
+    /// Extents that were already counted. A native stream sends reflinked data only once.
     shared_extents: Option<SharedExtents>,
-    /// The receiver has the files that were last changed before this time.
+    /// The receiver has the files that were last changed before this Unix time (seconds and nanoseconds).
     copied_at: Option<(i64, u32)>,
     /// Checksums from the last comparison, which stand in for a state that the pool does not have.
     checksum_cache: ChecksumCache,
@@ -76,19 +77,19 @@ pub(super) fn bytes_to_send(baseline: &Baseline, new_state: &State, cancellation
 fn for_each_file(
     state: &State,
     cancellation: &Cancellation,
-    mut each: impl FnMut(&Path, &Node) -> io::Result<()>,
+    mut visit_file: impl FnMut(&Path, &Node) -> io::Result<()>,
 ) -> io::Result<()> {
     Tree::open(state.view.volume())?.walk(&mut |path, node, visit| {
         cancellation.check()?;
         let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path);
-        if is_file { each(path, node) } else { Ok(()) }
+        if is_file { visit_file(path, node) } else { Ok(()) }
     })
 }
 
 impl Estimate {
     fn new(baseline: &Baseline, new_state: &State, cancellation: &Cancellation) -> io::Result<Self> {
-        let mut new = Estimate {
-            earlier: None,
+        let mut estimate = Estimate {
+            base_tree: None,
             seen_files: HashSet::new(),
             shared_extents: None,
             copied_at: None,
@@ -99,78 +100,88 @@ impl Estimate {
         };
         match baseline {
             Baseline::Nothing => {}
-            Baseline::Compared(state) => new.earlier = Some(BaseTree::open(state, new_state)?),
-            Baseline::Native(None) => new.shared_extents = Some(SharedExtents::default()),
+            Baseline::Compared(state) => estimate.base_tree = Some(BaseTree::open(state, new_state)?),
+            Baseline::Native(None) => estimate.shared_extents = Some(SharedExtents::default()),
             Baseline::Native(Some(state)) => {
-                new.earlier = Some(BaseTree::open(state, new_state)?);
-                new.sampling = PAGE_SAMPLING;
-                let shared = new.shared_extents.insert(SharedExtents::default());
+                estimate.base_tree = Some(BaseTree::open(state, new_state)?);
+                estimate.sampling = PAGE_SAMPLING;
+                let shared_extents = estimate.shared_extents.insert(SharedExtents::default());
                 // A file system sends a renamed file without its content.
                 for_each_file(state, cancellation, |_, node| {
-                    new.seen_files.insert(identity(node.attributes()));
+                    estimate.seen_files.insert(identity(node.attributes()));
                     if node.attributes().size > PIECE_BYTES as u64 {
-                        shared.add(&node.reopen(true, false, false)?)?;
+                        shared_extents.add(&node.reopen(true, false, false)?)?;
                     }
                     Ok(())
                 })?;
             }
-            Baseline::Copied(at) => {
-                let at = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-                new.copied_at = Some((i64::try_from(at.as_secs()).unwrap_or(0), at.subsec_nanos()));
-                new.checksum_cache = ChecksumCache::open(new_state.view.volume());
+            Baseline::Copied(copy_time) => {
+                let since_epoch = copy_time.duration_since(UNIX_EPOCH).unwrap_or_default();
+                estimate.copied_at =
+                    Some((i64::try_from(since_epoch.as_secs()).unwrap_or(0), since_epoch.subsec_nanos()));
+                estimate.checksum_cache = ChecksumCache::open(new_state.view.volume());
             }
         }
-        Ok(new)
+        Ok(estimate)
     }
 
-    fn is_unchanged(&self, old: Option<&Attributes>, found: &Attributes) -> bool {
+    fn is_unchanged(&self, old_attributes: Option<&Attributes>, attributes: &Attributes) -> bool {
         // In a snapshot that is a copy, every ctime is the time of the copy, so use the modification time.
-        let changed = if self.is_live { found.status_changed } else { found.modified };
-        self.copied_at.is_some_and(|since| changed < since)
-            || old.is_some_and(|old| (old.size, old.modified) == (found.size, found.modified))
+        let changed_at = if self.is_live { attributes.status_changed } else { attributes.modified };
+        self.copied_at.is_some_and(|copied_at| changed_at < copied_at)
+            || old_attributes.is_some_and(|old_attributes| {
+                (old_attributes.size, old_attributes.modified) == (attributes.size, attributes.modified)
+            })
     }
 
     fn file_bytes(&mut self, path: &Path, node: &Node) -> io::Result<u64> {
-        let found = node.attributes();
-        if self.seen_files.contains(&identity(found)) {
+        let attributes = node.attributes();
+        if self.seen_files.contains(&identity(attributes)) {
             return Ok(0);
         }
-        if found.links > 1 {
-            self.seen_files.insert(identity(found));
+        if attributes.links > 1 {
+            self.seen_files.insert(identity(attributes));
         }
-        let old = self.earlier.as_ref().map(|earlier| earlier.node(path)).transpose()?.flatten();
-        let old = old.filter(|old| old.attributes().kind == NodeKind::File);
-        if self.is_unchanged(old.as_ref().map(Node::attributes), found) {
+        let old_node = self.base_tree.as_ref().map(|tree| tree.node(path)).transpose()?.flatten();
+        let old_node = old_node.filter(|old_node| old_node.attributes().kind == NodeKind::File);
+        if self.is_unchanged(old_node.as_ref().map(Node::attributes), attributes) {
             return Ok(0);
         }
-        if found.size <= PIECE_BYTES as u64 {
-            return Ok(ENTRY_BYTES + found.size);
+        if attributes.size <= PIECE_BYTES as u64 {
+            return Ok(ENTRY_BYTES + attributes.size);
         }
-        let earlier = match (old, self.checksum_cache.find_possibly_stale(path)) {
-            (Some(old), _) => ReceiverFile::file(old.reopen(true, false, false)?),
-            (None, Some(sums)) => ReceiverFile::Sums(sums, None),
+        let receiver_file = match (old_node, self.checksum_cache.find_possibly_stale(path)) {
+            (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
+            (None, Some(checksums)) => ReceiverFile::Sums(checksums, None),
             (None, None) => ReceiverFile::Empty,
         };
         let file = node.reopen(true, false, false)?;
-        let shared = match (&earlier, &mut self.shared_extents) {
-            (ReceiverFile::Empty, Some(shared)) => shared.add(&file)?,
+        let shared_bytes = match (&receiver_file, &mut self.shared_extents) {
+            (ReceiverFile::Empty, Some(shared_extents)) => shared_extents.add(&file)?,
             (_, _) => 0,
         };
-        let bytes = sample_content(&file, found.size, found.allocated, earlier, self.sampling, &self.cancellation)?;
-        Ok(ENTRY_BYTES + bytes.saturating_sub(shared))
+        let bytes = sample_content(
+            &file,
+            attributes.size,
+            attributes.allocated,
+            receiver_file,
+            self.sampling,
+            &self.cancellation,
+        )?;
+        Ok(ENTRY_BYTES + bytes.saturating_sub(shared_bytes))
     }
 
     fn disk_bytes(&self, new_state: &State) -> io::Result<u64> {
         let Some((path, size)) = disk::image(&new_state.view)? else { return Ok(0) };
-        let old = self.earlier.as_ref().and_then(|earlier| earlier.disk.as_ref()).map(|(path, _)| path);
-        let old_attributes = old.map(|old| disk_attributes(old)).transpose()?.flatten();
-        let found = disk_attributes(&path)?;
-        if found.as_ref().is_some_and(|found| self.is_unchanged(old_attributes.as_ref(), found)) {
+        let old_disk = self.base_tree.as_ref().and_then(|tree| tree.disk.as_ref()).map(|(path, _)| path);
+        let old_attributes = old_disk.map(|old_disk| disk_attributes(old_disk)).transpose()?.flatten();
+        let attributes = disk_attributes(&path)?;
+        if attributes.as_ref().is_some_and(|attributes| self.is_unchanged(old_attributes.as_ref(), attributes)) {
             return Ok(0);
         }
-        let earlier = old.map(File::open).transpose()?.map_or(ReceiverFile::Empty, ReceiverFile::file);
-        let allocated = found.map_or(0, |found| found.allocated);
-        sample_content(&File::open(path)?, size, allocated, earlier, self.sampling, &self.cancellation)
+        let receiver_file = old_disk.map(File::open).transpose()?.map_or(ReceiverFile::Empty, ReceiverFile::file);
+        let allocated_bytes = attributes.map_or(0, |attributes| attributes.allocated);
+        sample_content(&File::open(path)?, size, allocated_bytes, receiver_file, self.sampling, &self.cancellation)
     }
 }
 
@@ -178,41 +189,41 @@ impl Estimate {
 fn sample_content(
     file: &File,
     size: u64,
-    allocated: u64,
-    mut earlier: ReceiverFile<'_>,
+    allocated_bytes: u64,
+    mut receiver_file: ReceiverFile<'_>,
     sampling: Sampling,
     cancellation: &Cancellation,
 ) -> io::Result<u64> {
-    let data = data_size(file, size)?;
-    let (unit, samples) = match earlier {
+    let data_bytes = data_size(file, size)?;
+    let (sample_bytes, max_samples) = match receiver_file {
         // Devices and some file systems report their holes as data.
-        ReceiverFile::Empty if allocated < data / 8 => PAGE_SAMPLING,
-        ReceiverFile::Empty => return Ok(data),
+        ReceiverFile::Empty if allocated_bytes < data_bytes / 8 => PAGE_SAMPLING,
+        ReceiverFile::Empty => return Ok(data_bytes),
         ReceiverFile::File(..) | ReceiverFile::Sums(..) => sampling,
     };
     // An odd step avoids aliasing with periodic structures of the guest's file system.
-    let step = data.div_ceil(unit as u64).div_ceil(samples) | 1;
-    let mut at = 0;
-    let mut skip = step / 2;
+    let step = data_bytes.div_ceil(sample_bytes as u64).div_ceil(max_samples) | 1;
+    let mut position = 0;
+    let mut samples_to_skip = step / 2;
     let mut bytes = 0u64;
     let mut sample = Vec::new();
-    while let Some((start, end)) = next_data_extent(file, at, size)? {
-        let mut number = start / unit as u64 + skip;
-        let last = end.div_ceil(unit as u64);
-        while number < last {
+    while let Some((start, end)) = next_data_extent(file, position, size)? {
+        let mut sample_index = start / sample_bytes as u64 + samples_to_skip;
+        let end_index = end.div_ceil(sample_bytes as u64);
+        while sample_index < end_index {
             cancellation.check()?;
-            let offset = number * unit as u64;
-            let length = unit.min(usize::try_from(size - offset).unwrap_or(unit));
+            let offset = sample_index * sample_bytes as u64;
+            let length = sample_bytes.min(usize::try_from(size - offset).unwrap_or(sample_bytes));
             read(file, offset, length, &mut sample, false)?;
-            if !earlier.has_piece(offset, &sample)? {
+            if !receiver_file.has_piece(offset, &sample)? {
                 bytes = bytes.saturating_add(step * length as u64);
             }
-            number += step;
+            sample_index += step;
         }
-        at = last.saturating_mul(unit as u64);
-        skip = number - last;
+        position = end_index.saturating_mul(sample_bytes as u64);
+        samples_to_skip = sample_index - end_index;
     }
-    Ok(bytes.min(data))
+    Ok(bytes.min(data_bytes))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! The checksum of each piece of a disk, with a hash of the extents that hold it. A piece that is still in the same
-//! extents need not be read again. Where the pool reports [`ChangedBlocks`] instead of extents, the hash names the
-//! snapshot. The map is only a cache: any earlier one will do, and a damaged one is ignored.
+//! An extent map stores the checksum of each piece (fixed-size block) of a disk, with a hash of the file system extents
+//! that hold the piece. A piece that is still in the same extents need not be read again. Where the pool reports
+//! [`ChangedBlocks`] instead of extents, the hash identifies the snapshot. The map is only a cache: any earlier map can
+//! be used, and a damaged map is ignored.
 //!
 //! ```text
 //!   (number of the piece, from 1: u64 | hash of its extents | checksum, or zeros for a piece of zeros)*  0: u64
@@ -20,53 +21,70 @@ use crate::transfer::block::{Reader, Writer};
 use crate::transfer::record::read_u64;
 
 /// How the pool shows that a piece has not changed.
-enum Evidence<'a> {
+enum ChangeDetection<'a> {
     Extents(Extents),
     Changes(&'a ChangedBlocks),
 }
 
 /// Reads an earlier map while it writes the new one.
 pub(super) struct ExtentMap<'a> {
-    evidence: Evidence<'a>,
-    earlier: Reader,
-    /// The next entry of `earlier`.
-    next: Option<(u64, Checksum, Checksum)>,
+    change_detection: ChangeDetection<'a>,
+    earlier_map: Reader,
+    /// The next entry of `earlier_map`: the number of the piece, the hash of its extents, and its checksum.
+    next_entry: Option<(u64, Checksum, Checksum)>,
     out: Writer,
 }
 
 impl<'a> ExtentMap<'a> {
     /// `None` if the pool cannot tell which parts of this disk change.
-    pub(super) fn open(view: &'a TreeView, disk: &Path, mut earlier: Reader, out: Writer) -> io::Result<Option<Self>> {
-        let evidence = match view.changed_blocks() {
-            Some(changes) => Some(Evidence::Changes(changes)),
-            None => Extents::open(disk)?.map(Evidence::Extents),
+    pub(super) fn open(
+        view: &'a TreeView,
+        disk: &Path,
+        mut earlier_map: Reader,
+        out: Writer,
+    ) -> io::Result<Option<Self>> {
+        let change_detection = match view.changed_blocks() {
+            Some(changes) => Some(ChangeDetection::Changes(changes)),
+            None => Extents::open(disk)?.map(ChangeDetection::Extents),
         };
-        Ok(evidence.map(|evidence| ExtentMap { evidence, next: read_entry(&mut earlier), earlier, out }))
+        Ok(change_detection.map(|change_detection| ExtentMap {
+            change_detection,
+            next_entry: read_entry(&mut earlier_map),
+            earlier_map,
+            out,
+        }))
     }
 
-    /// Returns the checksum of a piece; `compute` is called unless it is known. Pieces must be requested in order.
+    /// Returns the checksum of a piece, or `None` if the piece is all zeros. `compute` is called unless the earlier map
+    /// has a valid checksum. Pieces must be requested in order.
     pub(super) fn checksum(
         &mut self,
         piece: Range<u64>,
         compute: impl FnOnce() -> io::Result<Option<Checksum>>,
     ) -> io::Result<Option<Checksum>> {
         let number = piece.start / PIECE_BYTES as u64 + 1;
-        let extents_hash = match &mut self.evidence {
-            Evidence::Extents(extents) => {
+        let extents_hash = match &mut self.change_detection {
+            ChangeDetection::Extents(extents) => {
                 extents.content_identity(piece.clone())?.map(|identity| piece_checksum(&identity))
             }
-            Evidence::Changes(changes) => Some(changes.state),
+            ChangeDetection::Changes(changes) => Some(changes.state),
         };
         let Some(extents_hash) = extents_hash else { return compute() };
-        while self.next.is_some_and(|(next, ..)| next < number) {
-            self.next = read_entry(&mut self.earlier);
+        while self.next_entry.is_some_and(|(entry_number, ..)| entry_number < number) {
+            self.next_entry = read_entry(&mut self.earlier_map);
         }
-        let is_still_valid = |old_hash: Checksum, checksum: Checksum| match &self.evidence {
-            Evidence::Extents(_) => old_hash == extents_hash,
-            Evidence::Changes(changes) => changes.is_unchanged(piece.start, old_hash, checksum == Checksum::default()),
+        let is_still_valid = |old_hash: Checksum, checksum: Checksum| match &self.change_detection {
+            ChangeDetection::Extents(_) => old_hash == extents_hash,
+            ChangeDetection::Changes(changes) => {
+                changes.is_unchanged(piece.start, old_hash, checksum == Checksum::default())
+            }
         };
-        let checksum = match self.next {
-            Some((next, old_hash, checksum)) if next == number && is_still_valid(old_hash, checksum) => checksum,
+        let checksum = match self.next_entry {
+            Some((entry_number, old_hash, checksum))
+                if entry_number == number && is_still_valid(old_hash, checksum) =>
+            {
+                checksum
+            }
             Some(_) | None => compute()?.unwrap_or_default(),
         };
         self.out.put(&number.to_le_bytes())?;
@@ -80,9 +98,10 @@ impl<'a> ExtentMap<'a> {
     }
 }
 
+/// Reads the number of a piece, the hash of its extents, and its checksum. `None` at the end of the map, and on errors.
 fn read_entry(input: &mut Reader) -> Option<(u64, Checksum, Checksum)> {
-    let piece = read_u64(input).ok().filter(|piece| *piece > 0)?;
+    let piece_number = read_u64(input).ok().filter(|piece_number| *piece_number > 0)?;
     let mut sums = [Checksum::default(); 2];
     input.read_exact(sums.as_flattened_mut()).ok()?;
-    Some((piece, sums[0], sums[1]))
+    Some((piece_number, sums[0], sums[1]))
 }

@@ -1,8 +1,8 @@
-//! The checksum cache beside the files of a volume, which avoids reading unchanged files again.
+//! The checksum cache: a file in a volume's directory that avoids reading unchanged files again.
 //!
-//! The cache is the volume's last description. A file's checksums are valid if its inode and ctime are unchanged, since
-//! no user can set the ctime. Snapshots, clones and restored volumes contain a cache from their own history, so the
-//! same rule applies to them.
+//! The cache is the volume's last description, which lists its files with their checksums. A file's checksums are valid
+//! if its inode and ctime are unchanged, since no user can set the ctime. Snapshots, clones and restored volumes
+//! contain a cache from their own history, so the same rule applies to them.
 
 use std::io;
 use std::path::Path;
@@ -23,6 +23,7 @@ pub(super) struct ChecksumCache {
 impl ChecksumCache {
     pub(super) const NOTHING: ChecksumCache = ChecksumCache { description: None, is_current: false };
 
+    /// Uses a description of exactly the state that is being read.
     pub(super) fn current(description: Reader) -> Self {
         ChecksumCache { description: Some(Description::new(description)), is_current: true }
     }
@@ -32,8 +33,9 @@ impl ChecksumCache {
         ChecksumCache { description: file.and_then(Reader::open).ok().map(Description::new), is_current: false }
     }
 
-    /// Returns the checksums of a file, if it is still the same. Paths must be asked for in order.
-    pub(super) fn find(&mut self, path: &Path, found: &Attributes) -> Option<&mut Description> {
+    /// Returns the checksums of a file, if the file is unchanged. Paths must be requested in the order of the tree
+    /// walk.
+    pub(super) fn find(&mut self, path: &Path, attributes: &Attributes) -> Option<&mut Description> {
         let size = match self.description.as_mut()?.find(path) {
             Ok(Some(Record::File(_, size))) => size,
             Ok(_) => return None,
@@ -42,23 +44,25 @@ impl ChecksumCache {
                 return None;
             }
         };
-        let is_same = |cached: &&mut Description| {
-            size == found.size && (self.is_current || cached.version == FileVersion::of(found))
+        let is_unchanged = |description: &&mut Description| {
+            size == attributes.size && (self.is_current || description.version == FileVersion::of(attributes))
         };
-        self.description.as_mut().filter(is_same)
+        self.description.as_mut().filter(is_unchanged)
     }
 
-    /// Returns the checksums that a file had, whether or not it has changed since. Paths must be asked for in order.
+    /// Returns the checksums that a file had, whether or not it has changed since. Paths must be requested in the order
+    /// of the tree walk.
     pub(super) fn find_possibly_stale(&mut self, path: &Path) -> Option<&mut Description> {
-        let cached = self.description.as_mut()?;
-        matches!(cached.find(path), Ok(Some(Record::File(..)))).then_some(cached)
+        let description = self.description.as_mut()?;
+        matches!(description.find(path), Ok(Some(Record::File(..)))).then_some(description)
     }
 
     /// Like [`ChecksumCache::find`], for the disk or ISO image with this path and size.
     pub(super) fn find_disk(&mut self, path: &Path, size: u64) -> io::Result<Option<&mut Description>> {
-        let Some(cached) = &mut self.description else { return Ok(None) };
+        let Some(description) = &mut self.description else { return Ok(None) };
         let version = disk_attributes(path)?.as_ref().map(FileVersion::of);
-        let has_size = cached.skip_to_disk().ok().flatten() == Some(size);
-        Ok(Some(cached).filter(|cached| has_size && (self.is_current || Some(cached.version) == version)))
+        let has_same_size = description.skip_to_disk().ok().flatten() == Some(size);
+        Ok(Some(description)
+            .filter(|description| has_same_size && (self.is_current || Some(description.version) == version)))
     }
 }

@@ -1,4 +1,6 @@
-//! What the sender knows of the receiver's content.
+//! The sender's knowledge of what the receiver of a volume already has: either a state (snapshot or current content)
+//! that the sender's pool has too, or a description, which is a stream that lists the receiver's files with a checksum
+//! for each piece (fixed-size block) of their data.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,10 +18,10 @@ use crate::transfer::STAMPS;
 use crate::transfer::block::{Reader, Writer, malformed_error};
 use crate::transfer::record::{Record, read_u32, read_u64};
 
-/// Longest path in bytes that a description may have: that of the deepest tree.
+/// Maximum length in bytes of a path in a description. It equals the longest path that a tree can have.
 const MAX_PATH_BYTES: usize = crate::confined::MAX_PATH;
 
-/// Whether a top-level entry is not part of the tree: a stamp, or the disk, which is sent by itself.
+/// Whether a top-level entry is excluded from the tree: a stamp, or the disk, which is sent separately.
 pub(super) fn is_stamp_or_disk(path: &Path) -> bool {
     STAMPS.iter().chain(&disk::IMAGE_FILES).any(|name| path == Path::new(name))
 }
@@ -37,9 +39,9 @@ pub(super) struct BaseTree {
     pub(super) ids: Unshift,
     /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
-    /// A ctime from this second on does not prove that a file is unchanged.
+    /// Unix time in seconds. A ctime from this second on does not show that a file is unchanged.
     reliable_before: i64,
-    /// Keeps the view open.
+    /// Keeps the snapshot or volume open.
     _state: State,
 }
 
@@ -55,15 +57,17 @@ impl BaseTree {
             let tree = Tree::open(state.view.volume())?;
             let disk = disk::image(&state.view)?;
             let ids = Unshift::of(state.view.id_map());
-            let settled = ctimes_reliable_before(state).min(ctimes_reliable_before(other_state));
-            Ok(BaseTree { tree, ids, disk, reliable_before: settled, _state: state.clone() })
+            let reliable_before = ctimes_reliable_before(state).min(ctimes_reliable_before(other_state));
+            Ok(BaseTree { tree, ids, disk, reliable_before, _state: state.clone() })
         })
     }
 
-    /// Whether a file in this state is known to be identical to one in the other state. File systems share files with
-    /// their snapshots, and each change has its own timestamp. In other pools the content must be compared.
-    pub(super) fn is_same_file(&self, old: &Attributes, new: &Attributes) -> bool {
-        FileVersion::of(old) == FileVersion::of(new) && old.status_changed.0.saturating_add(1) < self.reliable_before
+    /// Whether a file in this state is known to be identical to one in the other state. This works where the file
+    /// system shares inodes with its snapshots, because each change updates the ctime. In other pools the content must
+    /// be compared.
+    pub(super) fn is_same_file(&self, old_attributes: &Attributes, new_attributes: &Attributes) -> bool {
+        FileVersion::of(old_attributes) == FileVersion::of(new_attributes)
+            && old_attributes.status_changed.0.saturating_add(1) < self.reliable_before
     }
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Option<Node>> {
@@ -79,9 +83,9 @@ impl BaseTree {
 
     /// Whether this state's disk is known to be identical to the disk at `path`, which must have the same size.
     pub(super) fn has_same_disk(&self, path: &Path) -> io::Result<bool> {
-        let Some((old, _)) = &self.disk else { return Ok(false) };
-        Ok(match (disk_attributes(old)?, disk_attributes(path)?) {
-            (Some(old), Some(new)) => self.is_same_file(&old, &new),
+        let Some((old_path, _)) = &self.disk else { return Ok(false) };
+        Ok(match (disk_attributes(old_path)?, disk_attributes(path)?) {
+            (Some(old_attributes), Some(new_attributes)) => self.is_same_file(&old_attributes, &new_attributes),
             (_, _) => false,
         })
     }
@@ -96,16 +100,16 @@ impl BaseTree {
 /// Attributes of a disk or ISO image that is a file.
 pub(super) fn disk_attributes(disk: &Path) -> io::Result<Option<Attributes>> {
     let (Some(directory), Some(name)) = (disk.parent(), disk.file_name()) else { return Ok(None) };
-    let found = Tree::open(directory)?.stat(name)?;
-    Ok(Some(found).filter(|found| found.kind == NodeKind::File))
+    let attributes = Tree::open(directory)?.stat(name)?;
+    Ok(Some(attributes).filter(|attributes| attributes.kind == NodeKind::File))
 }
 
-/// A description of a state, in the order in which trees are walked.
+/// Reads the description of a state. Its entries are in the order in which trees are walked.
 pub(super) struct Description {
     input: Reader,
     /// The directory of the current entry.
     directory: PathBuf,
-    /// The next entry.
+    /// The next entry, with its path.
     next: Option<(PathBuf, Record)>,
     /// Version of the current file.
     pub(super) version: FileVersion,
@@ -113,11 +117,12 @@ pub(super) struct Description {
     pub(super) has_sums: bool,
     /// The next checksum, with the number of its piece.
     sum: Option<(u64, Checksum)>,
+    /// Size of the disk or ISO image in bytes, once its record has been read.
     disk: Option<u64>,
     has_ended: bool,
     /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_extra_entries: bool,
-    /// See [`Before::Original`](super::Before::Original).
+    /// See [`ReceiverContent::Original`](super::ReceiverContent::Original).
     pub(super) is_original: bool,
 }
 
@@ -137,17 +142,17 @@ impl Description {
         }
     }
 
-    /// The entry with this path. Paths must be asked for in order.
+    /// Returns the entry with this path. Paths must be requested in the order of the tree walk.
     pub(super) fn find(&mut self, path: &Path) -> io::Result<Option<Record>> {
         loop {
             if self.next.is_none() && self.disk.is_none() {
                 self.advance()?;
             }
             match self.next.take() {
-                Some((known, record)) if known == path => return Ok(Some(record)),
-                Some((known, _)) if known.as_path() < path => self.has_extra_entries = true,
-                later => {
-                    self.next = later;
+                Some((entry_path, record)) if entry_path == path => return Ok(Some(record)),
+                Some((entry_path, _)) if entry_path.as_path() < path => self.has_extra_entries = true,
+                later_entry => {
+                    self.next = later_entry;
                     return Ok(None);
                 }
             }
@@ -163,7 +168,7 @@ impl Description {
         Ok(self.disk)
     }
 
-    /// Reads what is left, and checks that nothing else follows.
+    /// Reads the remaining entries, and checks that nothing else follows.
     pub(super) fn end(mut self) -> io::Result<()> {
         while !self.has_ended {
             self.next = None;
@@ -183,7 +188,7 @@ impl Description {
                 Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, _, _) => {
                     self.directory.join(as_path(&meta.name))
                 }
-                Record::HardLink { name: new, .. } => self.directory.join(as_path(new)),
+                Record::HardLink { name: link_name, .. } => self.directory.join(as_path(link_name)),
                 Record::Up => {
                     self.directory.pop();
                     continue;
@@ -221,26 +226,26 @@ impl Description {
         Ok(())
     }
 
-    /// The next checksum of the current file.
+    /// The next checksum of the current file, with the number of its piece.
     pub(super) fn next_sum(&mut self) -> io::Result<Option<(u64, Checksum)>> {
         if self.sum.is_none() && self.has_sums {
             match read_u64(&mut self.input)? {
                 0 => self.has_sums = false,
-                piece => {
+                piece_number => {
                     let mut sum = Checksum::default();
                     self.input.read_exact(&mut sum)?;
-                    self.sum = Some((piece - 1, sum));
+                    self.sum = Some((piece_number - 1, sum));
                 }
             }
         }
         Ok(self.sum)
     }
 
-    /// The checksum of this piece, if it is the next one.
-    pub(super) fn take_sum(&mut self, piece: u64) -> io::Result<Option<Checksum>> {
-        while let Some((next, sum)) = self.next_sum()?.filter(|(next, _)| *next <= piece) {
+    /// Skips the checksums of earlier pieces, and returns the checksum of piece `piece_number` if it has one.
+    pub(super) fn take_sum(&mut self, piece_number: u64) -> io::Result<Option<Checksum>> {
+        while let Some((next_number, sum)) = self.next_sum()?.filter(|(next_number, _)| *next_number <= piece_number) {
             self.sum = None;
-            if next == piece {
+            if next_number == piece_number {
                 return Ok(Some(sum));
             }
         }
@@ -249,9 +254,9 @@ impl Description {
 
     /// Writes the checksums of the current file.
     pub(super) fn copy_sums(&mut self, out: &mut Writer) -> io::Result<()> {
-        while let Some((piece, sum)) = self.next_sum()? {
+        while let Some((piece_number, sum)) = self.next_sum()? {
             self.sum = None;
-            out.put(&(piece + 1).to_le_bytes())?;
+            out.put(&(piece_number + 1).to_le_bytes())?;
             out.put(&sum)?;
         }
         out.put(&0u64.to_le_bytes())
@@ -269,25 +274,26 @@ pub(super) type Checksum = [u8; 16];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileVersion {
     inode: u64,
-    changed: (i64, u32),
+    /// Seconds and nanoseconds.
+    ctime: (i64, u32),
 }
 
 impl FileVersion {
     /// The version of a file whose content may still change without a new ctime. It matches no real file.
-    pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, changed: (0, 0) };
+    pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, ctime: (0, 0) };
 
     pub(super) fn of(attributes: &Attributes) -> Self {
-        FileVersion { inode: attributes.identity.1, changed: attributes.status_changed }
+        FileVersion { inode: attributes.identity.1, ctime: attributes.status_changed }
     }
 
     pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {
         out.put(&self.inode.to_le_bytes())?;
-        out.put(&self.changed.0.to_le_bytes())?;
-        out.put(&self.changed.1.to_le_bytes())
+        out.put(&self.ctime.0.to_le_bytes())?;
+        out.put(&self.ctime.1.to_le_bytes())
     }
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
         let inode = read_u64(input)?;
-        Ok(FileVersion { inode, changed: (i64::from_le_bytes(read_u64(input)?.to_le_bytes()), read_u32(input)?) })
+        Ok(FileVersion { inode, ctime: (i64::from_le_bytes(read_u64(input)?.to_le_bytes()), read_u32(input)?) })
     }
 }
