@@ -75,7 +75,7 @@ pub(super) async fn detach(client: &Client, args: Detach, parent_kind: DevicePar
 }
 
 fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
-    let Detach { pool, volume, parent_kind, device } = args;
+    let Detach { pool, volume, parent_name, device } = args;
     // The source of a device may be a subdirectory: `VOLUME/PATH`.
     let is_in_volume = |source: &String| source.split('/').next() == Some(volume.as_str());
     let matching = devices.iter().filter(|(name, keys)| {
@@ -86,8 +86,8 @@ fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
     let names: Vec<&String> = matching.map(|(name, _)| name).collect();
     match names[..] {
         [one] => Ok(one.clone()),
-        [] => bail!("{owner} has no such device of its own with storage volume {volume}"),
-        _ => bail!("{owner} has several devices with storage volume {volume}: specify one"),
+        [] => bail!("{parent_name} has no such device of its own with storage volume {volume}"),
+        _ => bail!("{parent_name} has several devices with storage volume {volume}: specify one"),
     }
 }
 
