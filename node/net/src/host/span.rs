@@ -73,7 +73,7 @@ impl TunnelState {
         // The lowest address is used, because the order of several addresses may change from one lookup to the next.
         let address = lookup.and_then(|addresses| addresses.map(|address| address.ip()).min());
         let mut known_addresses = self.addresses.lock();
-        known_addresses.extend(found.map(|ip| (member.to_owned(), ip)));
+        known_addresses.extend(address.map(|ip| (member.to_owned(), ip)));
         known_addresses.get(member).copied()
     }
 }
