@@ -1,4 +1,4 @@
-//! OVF descriptions, as VMware's programs, VirtualBox and others write them.
+//! Parses the OVF description of a VM, as written by VMware's products, VirtualBox and others.
 //!
 //! ```text
 //!  VirtualSystem/VirtualHardwareSection/Item (a disk) ──HostResource──> DiskSection/Disk ──fileRef──> References/File
@@ -19,7 +19,8 @@ const NIC: &str = "10";
 const CD: &str = "15";
 const DVD: &str = "16";
 const DISK: &str = "17";
-/// Types that need no mention, because every VM gets its own: disk controllers, empty CD drives and the display.
+/// Resource types that are skipped without a warning, because every Basalt VM has its own: disk controllers, empty CD
+/// drives and the display.
 const BUILT_IN_TYPES: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
 /// Resource types that are not imported, with their descriptions for the warning.
 const OMITTED_DEVICES: &[(&str, &str)] = &[
@@ -30,7 +31,8 @@ const OMITTED_DEVICES: &[(&str, &str)] = &[
     ("35", "a sound card"),
 ];
 /// Parts of the names that VMware and VirtualBox have for Windows 7, Server 2008 R2 and older releases.
-const OLD_WINDOWS: &[&str] = &["windows7", "2008", "vista", "longhorn", "2003", "winnet", "winxp", "windowsxp", "2000"];
+const OLD_WINDOWS_NAMES: &[&str] =
+    &["windows7", "2008", "vista", "longhorn", "2003", "winnet", "winxp", "windowsxp", "2000"];
 
 /// Reads a description.
 ///
@@ -39,15 +41,15 @@ const OLD_WINDOWS: &[&str] = &["windows7", "2008", "vista", "longhorn", "2003", 
 pub(super) fn read(text: &str) -> Result<Vm> {
     let envelope = Element::parse(text)?;
     ensure!(envelope.name == "Envelope", "is not an OVF description");
-    let inner = envelope.find("VirtualSystemCollection").unwrap_or(&envelope);
-    let systems: Vec<&Element> = inner.all("VirtualSystem").collect();
+    let system_parent = envelope.find("VirtualSystemCollection").unwrap_or(&envelope);
+    let systems: Vec<&Element> = system_parent.all("VirtualSystem").collect();
     let [system] = systems[..] else {
         bail!("describes {} VMs: export them separately", systems.len());
     };
     let hardware = system.find("VirtualHardwareSection").context("describes no hardware")?;
     let virtualbox = system.find("Machine");
-    let names = [system.text_of("Name"), system.attribute("id")];
-    let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
+    let candidate_names = [system.text_of("Name"), system.attribute("id")];
+    let name = candidate_names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
     let mut vm = Vm { name, ..Vm::default() };
     (vm.is_windows, vm.is_old_windows) = detect_windows(system);
     (vm.firmware, vm.secure_boot) = read_firmware(hardware, virtualbox);
@@ -66,10 +68,13 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             CD | DVD if !item.text_of("HostResource").is_empty() => vm.record_omitted("the CD in its drive"),
             _ if model.contains("vtpm") => add_tpm(&mut vm),
             _ if model.contains("pcipassthrough") => vm.record_omitted("a PCI device"),
-            other if BUILT_IN_TYPES.contains(&other) && !model.contains("vgpu") || model == "vmware.vmci" => {}
-            other => match OMITTED_DEVICES.iter().find(|(kind, _)| *kind == other) {
+            resource_type
+                if BUILT_IN_TYPES.contains(&resource_type) && !model.contains("vgpu") || model == "vmware.vmci" => {}
+            resource_type => match OMITTED_DEVICES.iter().find(|(kind, _)| *kind == resource_type) {
                 Some((_, name)) => vm.record_omitted(*name),
-                None => vm.record_omitted(format!("the device {:?} of type {other}", item.text_of("ElementName"))),
+                None => {
+                    vm.record_omitted(format!("the device {:?} of type {resource_type}", item.text_of("ElementName")))
+                }
             },
         }
     }
@@ -81,8 +86,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
         add_virtualbox_settings(&mut vm, virtualbox);
     }
     // The boot disk comes first, and cannot be an empty disk.
-    if let Some(first) = vm.disks.iter().position(|disk| !disk.source.is_empty()) {
-        vm.disks[..=first].rotate_right(1);
+    if let Some(boot_index) = vm.disks.iter().position(|disk| !disk.source.is_empty()) {
+        vm.disks[..=boot_index].rotate_right(1);
     }
     Ok(vm)
 }
@@ -92,36 +97,39 @@ fn hardware_items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a E
     let configurations =
         envelope.find("DeploymentOptionSection").map(|section| section.all("Configuration").collect::<Vec<_>>());
     let configurations = configurations.unwrap_or_default();
-    let default = configurations
+    let default_configuration = configurations
         .iter()
-        .find(|size| parse_bool(size.attribute("default")) == Some(true))
+        .find(|configuration| parse_bool(configuration.attribute("default")) == Some(true))
         .or(configurations.first());
-    let default = default.map_or("", |size| size.attribute("id"));
-    let kinds = ["Item", "StorageItem", "EthernetPortItem"];
-    let all = hardware.children.iter().filter(|item| kinds.contains(&item.name.as_str()));
-    all.filter(|item| {
-        let configurations = item.attribute("configuration");
-        configurations.is_empty() || configurations.split_whitespace().any(|size| size == default)
-    })
-    .collect()
+    let default_configuration = default_configuration.map_or("", |configuration| configuration.attribute("id"));
+    let item_tags = ["Item", "StorageItem", "EthernetPortItem"];
+    let items = hardware.children.iter().filter(|item| item_tags.contains(&item.name.as_str()));
+    items
+        .filter(|item| {
+            let configurations = item.attribute("configuration");
+            configurations.is_empty()
+                || configurations.split_whitespace().any(|configuration| configuration == default_configuration)
+        })
+        .collect()
 }
 
 /// The VM's firmware, and whether Secure Boot is enabled.
 fn read_firmware(hardware: &Element, virtualbox: Option<&Element>) -> (Option<Firmware>, bool) {
-    let setting = |name: &str| {
-        let mut all = hardware.all("Config").chain(hardware.all("ExtraConfig"));
-        all.find(|setting| setting.attribute("key") == name).map(|setting| setting.attribute("value"))
+    let find_setting = |name: &str| {
+        let mut settings = hardware.all("Config").chain(hardware.all("ExtraConfig"));
+        settings.find(|setting| setting.attribute("key") == name).map(|setting| setting.attribute("value"))
     };
     if let Some(virtualbox) = virtualbox {
-        let chosen = ["Hardware/Firmware", "Hardware/BIOS/Firmware"].into_iter().find_map(|path| virtualbox.find(path));
-        return match chosen.filter(|firmware| firmware.attribute("type").starts_with("EFI")) {
+        let firmware_element =
+            ["Hardware/Firmware", "Hardware/BIOS/Firmware"].into_iter().find_map(|path| virtualbox.find(path));
+        return match firmware_element.filter(|firmware| firmware.attribute("type").starts_with("EFI")) {
             Some(efi) => (Some(Firmware::Uefi), efi.attribute("secureBootEnabled") == "true"),
             None => (Some(Firmware::Bios), false),
         };
     }
-    let secure_boot = |name| setting(name).and_then(parse_bool) == Some(true);
-    let secure_boot = secure_boot("bootOptions.efiSecureBootEnabled") || secure_boot("uefi.secureBoot.enabled");
-    match setting("firmware").map(str::to_lowercase).as_deref() {
+    let is_enabled = |name| find_setting(name).and_then(parse_bool) == Some(true);
+    let secure_boot = is_enabled("bootOptions.efiSecureBootEnabled") || is_enabled("uefi.secureBoot.enabled");
+    match find_setting("firmware").map(str::to_lowercase).as_deref() {
         Some("efi") => (Some(Firmware::Uefi), secure_boot),
         Some("bios") => (Some(Firmware::Bios), false),
         // The firmware is detected from the disk later.
@@ -139,7 +147,7 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
         let capacity = disk.attribute("capacity").parse::<u64>().ok()?;
         Some(capacity.saturating_mul(unit_bytes(disk.attribute("capacityAllocationUnits"), 1)))
     });
-    let file = match disk {
+    let file_id = match disk {
         Some(disk) if !disk.attribute("parentRef").is_empty() => {
             bail!("contains only the changes of disk {id}: export the VM without snapshots")
         }
@@ -158,12 +166,12 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     };
     let files = envelope.find("References");
     let file_reference =
-        files.and_then(|files| files.all("File").find(|file_reference| file_reference.attribute("id") == file));
+        files.and_then(|files| files.all("File").find(|file_reference| file_reference.attribute("id") == file_id));
     let file_reference = file_reference.with_context(|| format!("does not say which file contains disk {id:?}"))?;
     let href = file_reference.attribute("href");
     ensure!(!href.is_empty(), "does not say which file contains disk {id:?}");
-    let is_plain = ["", "identity"].contains(&file_reference.attribute("compression"));
-    ensure!(is_plain, "has the compressed disk {href}: export it without compression");
+    let is_uncompressed = ["", "identity"].contains(&file_reference.attribute("compression"));
+    ensure!(is_uncompressed, "has the compressed disk {href}: export it without compression");
     ensure!(
         file_reference.attribute("chunkSize").is_empty(),
         "has disk {href} split into chunks: export it as a single file"
@@ -174,7 +182,7 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     Ok(())
 }
 
-/// The bus of a disk, from the controller that it is on.
+/// Returns the bus of a disk, from the controller that it is attached to.
 fn controller_bus(items: &[&Element], disk: &Element) -> Option<Bus> {
     let controller = items.iter().find(|item| item.text_of("InstanceID") == disk.text_of("Parent"))?;
     let model = controller.text_of("ResourceSubType").to_lowercase();
@@ -222,13 +230,13 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether the guest is Windows, and whether it is one of `OLD_WINDOWS`.
+/// Returns whether the guest is Windows, and whether it is one of `OLD_WINDOWS_NAMES`.
 fn detect_windows(system: &Element) -> (bool, bool) {
     let Some(section) = system.find("OperatingSystemSection") else { return (false, false) };
     let names = [section.attribute("osType"), section.text_of("OSType"), section.text_of("Description")];
     let mut names = names.iter().map(|name| name.to_lowercase().replace(' ', ""));
     let name = names.find(|name| name.starts_with("win") || name.contains("windows"));
-    (name.is_some(), name.is_some_and(|name| OLD_WINDOWS.iter().any(|part| name.contains(part))))
+    (name.is_some(), name.is_some_and(|name| OLD_WINDOWS_NAMES.iter().any(|part| name.contains(part))))
 }
 
 /// Adds the settings that are only in the VirtualBox extension.

@@ -16,20 +16,20 @@ const MAX_USTAR_SIZE: u64 = 0o77_777_777_777;
 
 /// Returns the bytes of the archive that precede the disk data.
 pub(super) fn archive_prefix(index: &Index, extents: &Extents) -> Result<Vec<u8>> {
-    let disk = match index.kind.as_str() {
+    let disk_path = match index.kind.as_str() {
         "custom" => "backup/volume.img",
         _ => "backup/virtual-machine.img",
     };
-    // A final empty part marks the end of the file.
-    let end = extents.disk_size..extents.disk_size;
-    let parts = extents.ranges.iter().chain([&end]);
+    // A final empty extent marks the size of the file.
+    let end_marker = extents.disk_size..extents.disk_size;
+    let parts = extents.ranges.iter().chain([&end_marker]);
     let parts: String = parts.map(|part| format!("{}\n{}\n", part.start, part.end - part.start)).collect();
-    let map = pad_to_block(format!("{}\n{parts}", extents.ranges.len() + 1).into_bytes());
-    let stored_size = map.len() as u64 + extents.data_bytes();
+    let sparse_map = pad_to_block(format!("{}\n{parts}", extents.ranges.len() + 1).into_bytes());
+    let stored_size = sparse_map.len() as u64 + extents.data_bytes();
     let records = [
         pax_record("GNU.sparse.major", "1"),
         pax_record("GNU.sparse.minor", "0"),
-        pax_record("GNU.sparse.name", disk),
+        pax_record("GNU.sparse.name", disk_path),
         pax_record("GNU.sparse.realsize", &extents.disk_size.to_string()),
         pax_record("size", &stored_size.to_string()),
     ];
@@ -41,7 +41,7 @@ pub(super) fn archive_prefix(index: &Index, extents: &Extents) -> Result<Vec<u8>
         tar_header("PaxHeaders.0/disk", b'x', records.len() as u64),
         pad_to_block(records),
         tar_header("GNUSparseFile.0/disk", b'0', stored_size),
-        map,
+        sparse_map,
     ]
     .concat())
 }
@@ -54,9 +54,9 @@ pub(super) fn archive_suffix(extents: &Extents) -> Vec<u8> {
 
 fn tar_header(path: &str, kind: u8, size: u64) -> Vec<u8> {
     let mut header = Header::new_ustar();
-    let old = header.as_old_mut();
-    old.name[..path.len()].copy_from_slice(path.as_bytes());
-    old.linkflag = [kind];
+    let raw_fields = header.as_old_mut();
+    raw_fields.name[..path.len()].copy_from_slice(path.as_bytes());
+    raw_fields.linkflag = [kind];
     header.set_size(size.min(MAX_USTAR_SIZE));
     header.set_mode(0o600);
     header.set_uid(0);
@@ -67,8 +67,8 @@ fn tar_header(path: &str, kind: u8, size: u64) -> Vec<u8> {
 
 /// Formats a PAX record, `LENGTH KEY=VALUE`. The length includes its own digits.
 fn pax_record(key: &str, value: &str) -> String {
-    let rest = key.len() + value.len() + 3;
-    let length = (rest..).find(|length| *length == rest + length.to_string().len());
+    let length_without_digits = key.len() + value.len() + 3;
+    let length = (length_without_digits..).find(|length| *length == length_without_digits + length.to_string().len());
     format!("{} {key}={value}\n", length.expect("one fits"))
 }
 

@@ -35,7 +35,7 @@ pub(super) struct ImportOptions {
     pub(super) name: Option<String>,
     pub(super) profiles: Vec<String>,
     pub(super) pool: Option<String>,
-    /// The VM's networks and their replacements. An empty name matches all others.
+    /// Maps the VM's network names to networks of the cluster. The empty name matches all networks not listed.
     pub(super) networks: Map,
     pub(super) bus: Option<Bus>,
 }
@@ -77,11 +77,12 @@ pub(super) struct DiskVolume {
 }
 
 impl Plan {
-    /// Plans an instance for a VM whose disks have these sizes. Adds to `warnings` what will be missing.
+    /// Plans an instance for a VM whose disks have these sizes, in bytes. Adds a warning for everything that is not
+    /// imported.
     pub(super) fn new(
         vm: &Vm,
         firmware: Firmware,
-        sizes: &[u64],
+        disk_sizes: &[u64],
         options: ImportOptions,
         cluster: &ClusterInfo,
         warnings: &mut Vec<String>,
@@ -93,7 +94,7 @@ impl Plan {
         config.extend(supported_keys(vm.config.clone(), &cluster.supported_keys, INSTANCE_KEYS, warnings));
         let buses = choose_buses(vm, bus, &cluster.supported_keys, warnings);
         let mut disks = Vec::new();
-        for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(sizes)) {
+        for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(disk_sizes)) {
             let keys = supported_keys(
                 disk_keys(disk, number == 1, bus.as_deref(), warnings),
                 &cluster.supported_keys,
@@ -110,9 +111,14 @@ impl Plan {
         let root = root.into_iter().chain([("pool", pool), (BUS_KEY, bus)]);
         let root = root.filter_map(|(key, value)| Some((key.to_owned(), value?))).chain(keys);
         let mut devices = nic_devices(vm, &networks, &cluster.profile_devices)?;
-        let intel = if vm.is_old_windows { OLD_WINDOWS_NIC_MODEL } else { WINDOWS_NIC_MODEL };
+        let intel_model = if vm.is_old_windows { OLD_WINDOWS_NIC_MODEL } else { WINDOWS_NIC_MODEL };
         for nic in devices.values_mut().filter(|nic| **nic != none_device()) {
-            set_nic_model(nic, (vm.is_windows && !has_virtio).then_some(intel), &cluster.supported_keys, warnings);
+            set_nic_model(
+                nic,
+                (vm.is_windows && !has_virtio).then_some(intel_model),
+                &cluster.supported_keys,
+                warnings,
+            );
         }
         devices.insert("root".to_owned(), root.collect());
         match (vm.has_tpm, reference::find(&cluster.supported_keys, TPM_KEYS, "type")) {
@@ -182,10 +188,15 @@ impl DiskVolume {
     }
 }
 
-/// Keeps the keys that the server supports for `objects`, and warns about the others.
-fn supported_keys(mut keys: Map, key_tables: &Configuration, objects: ObjectKinds, warnings: &mut Vec<String>) -> Map {
+/// Keeps the keys that the server supports for `object_kinds`, and warns about the others.
+fn supported_keys(
+    mut keys: Map,
+    key_tables: &Configuration,
+    object_kinds: ObjectKinds,
+    warnings: &mut Vec<String>,
+) -> Map {
     keys.retain(|key, _| {
-        let is_known = reference::find(key_tables, objects, key).is_some();
+        let is_known = reference::find(key_tables, object_kinds, key).is_some();
         warnings.extend((!is_known).then(|| format!("{UNSUPPORTED_WARNING}: {key}")));
         is_known
     });
@@ -196,18 +207,18 @@ fn supported_keys(mut keys: Map, key_tables: &Configuration, objects: ObjectKind
 fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<String>) -> Map {
     let mut keys = disk.keys.clone();
     if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY_KEY).is_some() {
-        let what = if is_root { "a root disk" } else { "a disk on sata" };
-        warnings.push(format!("disk {} is no longer read-only: {what} cannot be read-only", disk.id));
+        let disk_description = if is_root { "a root disk" } else { "a disk on sata" };
+        warnings.push(format!("disk {} is no longer read-only: {disk_description} cannot be read-only", disk.id));
     }
     keys
 }
 
 /// Keeps the original model of an interface if the server supports it. An interface without a model gets `fallback`, or
 /// else virtio.
-fn set_nic_model(nic: &mut Map, fallback: Option<&str>, keys: &Configuration, warnings: &mut Vec<String>) {
+fn set_nic_model(nic: &mut Map, fallback: Option<&str>, key_tables: &Configuration, warnings: &mut Vec<String>) {
     let bus = nic.remove(BUS_KEY).or_else(|| fallback.map(str::to_owned));
     match bus.filter(|bus| bus != "virtio") {
-        Some(bus) if has_bus(keys, NIC_KEYS, &bus) => _ = nic.insert(BUS_KEY.to_owned(), bus),
+        Some(bus) if has_bus(key_tables, NIC_KEYS, &bus) => _ = nic.insert(BUS_KEY.to_owned(), bus),
         Some(bus) => warnings.push(format!("{UNSUPPORTED_WARNING}: {BUS_KEY}={bus}")),
         None => {}
     }
@@ -218,13 +229,13 @@ fn none_device() -> Map {
     [("type".to_owned(), "none".to_owned())].into()
 }
 
-fn instance_config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
+fn instance_config(vm: &Vm, firmware: Firmware, key_tables: &Configuration) -> Result<Map> {
     let mut config = Map::new();
     config.extend(vm.cpus.map(|count| ("limits.cpu".to_owned(), count.to_string())));
     config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), format_size(bytes))));
     if firmware == Firmware::Bios {
         ensure!(
-            reference::find(keys, INSTANCE_KEYS, CSM_KEY).is_some(),
+            reference::find(key_tables, INSTANCE_KEYS, CSM_KEY).is_some(),
             "this VM starts with a BIOS, which this server does not support: if its disk can also boot with \
              UEFI, add --firmware uefi"
         );
@@ -243,45 +254,46 @@ fn instance_config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<
 fn choose_buses(
     vm: &Vm,
     chosen_bus: Option<Bus>,
-    keys: &Configuration,
+    key_tables: &Configuration,
     warnings: &mut Vec<String>,
 ) -> Vec<Option<String>> {
     let mut buses: Vec<Option<String>> = Vec::new();
     for disk in &vm.disks {
         // Windows has no built-in virtio driver. All releases support SATA, and newer ones also NVMe.
-        let best = chosen_bus.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
-        let on_sata = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
-        let best = match best {
+        let preferred_bus = chosen_bus.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
+        let sata_disk_count = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
+        let preferred_bus = match preferred_bus {
             Some(Bus::Sata)
-                if on_sata == SATA_PORTS || chosen_bus.is_none() && !has_bus(keys, DISK_KEYS, Bus::Sata.as_str()) =>
+                if sata_disk_count == SATA_PORTS
+                    || chosen_bus.is_none() && !has_bus(key_tables, DISK_KEYS, Bus::Sata.as_str()) =>
             {
                 vm.is_windows.then_some(Bus::Nvme)
             }
-            best => best,
+            preferred_bus => preferred_bus,
         };
-        let explicit_bus = best.filter(|bus| *bus != Bus::VirtioScsi).map(Bus::as_str);
-        if let Some(explicit_bus) = explicit_bus.filter(|bus| !has_bus(keys, DISK_KEYS, bus)) {
+        let explicit_bus = preferred_bus.filter(|bus| *bus != Bus::VirtioScsi).map(Bus::as_str);
+        if let Some(explicit_bus) = explicit_bus.filter(|bus| !has_bus(key_tables, DISK_KEYS, bus)) {
             warnings.push(format!("disk {} is not on {explicit_bus}, which this server does not support", disk.id));
         }
-        buses.push(explicit_bus.filter(|bus| has_bus(keys, DISK_KEYS, bus)).map(str::to_owned));
+        buses.push(explicit_bus.filter(|bus| has_bus(key_tables, DISK_KEYS, bus)).map(str::to_owned));
     }
     buses
 }
 
 /// Whether the server supports a bus for this device type.
-fn has_bus(keys: &Configuration, devices: ObjectKinds, bus: &str) -> bool {
-    reference::find(keys, devices, BUS_KEY).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
+fn has_bus(key_tables: &Configuration, device_kinds: ObjectKinds, bus: &str) -> bool {
+    reference::find(key_tables, device_kinds, BUS_KEY).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
 }
 
 /// Returns the NIC devices with their original MAC addresses, each on the network that the user chose, or else on the
 /// network of the profiles. A disconnected interface may have been isolated on purpose, so it only reserves its name.
-fn nic_devices(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
+fn nic_devices(vm: &Vm, networks: &Map, profile_devices: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
-    if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
-        let known: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
-        bail!("the VM has no network {unknown:?}: it has {known:?}");
+    if let Some(unknown_network) = networks.keys().find(|source| is_unknown(source.as_str())) {
+        let vm_networks: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
+        bail!("the VM has no network {unknown_network:?}: it has {vm_networks:?}");
     }
-    let profile_nic = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
+    let profile_nic = profile_devices.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
     let first_name = profile_nic.map_or("eth0", |(name, _)| name.as_str());
     // A bare disk describes no interfaces, so `--network` adds one.
     let default_nic = [Nic::default()];
@@ -326,11 +338,11 @@ fn instance_name(text: &str) -> Option<String> {
     Some(name.trim_end_matches('-').to_owned()).filter(|name| !name.is_empty())
 }
 
-/// A number of bytes in the largest unit that needs no fraction.
+/// Formats a number of bytes in the largest unit that needs no fraction.
 fn format_size(bytes: u64) -> String {
     let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    let fits = units.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
-    fits.map_or_else(|| format!("{bytes}B"), |(name, unit)| format!("{}{name}", bytes / unit))
+    let exact_unit = units.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
+    exact_unit.map_or_else(|| format!("{bytes}B"), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
 #[cfg(test)]

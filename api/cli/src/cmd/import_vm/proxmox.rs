@@ -8,7 +8,7 @@
 //!  [before-upgrade]                                             a snapshot, with the configuration of that time
 //! ```
 //!
-//! **Invariant.** Each line and option is translated, matches the behaviour here anyway, or is listed as omitted.
+//! Each line and option is either translated, skipped because it matches Basalt's behaviour, or listed as omitted.
 //! Values of unknown lines are not printed: they may be passwords.
 
 mod devices;
@@ -38,8 +38,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     ensure!(architecture == "x86_64", "describes a VM for {architecture}, but only x86_64 is supported");
     let has_memory = keys.contains_key("memory");
     let mut vm = Vm { description, ..Vm::default() };
-    let scsi = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
-    for (kind, bus) in DRIVE_KINDS.into_iter().zip([Some(Bus::Sata), scsi, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
+    let scsi_bus = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
+    for (kind, bus) in DRIVE_KINDS.into_iter().zip([Some(Bus::Sata), scsi_bus, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
         for (key, value) in file::take_numbered(&mut keys, kind) {
             devices::add_drive(&mut vm, key, value, bus);
         }
@@ -66,9 +66,9 @@ pub(super) fn read(text: &str) -> Result<Vm> {
 /// Removes the CPU and memory settings from `keys`, and applies them. CPU counts that are not numbers stay in `keys`.
 fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     let mut take_number = |key: &str| {
-        let take_number = keys.get(key)?.parse::<u64>().ok()?;
+        let number = keys.get(key)?.parse::<u64>().ok()?;
         keys.remove(key);
-        Some(take_number)
+        Some(number)
     };
     let total_cpus =
         take_number("cores").unwrap_or(1).saturating_mul(take_number("sockets").or(take_number("smp")).unwrap_or(1));
@@ -82,18 +82,20 @@ fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     options.report_as_omitted(vm, "memory");
 }
 
-/// Puts the VM's boot disk first: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
-fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
+/// Puts the VM's boot disk first. `boot` is a list such as `order=ide2;scsi0;net0`. In old files it is letters such as
+/// `cdn` (disk, CD, network), and `bootdisk` names the disk.
+fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, bootdisk: Option<&str>) {
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let order = options.take("order");
-    let letters = options.take("legacy");
-    let order: Vec<&str> = order.or(disk).unwrap_or_default().split(';').collect();
-    let position = |id: &str| vm.disks.iter().position(|disk| disk.id == id);
-    let mut before = order.iter().take_while(|id| position(id).is_none());
-    let tries_network = before.any(|id| id.starts_with("net"))
-        || letters.is_some_and(|letters| letters.split('c').next().unwrap_or_default().contains('n'));
-    if let Some(first) = order.iter().find_map(|id| position(id)) {
-        vm.disks[..=first].rotate_right(1);
+    let legacy_letters = options.take("legacy");
+    let order: Vec<&str> = order.or(bootdisk).unwrap_or_default().split(';').collect();
+    let disk_index = |id: &str| vm.disks.iter().position(|bootdisk| bootdisk.id == id);
+    let mut entries_before_disk = order.iter().take_while(|id| disk_index(id).is_none());
+    let tries_network = entries_before_disk.any(|id| id.starts_with("net"))
+        || legacy_letters
+            .is_some_and(|legacy_letters| legacy_letters.split('c').next().unwrap_or_default().contains('n'));
+    if let Some(boot_index) = order.iter().find_map(|id| disk_index(id)) {
+        vm.disks[..=boot_index].rotate_right(1);
     }
     if tries_network {
         vm.record_omitted("booting from the network");

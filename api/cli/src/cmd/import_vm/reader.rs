@@ -1,10 +1,10 @@
 //! Reads a disk of any format in place, through QEMU's own programs.
 //!
 //! ```text
-//!  disk ──qemu-nbd──> socket in a directory of our own ──NBD──> Reader        content, as the VM saw it
-//!  disk ──qemu-img map──> Runs                                             the ranges that hold data
+//!  disk ──qemu-nbd──> socket in a private directory ──NBD──> DiskReader   content, as the VM saw it
+//!  disk ──qemu-img map──> Extents                                         the ranges that hold data
 //! ```
-//! So there is never an unpacked copy. `qemu-nbd` ends with the connection, whatever happens to this program.
+//! No unpacked copy is made. `qemu-nbd` exits when its connection closes, even if this program is killed.
 
 use std::io;
 use std::process::Stdio;
@@ -43,7 +43,7 @@ pub(super) struct DiskReader {
     /// In bytes.
     pub(super) size: u64,
     socket: UnixStream,
-    /// Killed when this is dropped.
+    /// The `qemu-nbd` process, which is killed on drop.
     _program: Child,
     _directory: TempDir,
 }
@@ -89,11 +89,11 @@ impl DiskReader {
     }
 
     async fn read(&mut self, offset: u64, data: &mut [u8]) -> Result<()> {
-        let read = async {
+        let request_and_reply = async {
             send_read_request(&mut self.socket, offset, data.len()).await?;
             receive_reply(&mut self.socket, data).await
         };
-        read.await.map_err(|error| read_error(&self.image, &error))
+        request_and_reply.await.map_err(|error| read_error(&self.image, &error))
     }
 
     /// Finds the parts of the disk that hold data.
@@ -126,49 +126,50 @@ impl DiskReader {
     async fn scan_for_data(&mut self) -> Result<Extents> {
         let (bar, mut on_progress) = progress::transfer_bar("Looking for data");
         let mut extents = Extents::new(self.size);
-        let mut whole = Extents::new(self.size);
-        whole.add(0..self.size);
+        let mut whole_disk = Extents::new(self.size);
+        whole_disk.add(0..self.size);
         let mut data = Vec::new();
-        for piece in whole.chunks(READ_SIZE) {
-            data.resize(usize::try_from(piece.end - piece.start)?, 0);
-            self.read(piece.start, &mut data).await?;
-            for (at, grain) in (piece.start..).step_by(GRANULARITY as usize).zip(data.chunks(GRANULARITY as usize)) {
+        for chunk in whole_disk.chunks(READ_SIZE) {
+            data.resize(usize::try_from(chunk.end - chunk.start)?, 0);
+            self.read(chunk.start, &mut data).await?;
+            for (offset, block) in (chunk.start..).step_by(GRANULARITY as usize).zip(data.chunks(GRANULARITY as usize))
+            {
                 // A fold without an early exit is faster than a search for the first nonzero byte.
-                if grain.iter().fold(0u8, |all, byte| all | byte) != 0 {
-                    extents.add(at..at + grain.len() as u64);
+                if block.iter().fold(0u8, |combined_bits, byte| combined_bits | byte) != 0 {
+                    extents.add(offset..offset + block.len() as u64);
                 }
             }
-            on_progress(piece.end, self.size);
+            on_progress(chunk.end, self.size);
         }
         bar.finish_and_clear();
         Ok(extents)
     }
 
-    /// Writes the data of all parts to `out`, without gaps.
+    /// Writes the data of all extents to `writer`, without gaps.
     ///
     /// # Errors
-    /// The cause is an [`io::Error`] only if writing to `out` fails.
+    /// The cause is an `io::Error` only if writing to `writer` fails.
     pub(super) async fn copy<W: AsyncWrite + Unpin>(
         &mut self,
         extents: &Extents,
-        out: &mut W,
+        writer: &mut W,
         on_progress: &mut Progress,
     ) -> Result<()> {
         let mut buffer = Vec::new();
         let mut copied_bytes = 0;
         let total_bytes = extents.data_bytes();
-        for piece in extents.chunks(READ_SIZE) {
-            let length = usize::try_from(piece.end - piece.start)?;
-            let sent = send_read_request(&mut self.socket, piece.start, length).await;
-            sent.map_err(|error| read_error(&self.image, &error))?;
-            // Write the previous piece while `qemu-nbd` reads this one.
-            out.write_all(&buffer).await?;
+        for chunk in extents.chunks(READ_SIZE) {
+            let length = usize::try_from(chunk.end - chunk.start)?;
+            let send_result = send_read_request(&mut self.socket, chunk.start, length).await;
+            send_result.map_err(|error| read_error(&self.image, &error))?;
+            // Write the previous chunk while `qemu-nbd` reads this one.
+            writer.write_all(&buffer).await?;
             buffer.resize(length, 0);
             receive_reply(&mut self.socket, &mut buffer).await.map_err(|error| read_error(&self.image, &error))?;
             copied_bytes += length as u64;
             on_progress(copied_bytes, total_bytes);
         }
-        Ok(out.write_all(&buffer).await?)
+        Ok(writer.write_all(&buffer).await?)
     }
 }
 
@@ -190,10 +191,10 @@ async fn check_image(image: &DiskImage) -> Result<()> {
 }
 
 /// Starts a program of QEMU with a disk as its last argument.
-fn spawn_qemu_tool(name: &str, image: &DiskImage, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
+fn spawn_qemu_tool(name: &str, image: &DiskImage, configure: impl FnOnce(&mut Command)) -> Result<Child> {
     #[allow(clippy::disallowed_methods, reason = "it reads a user's file and is not a host command")]
     let mut command = Command::new(name);
-    prepare(&mut command);
+    configure(&mut command);
     command.arg(image.qemu_file_name()?).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     // A separate process group keeps Ctrl-C from the child. This program handles the signal, and then kills the child.
     command.process_group(0);
@@ -226,10 +227,10 @@ fn read_error(image: &DiskImage, error: &io::Error) -> anyhow::Error {
 
 /// Performs the NBD handshake for the default export, and returns the size of the disk.
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) -> io::Result<u64> {
-    let hello = socket.read_u64().await?;
-    let option = socket.read_u64().await?;
-    let _style = socket.read_u16().await?;
-    if (hello, option) != (NBD_MAGIC, OPTION_MAGIC) {
+    let server_magic = socket.read_u64().await?;
+    let option_magic = socket.read_u64().await?;
+    let _handshake_flags = socket.read_u16().await?;
+    if (server_magic, option_magic) != (NBD_MAGIC, OPTION_MAGIC) {
         return Err(io::Error::from(io::ErrorKind::InvalidData));
     }
     socket.write_u32(HANDSHAKE_FLAGS).await?;
@@ -250,10 +251,10 @@ async fn send_read_request<S: AsyncWrite + Unpin>(socket: &mut S, offset: u64, l
 }
 
 async fn receive_reply<S: AsyncRead + Unpin>(socket: &mut S, data: &mut [u8]) -> io::Result<()> {
-    let reply = socket.read_u32().await?;
+    let magic = socket.read_u32().await?;
     let error = socket.read_u32().await?;
-    let _number = socket.read_u64().await?;
-    match (reply, i32::try_from(error)) {
+    let _request_handle = socket.read_u64().await?;
+    match (magic, i32::try_from(error)) {
         (REPLY_MAGIC, Ok(0)) => socket.read_exact(data).await.map(drop),
         // NBD uses the error numbers of Linux.
         (REPLY_MAGIC, Ok(error)) => Err(io::Error::from_raw_os_error(error)),

@@ -21,8 +21,8 @@ impl Extents {
         Self { disk_size: size, ranges: Vec::new(), granularity: GRANULARITY }
     }
 
-    /// Adds an extent that does not begin before the last one. If there are too many, small gaps between them count as
-    /// data.
+    /// Adds an extent, which must not begin before the last one. Beyond `MAX_EXTENTS`, the granularity is doubled,
+    /// which merges extents across small gaps.
     pub(super) fn add(&mut self, extent: Range<u64>) {
         self.join(extent);
         while self.ranges.len() > MAX_EXTENTS {
@@ -33,11 +33,12 @@ impl Extents {
         }
     }
 
+    /// Rounds an extent to the granularity, and appends it or merges it into the last one.
     fn join(&mut self, extent: Range<u64>) {
         let start = extent.start - extent.start % self.granularity;
         let end = extent.end.next_multiple_of(self.granularity).min(self.disk_size);
         match self.ranges.last_mut() {
-            Some(last) if start <= last.end => last.end = last.end.max(end),
+            Some(last_range) if start <= last_range.end => last_range.end = last_range.end.max(end),
             _ if start < end => self.ranges.push(start..end),
             _ => {}
         }
@@ -50,12 +51,12 @@ impl Extents {
 
     /// Cuts the extents into chunks of at most `max_size` bytes.
     pub(super) fn chunks(&self, max_size: u64) -> impl Iterator<Item = Range<u64>> {
-        let cut = move |extent: &Range<u64>| {
+        let split_extent = move |extent: &Range<u64>| {
             let end = extent.end;
-            let next = move |start: &u64| Some(start + max_size).filter(|start| *start < end);
-            std::iter::successors(Some(extent.start), next).map(move |start| start..end.min(start + max_size))
+            let next_start = move |start: &u64| Some(start + max_size).filter(|start| *start < end);
+            std::iter::successors(Some(extent.start), next_start).map(move |start| start..end.min(start + max_size))
         };
-        self.ranges.iter().flat_map(cut)
+        self.ranges.iter().flat_map(split_extent)
     }
 }
 

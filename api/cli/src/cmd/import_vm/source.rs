@@ -37,6 +37,7 @@ pub(super) struct SourceVm {
 
 /// The archive or directory in which the files that a description names are looked up.
 enum SearchLocation {
+    /// The names and locations of the archive's files.
     Archive(Vec<(String, SourceFile)>),
     Directory(PathBuf),
 }
@@ -44,30 +45,31 @@ enum SearchLocation {
 impl SearchLocation {
     /// The files of an archive in and below a directory.
     fn archive_subdirectory(members: Vec<(String, SourceFile)>, directory: &str) -> Self {
-        let inside = |(name, file): (String, SourceFile)| Some((name.strip_prefix(directory)?.to_owned(), file));
-        SearchLocation::Archive(members.into_iter().filter_map(inside).collect())
+        let strip_directory =
+            |(name, file): (String, SourceFile)| Some((name.strip_prefix(directory)?.to_owned(), file));
+        SearchLocation::Archive(members.into_iter().filter_map(strip_directory).collect())
     }
 
     /// The file of this name, or else the only one whose name differs in case, which Windows and macOS ignore.
     fn find_file(&self, name: &str) -> Option<SourceFile> {
         self.find_exact(name).or_else(|| {
             let mut names: Vec<String> = match self {
-                SearchLocation::Archive(members) => members.iter().map(|(known, _)| known.clone()).collect(),
+                SearchLocation::Archive(members) => members.iter().map(|(file_name, _)| file_name.clone()).collect(),
                 SearchLocation::Directory(directory) => {
                     let entries = directory.read_dir().ok()?.flatten();
                     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
                 }
             };
-            names.retain(|known| known.eq_ignore_ascii_case(name));
-            let [only] = &names[..] else { return None };
-            self.find_exact(only)
+            names.retain(|file_name| file_name.eq_ignore_ascii_case(name));
+            let [only_match] = &names[..] else { return None };
+            self.find_exact(only_match)
         })
     }
 
     fn find_exact(&self, name: &str) -> Option<SourceFile> {
         match self {
             SearchLocation::Archive(members) => {
-                members.iter().find(|(known, _)| known == name).map(|(_, member)| member.clone())
+                members.iter().find(|(file_name, _)| file_name == name).map(|(_, member)| member.clone())
             }
             SearchLocation::Directory(directory) => SourceFile::find_in_directory(directory, name),
         }
@@ -84,35 +86,37 @@ impl SourceVm {
     pub(super) fn read(path: &Path, chosen_disks: &Map) -> Result<Self> {
         let file = SourceFile::from_user_path(path)?;
         let display_path = path.display();
-        let has_extension = |ending: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(ending));
-        let directory = || SearchLocation::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
+        let has_extension = |extension: &str| {
+            path.extension().is_some_and(|actual_extension| actual_extension.eq_ignore_ascii_case(extension))
+        };
+        let parent_directory = || SearchLocation::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let source = if file.read_head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
-            let members = list_archive(&file.path).map_err(|why| anyhow!("{display_path} {why:#}"))?;
+            let members = list_archive(&file.path).map_err(|error| anyhow!("{display_path} {error:#}"))?;
             // The tar of macOS keeps the attributes of a file in `._NAME`.
             let is_description = |(name, _): &&(String, SourceFile)| {
                 name.to_ascii_lowercase().ends_with(".ovf") && !split_directory(name).1.starts_with("._")
             };
-            let (name, text) =
+            let (name, ovf_file) =
                 members.iter().find(is_description).with_context(|| format!("{display_path} has no .ovf"))?.clone();
-            let (inner, stem) = split_directory(&name[..name.len() - ".ovf".len()]);
-            Self::from_ovf(&text, chosen_disks, &SearchLocation::archive_subdirectory(members, inner), stem)
+            let (ovf_directory, stem) = split_directory(&name[..name.len() - ".ovf".len()]);
+            Self::from_ovf(&ovf_file, chosen_disks, &SearchLocation::archive_subdirectory(members, ovf_directory), stem)
         } else if has_extension("ovf") {
-            Self::from_ovf(&file, chosen_disks, &directory(), &stem)
+            Self::from_ovf(&file, chosen_disks, &parent_directory(), &stem)
         } else if has_extension("conf") {
-            Self::from_proxmox(&file, chosen_disks, &directory())
-        } else if UNSUPPORTED_EXTENSIONS.iter().any(|ending| has_extension(ending)) {
+            Self::from_proxmox(&file, chosen_disks, &parent_directory())
+        } else if UNSUPPORTED_EXTENSIONS.iter().any(|extension| has_extension(extension)) {
             bail!("{display_path} is not a disk image: import an export of the VM (.ova), or its disk");
         } else {
             let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
             let vm = Vm { disks: vec![disk], ..Vm::default() };
             Ok(Self { vm, disks: vec![Some(file.clone())], checksums: Vec::new() })
         };
-        let mut source = source.map_err(|why| anyhow!("{display_path} {why:#}"))?;
+        let mut source = source.map_err(|error| anyhow!("{display_path} {error:#}"))?;
         ensure!(source.disks.first().is_some_and(Option::is_some), "{display_path} has no disk with content");
-        if let Some(unknown) = chosen_disks.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
-            let known: Vec<&str> = source.vm.disks.iter().map(|disk| disk.id.as_str()).collect();
-            bail!("the VM has no disk {unknown:?}: it has {known:?}");
+        if let Some(unknown_id) = chosen_disks.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
+            let disk_ids: Vec<&str> = source.vm.disks.iter().map(|disk| disk.id.as_str()).collect();
+            bail!("the VM has no disk {unknown_id:?}: it has {disk_ids:?}");
         }
         for (disk, file) in source.vm.disks.iter_mut().zip(&source.disks) {
             let Some(file) = file else { continue };
@@ -128,7 +132,7 @@ impl SourceVm {
         Ok(source)
     }
 
-    /// A VM with an OVF description, whose manifest has the same name.
+    /// Reads a VM from its OVF description, and its checksums from the manifest `STEM.mf`, if there is one.
     fn from_ovf(description: &SourceFile, chosen_disks: &Map, location: &SearchLocation, stem: &str) -> Result<Self> {
         let vm = ovf::read(&description.read_text()?)?;
         let disks = locate_disks(&vm, chosen_disks, |disk| {
@@ -137,21 +141,21 @@ impl SourceVm {
                 .find_file(&disk.source)
                 .or_else(|| location.find_file(&basalt_client::Path::last_name(&disk.source)))
         })?;
-        let sums = match location.find_file(&format!("{stem}.mf")) {
+        let checksums = match location.find_file(&format!("{stem}.mf")) {
             Some(file) => {
                 manifest::read(&file.read_text()?, |name| location.find_file(name)).context("has a wrong manifest")?
             }
             None => Vec::new(),
         };
-        Ok(Self { vm, disks, checksums: sums })
+        Ok(Self { vm, disks, checksums })
     }
 
-    /// A Proxmox VM. Its file contains only volume names.
+    /// Reads a VM from its Proxmox configuration, which names volumes instead of files.
     fn from_proxmox(description: &SourceFile, chosen_disks: &Map, location: &SearchLocation) -> Result<Self> {
         let vm = proxmox::read(&description.read_text()?)?;
         let disks = locate_disks(&vm, chosen_disks, |disk| {
             let volume = disk.source.rsplit([':', '/']).next().unwrap_or_default();
-            let names = DISK_EXTENSIONS.iter().map(|ending| format!("{volume}{ending}"));
+            let names = DISK_EXTENSIONS.iter().map(|extension| format!("{volume}{extension}"));
             // `vma extract` uses this file name.
             names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| location.find_file(&name))
         })?;
@@ -174,16 +178,18 @@ fn locate_disks(
         }),
     };
     let files = vm.disks.iter().map(locate_disk).collect::<Result<Vec<_>>>()?;
-    let all = || vm.disks.iter().zip(&files).filter_map(|(disk, file)| Some((disk, file.as_ref()?)));
+    let disks_with_files = || vm.disks.iter().zip(&files).filter_map(|(disk, file)| Some((disk, file.as_ref()?)));
     // Volumes on different storages may have the same name.
-    for (disk, file) in all().rev().filter(|(disk, _)| !chosen_disks.contains_key(&disk.id)) {
-        if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is_same_file(file)) {
+    for (disk, file) in disks_with_files().rev().filter(|(disk, _)| !chosen_disks.contains_key(&disk.id)) {
+        if let Some((other_disk, _)) = disks_with_files()
+            .find(|(other_disk, other_file)| other_disk.source != disk.source && other_file.is_same_file(file))
+        {
             let Disk { id, source, .. } = disk;
             bail!(
                 "needs the disk {source:?}, but the file of that name also matches {} ({:?}): specify its \
                  location with --disk {id}=FILE",
-                other.id,
-                other.source
+                other_disk.id,
+                other_disk.source
             );
         }
     }
@@ -192,14 +198,15 @@ fn locate_disks(
 
 /// Checks that the disk in `file` has the size that the description states.
 pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
-    let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= SIZE_TOLERANCE) else {
+    let Some(described_size) = disk.size.filter(|described_size| described_size.abs_diff(size) >= SIZE_TOLERANCE)
+    else {
         return Ok(());
     };
     let id = &disk.id;
     let file = file.display();
-    let [size, described] = [size, described].map(output::format_bytes);
+    let [size, described_size] = [size, described_size].map(output::format_bytes);
     bail!(
-        "{file} contains a disk of {size}, but {id} is {described}: specify the correct file, or confirm this \
+        "{file} contains a disk of {size}, but {id} is {described_size}: specify the correct file, or confirm this \
          one, with --disk {id}=FILE"
     )
 }

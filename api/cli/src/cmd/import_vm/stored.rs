@@ -1,4 +1,5 @@
-//! Files on this host, and files in archives. The latter are not extracted: they are read in place.
+//! Reads the input files of an import: files on this host, and members of tar archives, which are read in place without
+//! extraction.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -10,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use basalt_client::text;
 use tar::{Header, PaxExtensions};
 
-/// Maximum size of a description in bytes.
+/// Maximum size of a VM description file, in bytes.
 const MAX_DESCRIPTION_BYTES: u64 = 8 << 20;
 /// Block size of a tar archive.
 const TAR_BLOCK_BYTES: u64 = 512;
@@ -38,15 +39,16 @@ impl SourceFile {
     /// it.
     pub(super) fn find_in_directory(directory: &Path, name: &str) -> Option<Self> {
         let path = directory.join(name);
-        let is_name = Path::new(name).file_name() == Some(OsStr::new(name));
-        let is_file = is_name && path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
+        let is_plain_name = Path::new(name).file_name() == Some(OsStr::new(name));
+        let is_file = is_plain_name && path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
         is_file.then_some(Self { path, archive_range: None })
     }
 
     /// Whether both refer to the same inode and range, regardless of their paths.
     pub(super) fn is_same_file(&self, other: &Self) -> bool {
-        let inode = |file: &Self| file.path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
-        self.archive_range == other.archive_range && inode(self).is_some_and(|own| inode(other) == Some(own))
+        let inode_of = |file: &Self| file.path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        self.archive_range == other.archive_range
+            && inode_of(self).is_some_and(|own_inode| inode_of(other) == Some(own_inode))
     }
 
     /// Opens a reader for the content of the file or archive member.
@@ -65,15 +67,15 @@ impl SourceFile {
         }
     }
 
-    /// The first bytes, as many as there are up to `max_size`.
+    /// Reads up to `max_size` bytes from the start.
     pub(super) fn read_head(&self, max_size: u64) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        let read = self.open().and_then(|file| file.take(max_size).read_to_end(&mut bytes));
-        read.with_context(|| format!("cannot read {}", self.path.display()))?;
+        let read_result = self.open().and_then(|file| file.take(max_size).read_to_end(&mut bytes));
+        read_result.with_context(|| format!("cannot read {}", self.path.display()))?;
         Ok(bytes)
     }
 
-    /// The whole text.
+    /// Reads a VM description file as text.
     pub(super) fn read_text(&self) -> Result<String> {
         let bytes = self.read_head(MAX_DESCRIPTION_BYTES + 1)?;
         ensure!(bytes.len() as u64 <= MAX_DESCRIPTION_BYTES, "{} is too long for a description", self.path.display());
@@ -100,9 +102,9 @@ pub(super) fn list_archive(archive: &Path) -> Result<Vec<(String, SourceFile)>> 
         if header.as_bytes().iter().all(|byte| *byte == 0) {
             return Ok(members);
         }
-        let mut recomputed = header.clone();
-        recomputed.set_cksum();
-        ensure!(header.cksum().ok() == recomputed.cksum().ok(), "is damaged");
+        let mut recomputed_header = header.clone();
+        recomputed_header.set_cksum();
+        ensure!(header.cksum().ok() == recomputed_header.cksum().ok(), "is damaged");
         let kind = header.entry_type();
         let is_extension = kind.is_gnu_longname() || kind.is_pax_local_extensions();
         let header_size = header.entry_size().context("is damaged")?;

@@ -1,4 +1,4 @@
-//! Lines of drives and network interfaces.
+//! Translates the lines of a Proxmox VM configuration that describe drives and network interfaces.
 
 use basalt_types::Map;
 
@@ -60,8 +60,8 @@ pub(super) fn add_drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
 
 /// Reads a size, such as `32G`, `4.5T` or a number of bytes.
 fn parse_size(size: &str) -> Option<u64> {
-    let with_unit = |(unit, shift): (char, u32)| Some((size.strip_suffix(unit)?, shift));
-    match [('K', 0), ('M', 10), ('G', 20), ('T', 30)].into_iter().find_map(with_unit) {
+    let strip_unit = |(unit, shift): (char, u32)| Some((size.strip_suffix(unit)?, shift));
+    match [('K', 0), ('M', 10), ('G', 20), ('T', 30)].into_iter().find_map(strip_unit) {
         Some((number, shift)) => parse_scaled(number, 1 << shift)?.checked_mul(1 << 10),
         None => size.parse().ok(),
     }
@@ -69,16 +69,16 @@ fn parse_size(size: &str) -> Option<u64> {
 
 /// Converts the I/O limits of a disk. Basalt allows one limit per direction: bytes or requests per second.
 fn take_io_limits(options: &mut Options<'_>) -> Map {
-    let mut take = |suffix: &str| {
-        let mut rate =
+    let mut take_limit = |suffix: &str| {
+        let mut take_rate =
             |name: &str, unit| options.take_as(&format!("{name}{suffix}"), |value| parse_scaled(value, unit));
-        let bytes = rate("mbps", MEGABYTE).or_else(|| rate("bps", 1)).map(|bytes| format!("{bytes}B"));
-        bytes.or_else(|| rate("iops", 1).map(|count| format!("{count}iops")))
+        let bytes = take_rate("mbps", MEGABYTE).or_else(|| take_rate("bps", 1)).map(|bytes| format!("{bytes}B"));
+        bytes.or_else(|| take_rate("iops", 1).map(|count| format!("{count}iops")))
     };
-    let mut limits = vec![("limits.read", take("_rd")), ("limits.write", take("_wr"))];
+    let mut limits = vec![("limits.read", take_limit("_rd")), ("limits.write", take_limit("_wr"))];
     // `limits.max` would override the read and write limits.
     if limits.iter().all(|(_, limit)| limit.is_none()) {
-        limits.push(("limits.max", take("")));
+        limits.push(("limits.max", take_limit("")));
     }
     limits.into_iter().filter_map(|(key, limit)| Some((key.to_owned(), limit?))).collect()
 }
@@ -95,7 +95,7 @@ pub(super) fn add_nic(vm: &mut Vm, key: &str, line: &str) {
     if options.take_flag("link_down") {
         return vm.add_disconnected_nic(key, mac, network);
     }
-    let bus = NIC_MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
+    let bus = NIC_MODELS.into_iter().find(|(model_name, _)| Some(*model_name) == model).map(|(_, bus)| bus.to_owned());
     if let Some(model) = model
         && bus.is_none()
     {
@@ -110,8 +110,9 @@ pub(super) fn add_nic(vm: &mut Vm, key: &str, line: &str) {
     // These values mean the MTU of the bridge, and no rate limit.
     options.remove_defaults(&[("mtu", "1"), ("rate", "0")]);
     let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
-    let bits = |rate| parse_scaled(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
-    let rate = options.take_as("rate", bits).map(|bits| format!("{bits}bit"));
+    let parse_bit_rate =
+        |rate| parse_scaled(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
+    let rate = options.take_as("rate", parse_bit_rate).map(|bits| format!("{bits}bit"));
     options.report_as_omitted(vm, key);
     let keys = [("io.bus", bus), ("mtu", mtu.map(|mtu| mtu.to_string())), ("limits.max", rate)];
     let keys = keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();

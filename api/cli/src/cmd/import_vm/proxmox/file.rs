@@ -1,4 +1,4 @@
-//! The lines and sections of a configuration file.
+//! Splits the configuration file of a Proxmox VM into its description and its keys.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ pub(super) type Keys<'a> = BTreeMap<&'a str, &'a str>;
 #[derive(Debug, Default)]
 pub(super) struct ConfigFile<'a> {
     pub(super) description: String,
-    /// Of lines with the same key, the last one counts.
+    /// If a key occurs on several lines, the last value is kept.
     pub(super) keys: Keys<'a>,
     /// Descriptions of the ignored sections and malformed lines.
     pub(super) left_out: Vec<String>,
@@ -18,8 +18,8 @@ impl<'a> ConfigFile<'a> {
     pub(super) fn parse(text: &'a str) -> Self {
         let mut file = ConfigFile::default();
         let mut section = None;
-        let mut notes = Vec::new();
-        let mut pending = Vec::new();
+        let mut description_lines = Vec::new();
+        let mut pending_keys = Vec::new();
         let is_pending = |section: &str| section.eq_ignore_ascii_case("pending");
         let lines = text.lines().map(str::trim);
         for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
@@ -33,23 +33,23 @@ impl<'a> ConfigFile<'a> {
             }
             match (section, line.strip_prefix('#'), split_key_value(line)) {
                 // Proxmox backups add these comments.
-                (None, Some(note), _) if note.starts_with("qmdump#") || note.starts_with("vzdump#") => {}
-                (None, Some(note), _) | (None, None, Some(("description", note))) => {
-                    notes.push(basalt_types::percent_decode(note));
+                (None, Some(comment), _) if comment.starts_with("qmdump#") || comment.starts_with("vzdump#") => {}
+                (None, Some(comment), _) | (None, None, Some(("description", comment))) => {
+                    description_lines.push(basalt_types::percent_decode(comment));
                 }
                 (None, None, Some(("cdrom", value))) => _ = file.keys.insert("ide2", value),
                 (None, None, Some((key, value))) => _ = file.keys.insert(key, value),
                 (None, None, None) => file.left_out.push(format!("line {number}, which is not KEY: VALUE")),
                 (Some(name), None, Some((key, value))) if is_pending(name) => {
-                    pending.push(if key == "delete" { value } else { key });
+                    pending_keys.push(if key == "delete" { value } else { key });
                 }
                 (Some(_), ..) => {}
             }
         }
-        if !pending.is_empty() {
-            file.left_out.push(format!("changes pending until its next start ({})", pending.join(", ")));
+        if !pending_keys.is_empty() {
+            file.left_out.push(format!("changes pending until its next start ({})", pending_keys.join(", ")));
         }
-        file.description = notes.join("\n").trim().to_owned();
+        file.description = description_lines.join("\n").trim().to_owned();
         file
     }
 }
@@ -60,12 +60,12 @@ fn split_key_value(line: &str) -> Option<(&str, &str)> {
     Some((Some(key.trim()).filter(is_word)?, value.trim()))
 }
 
-/// Removes and returns the keys that consist of `prefix` and a number, in numeric order.
+/// Removes the keys that consist of `prefix` and a number, and returns them with their values, in numeric order.
 pub(super) fn take_numbered<'a>(keys: &mut Keys<'a>, prefix: &str) -> Vec<(&'a str, &'a str)> {
-    let number = |key: &str| key.strip_prefix(prefix)?.parse::<u32>().ok();
-    let mut taken: Vec<_> =
-        keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| number(key).is_some()).collect();
-    taken.sort_by_key(|(key, _)| number(key));
-    keys.retain(|key, _| number(key).is_none());
-    taken
+    let key_number = |key: &str| key.strip_prefix(prefix)?.parse::<u32>().ok();
+    let mut entries: Vec<_> =
+        keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| key_number(key).is_some()).collect();
+    entries.sort_by_key(|(key, _)| key_number(key));
+    keys.retain(|key, _| key_number(key).is_none());
+    entries
 }

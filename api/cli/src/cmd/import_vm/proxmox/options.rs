@@ -1,4 +1,5 @@
-//! The options in one line, such as `local:vm-100-disk-0,size=32G,ro=1`. Each option is removed once it is translated.
+//! The options in one line of a Proxmox VM configuration, such as `local:vm-100-disk-0,size=32G,ro=1`. Each option is
+//! removed once it is translated.
 
 use super::super::vm::Vm;
 
@@ -9,8 +10,8 @@ pub(super) struct Options<'a>(Vec<(&'a str, &'a str)>);
 impl<'a> Options<'a> {
     /// Parses a line. A value without a name belongs to the option `default_name`.
     pub(super) fn parse(line: &'a str, default_name: &'a str) -> Self {
-        let all = line.split(',').map(str::trim).filter(|option| !option.is_empty());
-        Options(all.map(|option| option.split_once('=').unwrap_or((default_name, option))).collect())
+        let options = line.split(',').map(str::trim).filter(|option| !option.is_empty());
+        Options(options.map(|option| option.split_once('=').unwrap_or((default_name, option))).collect())
     }
 
     pub(super) fn take(&mut self, name: &str) -> Option<&'a str> {
@@ -19,15 +20,15 @@ impl<'a> Options<'a> {
 
     /// Takes an option if `parse_value` understands its value.
     pub(super) fn take_as<T>(&mut self, name: &str, parse_value: impl Fn(&'a str) -> Option<T>) -> Option<T> {
-        self.take_any(|known, value| if known == name { parse_value(value) } else { None })
+        self.take_any(|option_name, value| if option_name == name { parse_value(value) } else { None })
     }
 
     /// Takes the first option whose name and value `parse_value` understands.
     pub(super) fn take_any<T>(&mut self, parse_value: impl Fn(&'a str, &'a str) -> Option<T>) -> Option<T> {
-        let (at, found) =
-            self.0.iter().enumerate().find_map(|(at, (name, value))| Some((at, parse_value(name, value)?)))?;
-        self.0.remove(at);
-        Some(found)
+        let (index, parsed_value) =
+            self.0.iter().enumerate().find_map(|(index, (name, value))| Some((index, parse_value(name, value)?)))?;
+        self.0.remove(index);
+        Some(parsed_value)
     }
 
     /// Takes an option that is on or off, and returns whether it is on.

@@ -1,4 +1,5 @@
-//! Translates the lines other than those for disks, interfaces, CPU count, memory and operating system.
+//! Translates the lines of a Proxmox VM configuration other than those for disks, interfaces, CPU count, memory and
+//! operating system.
 
 use super::super::vm::{DELETE_PROTECTION_KEY, Vm};
 use super::options::{Options, parse_flag, parse_scaled};
@@ -66,13 +67,13 @@ pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
         return;
     }
     let base_key = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    match OMITTED_KEYS.iter().find(|(words, _)| words.contains(&base_key)) {
+    match OMITTED_KEYS.iter().find(|(keys, _)| keys.contains(&base_key)) {
         Some((_, description)) => vm.record_omitted(format!("{description} ({key})")),
         None => vm.record_omitted(format!("the line {key}")),
     }
 }
 
-/// `None` if the line is not understood.
+/// Applies one line to the VM. Returns `None` if the line is not understood.
 fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     match key {
         "onboot" | "protection" => {
@@ -105,11 +106,12 @@ fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
 }
 
 fn read_startup(vm: &mut Vm, mut options: Options<'_>) {
-    let mut number = |name, max| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= max));
+    let mut take_number =
+        |name, max| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= max));
     for (key, value) in [
-        ("boot.autostart.priority", number("order", MAX_PRIORITY - 1).map(|order| MAX_PRIORITY - order)),
-        ("boot.autostart.delay", number("up", 3600)),
-        ("boot.host_shutdown_timeout", number("down", 86_400)),
+        ("boot.autostart.priority", take_number("order", MAX_PRIORITY - 1).map(|order| MAX_PRIORITY - order)),
+        ("boot.autostart.delay", take_number("up", 3600)),
+        ("boot.host_shutdown_timeout", take_number("down", 86_400)),
     ] {
         if let Some(value) = value {
             vm.set_config(key, value);
@@ -118,7 +120,7 @@ fn read_startup(vm: &mut Vm, mut options: Options<'_>) {
     options.report_as_omitted(vm, "startup");
 }
 
-/// Licences and cloud-init identify a VM by its UUID.
+/// Keeps the VM's SMBIOS UUID, by which software licences and cloud-init identify it.
 fn read_smbios(vm: &mut Vm, mut options: Options<'_>) {
     let is_uuid = |text: &&str| {
         let lengths = text.split('-').map(str::len);
