@@ -1,4 +1,5 @@
-//! Recovery of volumes whose cluster has lost its state.
+//! Recovers instances and volumes from the storage pools after the cluster has lost its state. Each volume holds a
+//! record, `record.json`, with its configuration for this purpose. The diagram names the modules.
 //!
 //! ```text
 //!  cluster --changes--> keep --record.json--> directory of each volume       on every member, all the time
@@ -10,9 +11,9 @@
 //! ```
 //!
 //! **Invariants.** A member never removes a volume that its cluster has not deleted or placed elsewhere. A search
-//! changes nothing but the owner of a pool whose state directory has gone. Volumes keep their ids, epochs and data.
-//! Records are untrusted input, and are checked like requests. Of several copies, the one with the highest epoch is
-//! recovered.
+//! changes nothing, except that it takes ownership of a pool whose previous state directory has been lost. Volumes keep
+//! their ids, epochs and data. Records are untrusted input, and are checked like requests. Of several copies of a
+//! volume, the copy with the highest epoch is recovered.
 //!
 //! **Failure.** Volumes recovered before a crash are known to the cluster, so the operator simply runs the recovery
 //! again.

@@ -1,4 +1,5 @@
-//! The bytes that the move of a volume would send. Its owner estimates them, after asking the target for its standby copy.
+//! Asks a volume's owner for estimates: the bytes that a move would send, and the smallest size of a root disk. For a
+//! move, the owner first asks the target member about its standby copy, whose data need not be sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use super::client::PeerClient;
 use super::volumes::MEASURE_TIMEOUT;
 use super::{VOLUME_COPY, VOLUME_ESTIMATE, VOLUME_LEAST_SIZE, path_of};
 
-/// Time limit for the description of a standby copy.
-const DEADLINE: Duration = Duration::from_secs(5);
+/// Time limit for a member to describe its standby copy.
+const STANDBY_COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Estimates for the volumes of all members.
 #[derive(Debug, Clone)]
@@ -30,40 +31,42 @@ pub struct Estimates {
 pub fn routes(estimates: Estimates) -> Router {
     async fn estimate(
         State(estimates): State<Estimates>,
-        Path((id, to, pool)): Path<(VolumeId, NodeId, PoolName)>,
+        Path((id, target, pool)): Path<(VolumeId, NodeId, PoolName)>,
     ) -> Json<Option<u64>> {
-        Json(estimates.local_bytes_to_move(id, to, &pool).await)
+        Json(estimates.local_bytes_to_move(id, target, &pool).await)
     }
     async fn copy(
         State(Estimates { sender, clock, .. }): State<Estimates>,
         Path((id, pool)): Path<(VolumeId, PoolName)>,
     ) -> Json<Option<StandbyCopy>> {
         let view = sender.cluster.view();
-        let me = sender.cluster.raft_status().me;
-        Json(StandbyCopy::find(&view, &sender.pools, me, Moment::now(&clock), id, &pool).await)
+        let local_member = sender.cluster.raft_status().me;
+        Json(StandbyCopy::find(&view, &sender.pools, local_member, Moment::now(&clock), id, &pool).await)
     }
-    async fn least_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
+    async fn serve_minimum_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
         Json(estimates.local_minimum_size(id).await)
     }
     Router::new()
-        .route(VOLUME_LEAST_SIZE, get(least_size))
+        .route(VOLUME_LEAST_SIZE, get(serve_minimum_size))
         .route(VOLUME_ESTIMATE, get(estimate))
         .route(VOLUME_COPY, get(copy))
         .with_state(estimates)
 }
 
 impl Estimates {
-    /// Estimates the move of any volume to a pool of a member. `None` if its owner does not answer.
-    pub async fn bytes_to_move(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
+    /// Estimates the bytes that a move of a volume to `pool` on `target` would send. `None` if the volume's owner does
+    /// not answer.
+    pub async fn bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
         if owner == self.sender.cluster.raft_status().me {
-            return self.local_bytes_to_move(id, to, pool).await;
+            return self.local_bytes_to_move(id, target, pool).await;
         }
-        let path = path_of(VOLUME_ESTIMATE, &[&id, &to, pool]);
+        let path = path_of(VOLUME_ESTIMATE, &[&id, &target, pool]);
         self.peers.get_json(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
-    /// Returns the smallest size that the root disk of any instance can get. `None` if its owner does not answer.
+    /// Returns the smallest size in bytes that an instance's root disk can be given. `None` if its owner does not
+    /// answer.
     pub async fn minimum_size(&self, id: VolumeId) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
         if owner == self.sender.cluster.raft_status().me {
@@ -77,18 +80,18 @@ impl Estimates {
         let view = self.sender.cluster.view();
         let pool = view.pool_of(id)?;
         let store = self.sender.pools.get(&pool).ok()?;
-        let measured = store.min_size(id, basalt_pools::layout::root_accounting(&view, &pool)).await;
-        measured.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
+        let result = store.min_size(id, basalt_pools::layout::root_accounting(&view, &pool)).await;
+        result.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }
 
-    async fn local_bytes_to_move(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
-        let copy = if self.sender.cluster.view().is_copied_to(to, id) {
+    async fn local_bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
+        let standby_copy = if self.sender.cluster.view().is_copied_to(target, id) {
             let path = path_of(VOLUME_COPY, &[&id, pool]);
-            self.peers.get_json(to, &path, DEADLINE).await.unwrap_or(None)
+            self.peers.get_json(target, &path, STANDBY_COPY_TIMEOUT).await.unwrap_or(None)
         } else {
             None
         };
-        let estimated = self.sender.estimate(id, pool, copy).await;
-        estimated.inspect_err(|why| tracing::warn!(volume = %id, %why, "cannot estimate the size of a move")).ok()
+        let result = self.sender.estimate(id, pool, standby_copy).await;
+        result.inspect_err(|why| tracing::warn!(volume = %id, %why, "cannot estimate the size of a move")).ok()
     }
 }

@@ -1,8 +1,8 @@
 //! Heartbeats: each member reports to the leader that it is alive and how loaded it is, and the leader calls it back.
-//! Neither is written to the Raft log. The answer has the member's lease on its guests.
+//! Neither is written to the Raft log. The response to a heartbeat renews the member's lease.
 //!
-//! In a large cluster, members that do not vote wait for a longer [`health::heartbeat_interval`], but only while they
-//! have a lease from the present leader: a new one hears from all of them within a [`HEARTBEAT_INTERVAL`].
+//! In a large cluster, members that do not vote use the longer [`health::heartbeat_interval`], but only while they have
+//! a lease from the current leader. A new leader thus hears from all members within a [`HEARTBEAT_INTERVAL`].
 
 pub(crate) mod callback;
 pub mod unheard;
@@ -30,31 +30,35 @@ use tokio::time::timeout;
 
 use super::client::{Connection, PeerClient, parse_json, post_json, read};
 
-/// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
+/// Longest time that the leader may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before the next heartbeat after one that has failed or obtained no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Largest answer of the leader, in bytes.
+/// Maximum size of the leader's response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 4 << 10;
 
-/// One heartbeat.
+/// The load of a member. Memory and space are in bytes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Heartbeat {
+    /// Load average over one minute.
     pub load1: f64,
     pub memory_available: u64,
+    /// Size of the ZFS cache.
     pub memory_cached: u64,
+    /// Free space by pool name.
     pub pool_free: BTreeMap<String, u64>,
     pub uptime_secs: u64,
 }
 
 impl From<Heartbeat> for Load {
-    fn from(beat: Heartbeat) -> Load {
+    fn from(heartbeat: Heartbeat) -> Load {
         Load {
             age: Duration::ZERO,
-            load1: beat.load1,
-            memory_available: beat.memory_available,
-            memory_cached: beat.memory_cached,
-            pool_free: beat.pool_free,
-            uptime: Duration::from_secs(beat.uptime_secs),
+            load1: heartbeat.load1,
+            memory_available: heartbeat.memory_available,
+            memory_cached: heartbeat.memory_cached,
+            pool_free: heartbeat.pool_free,
+            uptime: Duration::from_secs(heartbeat.uptime_secs),
         }
     }
 }
@@ -72,7 +76,7 @@ impl Heartbeat {
     }
 }
 
-/// Sends heartbeats until shutdown, and answers those of others with calls while this member leads.
+/// Sends heartbeats until shutdown. While this member leads, it also calls the other members back.
 pub async fn run(
     cluster: Arc<dyn Cluster>,
     peers: Arc<PeerClient>,
@@ -98,40 +102,47 @@ async fn send_periodically(
     let mut tick = tokio::time::interval(HEARTBEAT_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut connection = None;
-    let mut renewed = None;
+    // The Raft term and the host's uptime at the last request that obtained a lease of full length.
+    let mut last_renewal = None;
     loop {
         tick.tick().await;
         let requested_at = host_info::uptime();
         let view = cluster.view();
-        let length = rules::length(offline_threshold(&view));
-        leases.grants().set_length(length, Instant::now());
+        let lease_length = rules::length(offline_threshold(&view));
+        leases.grants().set_length(lease_length, Instant::now());
         leases.grants().record_running(Instant::now());
-        let standing = cluster.raft_status();
+        let raft_status = cluster.raft_status();
         // Subtract half a tick, because ticks are not exact.
-        let is_recent =
-            |at: Duration| requested_at.saturating_sub(at) < health::heartbeat_interval(&view) - HEARTBEAT_INTERVAL / 2;
-        if renewed.is_some_and(|(term, at)| term == standing.term && is_recent(at))
-            && !standing.voters.contains(&standing.me)
+        let is_recent = |renewed_at: Duration| {
+            requested_at.saturating_sub(renewed_at) < health::heartbeat_interval(&view) - HEARTBEAT_INTERVAL / 2
+        };
+        if last_renewal.is_some_and(|(term, renewed_at)| term == raft_status.term && is_recent(renewed_at))
+            && !raft_status.voters.contains(&raft_status.me)
         {
             continue;
         }
         // Use cached values only: blocking on the host here would make this member appear offline.
-        let beat = Heartbeat::of_host(space.free());
-        heartbeats.record(standing.me, beat.clone().into());
-        // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters reconnect,
-        // which shows that the leader's port is open: see `unheard`.
-        connection.take_if(|open: &mut Connection| {
-            standing.leader != Some(open.node) || standing.voters.contains(&standing.me)
+        let heartbeat = Heartbeat::of_host(space.free());
+        heartbeats.record(raft_status.me, heartbeat.clone().into());
+        // Keep the connection open: a handshake for each heartbeat of a thousand members would take half a core of the
+        // leader. Only voters reconnect each time, which shows that the leader's port is open: see `unheard`.
+        connection.take_if(|open_connection: &mut Connection| {
+            raft_status.leader != Some(open_connection.node) || raft_status.voters.contains(&raft_status.me)
         });
-        let granted = match standing.leader {
+        let lease_grant = match raft_status.leader {
             None => None,
-            Some(leader) if leader == standing.me => leases.grant(standing.me, &standing),
+            Some(leader) if leader == raft_status.me => leases.grant(raft_status.me, &raft_status),
             // Several attempts have to fit into a lease.
             Some(leader) => {
-                match timeout((length / 5).min(TIMEOUT), send_heartbeat(peers, leader, &mut connection, &beat)).await {
-                    Ok(Ok(granted)) => granted,
-                    failed => {
-                        if let Ok(Err(error)) = failed {
+                match timeout(
+                    (lease_length / 5).min(TIMEOUT),
+                    send_heartbeat(peers, leader, &mut connection, &heartbeat),
+                )
+                .await
+                {
+                    Ok(Ok(lease_grant)) => lease_grant,
+                    failure => {
+                        if let Ok(Err(error)) = failure {
                             tracing::debug!(%error, "cannot send a heartbeat to the leader");
                         }
                         tick.reset_after(RETRY_DELAY);
@@ -140,11 +151,12 @@ async fn send_periodically(
                 }
             }
         };
-        // The interval assumes the configured length, and the leader may still grant a shorter one.
-        renewed = granted
-            .filter(|grant| Duration::from_millis(grant.length_ms) >= length)
-            .map(|_| (standing.term, requested_at));
-        match granted {
+        // The longer heartbeat interval assumes a lease of the configured length, but the leader may still grant a
+        // shorter lease.
+        last_renewal = lease_grant
+            .filter(|grant| Duration::from_millis(grant.length_ms) >= lease_length)
+            .map(|_| (raft_status.term, requested_at));
+        match lease_grant {
             Some(grant) => leases.renew(grant, requested_at),
             // Retry soon: a new leader starts to grant leases within moments.
             None => tick.reset_after(RETRY_DELAY),
@@ -158,41 +170,41 @@ async fn send_heartbeat(
     peers: &PeerClient,
     leader: NodeId,
     idle_connection: &mut Option<Connection>,
-    beat: &Heartbeat,
+    heartbeat: &Heartbeat,
 ) -> Result<Option<Grant>, PortError> {
     let mut connection = match idle_connection.take() {
         Some(connection) => connection,
         None => peers.connect(leader).await?,
     };
-    let answer = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?;
-    let answer = read(answer, MAX_RESPONSE_SIZE).await?;
+    let response = peers.send_over(&mut connection, post_json(super::HEARTBEAT, heartbeat)?).await?;
+    let response = read(response, MAX_RESPONSE_SIZE).await?;
     // Drop a refused connection: its certificate may have been replaced since it was opened.
-    if answer.status() != StatusCode::FORBIDDEN {
+    if response.status() != StatusCode::FORBIDDEN {
         *idle_connection = Some(connection);
     }
-    if answer.status() != StatusCode::OK {
+    if response.status() != StatusCode::OK {
         // A new leader grants no leases at first.
         return Ok(None);
     }
-    parse_json(&answer).map(Some)
+    parse_json(&response).map(Some)
 }
 
 /// Returns the leader's routes. The caller's identity comes from its certificate, never from the body.
 pub fn routes(cluster: Arc<dyn Cluster>, heartbeats: Arc<Heartbeats>, leases: Arc<Leases>) -> Router {
-    type Leader = (Arc<dyn Cluster>, Arc<Heartbeats>, Arc<Leases>);
-    async fn beat(
-        State((cluster, heartbeats, leases)): State<Leader>,
-        Extension(from): Extension<Caller>,
-        Json(beat): Json<Heartbeat>,
+    type RouteState = (Arc<dyn Cluster>, Arc<Heartbeats>, Arc<Leases>);
+    async fn receive_heartbeat(
+        State((cluster, heartbeats, leases)): State<RouteState>,
+        Extension(Caller(sender)): Extension<Caller>,
+        Json(heartbeat): Json<Heartbeat>,
     ) -> Response {
-        heartbeats.record(from.0, beat.into());
-        match leases.grant(from.0, &cluster.raft_status()) {
+        heartbeats.record(sender, heartbeat.into());
+        match leases.grant(sender, &cluster.raft_status()) {
             Some(grant) => Json(grant).into_response(),
             None => StatusCode::NO_CONTENT.into_response(),
         }
     }
     Router::new()
-        .route(super::HEARTBEAT, post(beat).get(async || Json(FEATURE_LEVEL)))
+        .route(super::HEARTBEAT, post(receive_heartbeat).get(async || Json(FEATURE_LEVEL)))
         .with_state((cluster, heartbeats, leases))
 }
 

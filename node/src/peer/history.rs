@@ -1,4 +1,5 @@
-//! The history of an instance's resource usage, which its new owner fetches from the previous one.
+//! Transfers the history of an instance's resource usage: after a move, the new owner fetches it from the previous
+//! owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use http::StatusCode;
 use super::client::PeerClient;
 use super::{HISTORY, path_of};
 
-/// Time limit for an answer. The next sample must not be missed.
-const DEADLINE: Duration = Duration::from_secs(5);
+/// Time limit for a response. It is short, so that the caller does not miss its next sample.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves this member's history.
 pub fn routes(store: Arc<Store>) -> Router {
@@ -32,6 +33,6 @@ pub fn routes(store: Arc<Store>) -> Router {
 impl PreviousOwners for PeerClient {
     async fn history(&self, node: NodeId, id: InstanceId) -> Result<Vec<u8>, PortError> {
         let path = path_of(HISTORY, &[&id]);
-        self.get_json(node, &path, DEADLINE).await
+        self.get_json(node, &path, RESPONSE_TIMEOUT).await
     }
 }

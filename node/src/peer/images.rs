@@ -19,7 +19,8 @@ use tokio_util::io::ReaderStream;
 use super::client::PeerClient;
 use super::{IMAGE_FILE, path_of};
 
-/// Time limit for the head of the answer and for each chunk. After a timeout, the next member with the image is tried.
+/// Time limit for the head of the response and for each chunk. After a timeout, the next member with the image is
+/// tried.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves this member's image files.
@@ -50,12 +51,12 @@ pub fn routes(store: ImageStore) -> Router {
 
 #[async_trait]
 impl ImageFetcher for PeerClient {
-    async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String> {
+    async fn fetch(&self, image: &Image, source: NodeId, store: &ImageStore) -> Result<(), String> {
         let mut import = store.begin_import().await.map_err(|e| basalt_runtime::chain(&e))?;
-        copy_part(self, image, from, "metadata", &mut import).await?;
+        copy_part(self, image, source, "metadata", &mut import).await?;
         if image.format == basalt_model::image::Format::Split {
             import.start_rootfs().await.map_err(|e| basalt_runtime::chain(&e))?;
-            copy_part(self, image, from, "rootfs", &mut import).await?;
+            copy_part(self, image, source, "rootfs", &mut import).await?;
         }
         import.finish(Some(&image.fingerprint)).await.map(|_| ()).map_err(|e| basalt_runtime::chain(&e))
     }
@@ -64,28 +65,32 @@ impl ImageFetcher for PeerClient {
 async fn copy_part(
     peers: &PeerClient,
     image: &Image,
-    from: NodeId,
+    source: NodeId,
     part: &str,
     import: &mut Import,
 ) -> Result<(), String> {
     let path = path_of(IMAGE_FILE, &[&image.fingerprint, &part]);
     let request = Request::get(path).body(Body::empty()).map_err(|e| e.to_string())?;
-    let answer = tokio::time::timeout(CHUNK_TIMEOUT, peers.send(from, request)).await;
-    let answer = answer.map_err(|_| stalled_message(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
-    if answer.status() != StatusCode::OK {
-        return Err(format!("member {from} answered {} for {part} of image {}", answer.status(), image.fingerprint));
+    let response = tokio::time::timeout(CHUNK_TIMEOUT, peers.send(source, request)).await;
+    let response = response.map_err(|_| stalled_message(image, source))?.map_err(|e| basalt_runtime::chain(&e))?;
+    if response.status() != StatusCode::OK {
+        return Err(format!(
+            "member {source} answered {} for {part} of image {}",
+            response.status(),
+            image.fingerprint
+        ));
     }
-    let mut chunks = Body::new(answer.into_body()).into_data_stream();
+    let mut chunks = Body::new(response.into_body()).into_data_stream();
     loop {
         match tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await {
-            Err(_) => return Err(stalled_message(image, from)),
+            Err(_) => return Err(stalled_message(image, source)),
             Ok(None) => return Ok(()),
-            Ok(Some(Err(error))) => return Err(format!("member {from}: {error}")),
+            Ok(Some(Err(error))) => return Err(format!("member {source}: {error}")),
             Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::chain(&e))?,
         }
     }
 }
 
-fn stalled_message(image: &Image, from: NodeId) -> String {
-    format!("member {from} stalled while sending image {}", image.fingerprint)
+fn stalled_message(image: &Image, source: NodeId) -> String {
+    format!("member {source} stalled while sending image {}", image.fingerprint)
 }

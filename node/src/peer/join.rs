@@ -1,4 +1,4 @@
-//! The join handshake.
+//! The handshake by which a new host, the joiner, is admitted to the cluster.
 //!
 //! ```text
 //!  joiner                                   any member, public port, pinned by the token's fingerprint
@@ -31,9 +31,10 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Largest request, in bytes, and the time that it may take to arrive: anybody can send one.
+/// Maximum size of a request in bytes. The route needs no authentication, so anybody can send a request.
 const MAX_REQUEST_SIZE: usize = 16 * 1024;
-const DEADLINE: Duration = Duration::from_secs(30);
+/// Time limit for a request to arrive.
+const REQUEST_TIMEOUT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Request of a joiner.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,7 +42,7 @@ pub struct JoinRequest {
     /// `<token id>:<secret>`.
     pub secret: String,
     pub name: MemberName,
-    /// PEM.
+    /// The certificate signing request, in PEM.
     pub csr: String,
     pub announcement: Announcement,
 }
@@ -65,16 +66,17 @@ pub struct Admission {
 /// Returns the route of the public port. Refusals are plain text.
 pub fn routes(admission: Admission) -> Router {
     async fn join(State(admission): State<Admission>, request: Request) -> Response {
-        let ask = match tokio::time::timeout(DEADLINE, Json::<JoinRequest>::from_request(request, &())).await {
-            Ok(Ok(Json(ask))) => ask,
-            Ok(Err(refusal)) => return refusal.into_response(),
-            Err(_) => return (StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time").into_response(),
-        };
-        let name = ask.name.clone();
-        match admission.admit(ask).await {
-            Ok(given) => {
-                tracing::info!(member = %name, id = %given.node_id, "admitted");
-                Json(given).into_response()
+        let join_request =
+            match tokio::time::timeout(REQUEST_TIMEOUT_LIMIT, Json::<JoinRequest>::from_request(request, &())).await {
+                Ok(Ok(Json(join_request))) => join_request,
+                Ok(Err(refusal)) => return refusal.into_response(),
+                Err(_) => return (StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time").into_response(),
+            };
+        let name = join_request.name.clone();
+        match admission.admit(join_request).await {
+            Ok(reply) => {
+                tracing::info!(member = %name, id = %reply.node_id, "admitted");
+                Json(reply).into_response()
             }
             Err((status, why)) => {
                 tracing::warn!(member = %name, %why, "refused to join");
@@ -118,11 +120,12 @@ impl Admission {
             }
             view.check_no_ca_rotation().map_err(forbidden)?;
             let member = self.new_member(&view, &request, &secret_hash)?;
-            let answer = join_reply(&view, &member);
-            let at = self.clock.now();
-            let command = MemberCommand::Join { token, secret_hash: secret_hash.clone(), member: Box::new(member), at };
+            let reply = join_reply(&view, &member);
+            let now = self.clock.now();
+            let command =
+                MemberCommand::Join { token, secret_hash: secret_hash.clone(), member: Box::new(member), at: now };
             match self.cluster.propose(Command::Member(command)).await {
-                Ok(_) => return Ok(answer),
+                Ok(_) => return Ok(reply),
                 Err(ProposeError::Rejected(Rejected::Stale(_)) | ProposeError::Unknown(_)) => {}
                 Err(ProposeError::Rejected(why)) => return Err(forbidden(why)),
                 Err(error @ (ProposeError::NoLeader(_) | ProposeError::Storage(_))) => return Err(unavailable(error)),
@@ -135,7 +138,7 @@ impl Admission {
         &self,
         view: &basalt_model::StateView,
         request: &JoinRequest,
-        hash: &Fingerprint,
+        secret_hash: &Fingerprint,
     ) -> Result<Member, Refusal> {
         let id = NodeId(view.next_node);
         let certificate_pem = pki::sign_node(&view.secrets, &request.csr, id, &request.name).map_err(forbidden)?;
@@ -145,7 +148,7 @@ impl Admission {
             certificate: pki::fingerprint(&certificate_pem).map_err(forbidden)?,
             certificate_pem,
             joined_at: self.clock.now(),
-            redeemed: Some(hash.clone()),
+            redeemed: Some(secret_hash.clone()),
             awaited: true,
             duty: Duty::Active,
             order: None,
@@ -173,8 +176,8 @@ fn join_reply(view: &basalt_model::StateView, member: &Member) -> JoinReply {
 /// Whether a certificate and a signing request are for the same key.
 fn is_same_key(certificate: &str, csr: &str) -> bool {
     use x509_parser::prelude::{FromDer, X509Certificate, X509CertificationRequest};
-    let der = |text: &str| x509_parser::pem::parse_x509_pem(text.as_bytes()).ok().map(|(_, pem)| pem.contents);
-    let (Some(certificate), Some(csr)) = (der(certificate), der(csr)) else { return false };
+    let to_der = |text: &str| x509_parser::pem::parse_x509_pem(text.as_bytes()).ok().map(|(_, pem)| pem.contents);
+    let (Some(certificate), Some(csr)) = (to_der(certificate), to_der(csr)) else { return false };
     let (Ok((_, certificate)), Ok((_, csr))) =
         (X509Certificate::from_der(&certificate), X509CertificationRequest::from_der(&csr))
     else {
@@ -200,8 +203,8 @@ pub async fn request_admission(
     announcement: Announcement,
 ) -> Result<NodeIdentity, PortError> {
     let attempt = load_or_create_attempt(identity_dir, ticket, &name)?;
-    let ask = JoinRequest { secret: ticket.secret.clone(), name, csr: attempt.csr, announcement };
-    let body = serde_json::to_vec(&ask).map_err(|e| PortError::Internal(e.to_string()))?;
+    let request = JoinRequest { secret: ticket.secret.clone(), name, csr: attempt.csr, announcement };
+    let body = serde_json::to_vec(&request).map_err(|e| PortError::Internal(e.to_string()))?;
     let mut reasons = Vec::new();
     for address in &ticket.addresses {
         match post_to(address, ticket, body.clone()).await {
@@ -236,33 +239,40 @@ fn load_or_create_attempt(identity_dir: &Path, ticket: &JoinTicket, name: &Membe
     block_in_place(|| {
         use std::io::Write;
         use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-        let io = |e: std::io::Error| PortError::Internal(format!("{}: {e}", identity_dir.display()));
+        let io_error = |e: std::io::Error| PortError::Internal(format!("{}: {e}", identity_dir.display()));
         let path = attempt_file(identity_dir);
-        let stored = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
-        if let Some(stored) = stored.filter(|stored| stored.secret == ticket.secret && stored.name == *name) {
-            return Ok(stored);
+        let stored_attempt = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
+        if let Some(stored_attempt) = stored_attempt
+            .filter(|stored_attempt| stored_attempt.secret == ticket.secret && stored_attempt.name == *name)
+        {
+            return Ok(stored_attempt);
         }
         let key_request = pki::node_request(name).map_err(|e| PortError::Internal(e.to_string()))?;
         let attempt =
             Attempt { secret: ticket.secret.clone(), name: name.clone(), key: key_request.key, csr: key_request.csr };
         let json = serde_json::to_vec(&attempt).map_err(|e| PortError::Internal(e.to_string()))?;
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(identity_dir).map_err(io)?;
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path).map_err(io)?;
-        file.write_all(&json).and_then(|()| file.sync_all()).map_err(io)?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(identity_dir).map_err(io_error)?;
+        let mut file = std::fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(io_error)?;
+        file.write_all(&json).and_then(|()| file.sync_all()).map_err(io_error)?;
         Ok(attempt)
     })
 }
 
 async fn post_to(address: &str, ticket: &JoinTicket, body: Vec<u8>) -> Result<JoinReply, PortError> {
-    let unreachable = |e: basalt_client::Error| PortError::Unavailable(e.to_string());
-    let client = basalt_client::Client::https(address, ticket.fingerprint.as_str(), None).map_err(unreachable)?;
-    let answer = client.query(Method::POST, super::JOIN, Some(body)).await.map_err(unreachable)?;
-    let text = || String::from_utf8_lossy(&answer.body).into_owned();
-    match answer.status.as_u16() {
-        200 => serde_json::from_slice(&answer.body).map_err(|e| PortError::Unavailable(e.to_string())),
-        403 => Err(PortError::Conflict(text())),
-        400..500 => Err(PortError::Invalid(text())),
-        _ => Err(PortError::Unavailable(text())),
+    let unreachable_error = |e: basalt_client::Error| PortError::Unavailable(e.to_string());
+    let client = basalt_client::Client::https(address, ticket.fingerprint.as_str(), None).map_err(unreachable_error)?;
+    let response = client.query(Method::POST, super::JOIN, Some(body)).await.map_err(unreachable_error)?;
+    let body_text = || String::from_utf8_lossy(&response.body).into_owned();
+    match response.status.as_u16() {
+        200 => serde_json::from_slice(&response.body).map_err(|e| PortError::Unavailable(e.to_string())),
+        403 => Err(PortError::Conflict(body_text())),
+        400..500 => Err(PortError::Invalid(body_text())),
+        _ => Err(PortError::Unavailable(body_text())),
     }
 }

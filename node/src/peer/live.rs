@@ -1,4 +1,5 @@
-//! Live states of guests on other members: requested when a list needs them, answered from memory, cached briefly.
+//! Fetches the live states (resource usage and addresses) of guests on other members when a list of instances needs
+//! them. Members answer from memory, and their answers are cached briefly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::client::PeerClient;
 /// Cached answers younger than this are reused.
 const CACHE_LIFETIME: Duration = Duration::from_secs(2);
 /// Time limit for an answer. For a member that takes longer, the last known states are shown.
-const DEADLINE: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Instance states by id, as sent between members.
 type States = Vec<(InstanceId, LiveState)>;
@@ -37,46 +38,47 @@ type CachedStates = (Instant, BTreeMap<InstanceId, LiveState>);
 #[derive(Debug)]
 pub struct PeerLiveStates {
     peers: Arc<PeerClient>,
-    reported: Mutex<BTreeMap<NodeId, CachedStates>>,
+    cached_states: Mutex<BTreeMap<NodeId, CachedStates>>,
 }
 
 impl PeerLiveStates {
     /// Creates an empty cache.
     pub fn new(peers: Arc<PeerClient>) -> Self {
-        PeerLiveStates { peers, reported: Mutex::default() }
+        PeerLiveStates { peers, cached_states: Mutex::default() }
     }
 
-    /// Returns live states of all other members' guests. Members are queried in parallel, and only if their last answer
-    /// is no longer fresh.
+    /// Returns the live states of all other members' guests. Members are queried in parallel, and only if their cached
+    /// answer is older than `CACHE_LIFETIME`.
     pub async fn all(&self) -> BTreeMap<InstanceId, LiveState> {
         let view = self.peers.cluster.view();
         let is_stale = |node: NodeId| {
-            let reported = self.reported.lock();
-            reported.get(&node).is_none_or(|(at, _)| at.elapsed() > CACHE_LIFETIME)
+            let cached_states = self.cached_states.lock();
+            cached_states.get(&node).is_none_or(|(received_at, _)| received_at.elapsed() > CACHE_LIFETIME)
         };
-        let store = |node: NodeId, states: States| {
+        let store_states = |node: NodeId, states: States| {
             let states = states.into_iter().collect();
-            self.reported.lock().insert(node, (Instant::now(), states));
+            self.cached_states.lock().insert(node, (Instant::now(), states));
         };
-        self.peers.get_json_from_others(super::LIVE, DEADLINE, is_stale, store).await;
-        let mut reported = self.reported.lock();
-        reported.retain(|node, _| view.members.contains_key(node));
-        from_current_owners(&view, &reported)
+        self.peers.get_json_from_others(super::LIVE, RESPONSE_TIMEOUT, is_stale, store_states).await;
+        let mut cached_states = self.cached_states.lock();
+        cached_states.retain(|node, _| view.members.contains_key(node));
+        from_current_owners(&view, &cached_states)
     }
 }
 
-/// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
+/// Merges the members' answers. Omits a member's report on a guest that has another owner, because a lost member cannot
+/// retract it.
 fn from_current_owners(
     state: &ClusterState,
-    reported: &BTreeMap<NodeId, CachedStates>,
+    cached_states: &BTreeMap<NodeId, CachedStates>,
 ) -> BTreeMap<InstanceId, LiveState> {
-    let owner = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
-    let mut all = BTreeMap::new();
-    for (node, (_, states)) in reported {
-        let own = states.iter().filter(|(id, _)| owner(id) == Some(*node));
-        all.extend(own.map(|(id, live)| (*id, live.clone())));
+    let owner_of = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
+    let mut live_states = BTreeMap::new();
+    for (node, (_, states)) in cached_states {
+        let owned_states = states.iter().filter(|(id, _)| owner_of(id) == Some(*node));
+        live_states.extend(owned_states.map(|(id, live_state)| (*id, live_state.clone())));
     }
-    all
+    live_states
 }
 
 #[cfg(test)]
@@ -90,13 +92,13 @@ mod tests {
     fn a_guest_is_shown_as_its_present_owner_reports() {
         let mut web = testing::instance("web");
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(2) };
-        let reported = [(NodeId(1), 11), (NodeId(2), 22)].map(|(node, pid)| {
+        let cached_states = [(NodeId(1), 11), (NodeId(2), 22)].map(|(node, pid)| {
             let live = LiveState { pid, ..LiveState::default() };
             (node, (Instant::now(), BTreeMap::from([(web.id, live)])))
         });
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
-        let shown = from_current_owners(&state, &BTreeMap::from(reported));
+        let shown = from_current_owners(&state, &BTreeMap::from(cached_states));
         assert_eq!(shown.get(&web.id).map(|live| live.pid), Some(11));
     }
 }

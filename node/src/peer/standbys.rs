@@ -1,4 +1,5 @@
-//! Reports the ages of standby copies to other members, and serves the keepers' requests for snapshots of a group.
+//! Exchanges the ages of standby copies between members. Also serves the requests of members with standby copies to
+//! snapshot an instance group for their next update.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,42 +23,44 @@ use super::client::PeerClient;
 use super::vms::AgentSource;
 
 /// Time limit for an answer.
-const DEADLINE: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Instances, each with the age of its copy in seconds, as sent between members.
 type CopyAges = Vec<(InstanceId, u64)>;
 
 /// Serves the ages of this member's copies.
 pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Router {
-    async fn all(State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>) -> Json<CopyAges> {
+    async fn serve_ages(
+        State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>,
+    ) -> Json<CopyAges> {
         Json(local_copy_ages(&cluster.view(), cluster.raft_status().me, &pools, &clock))
     }
-    Router::new().route(super::STANDBYS, get(all)).with_state((cluster, pools, clock))
+    Router::new().route(super::STANDBYS, get(serve_ages)).with_state((cluster, pools, clock))
 }
 
-/// Serves the requests of keepers to take the snapshots of a group that this member owns.
+/// Serves the requests of members with standby copies to take the snapshots of an instance group that this member owns.
 pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn capture(
         State((agent, supervisor)): State<(AgentSource, Supervisor)>,
         Json(request): Json<RoundRequest>,
     ) -> Result<(), (StatusCode, String)> {
-        let unavailable = || (StatusCode::SERVICE_UNAVAILABLE, "its agent is starting or stopping".to_owned());
-        let agent = agent().ok_or_else(unavailable)?.for_migration();
-        let (done, outcome) = tokio::sync::oneshot::channel();
-        // A task of its own resumes the guests even if the keeper disconnects.
+        let unavailable_error = || (StatusCode::SERVICE_UNAVAILABLE, "its agent is starting or stopping".to_owned());
+        let agent = agent().ok_or_else(unavailable_error)?.for_migration();
+        let (result_sender, result_receiver) = tokio::sync::oneshot::channel();
+        // A separate task takes the snapshots, so that it resumes the guests even if the requesting member disconnects.
         supervisor.spawn("states for standby copies", OnPanic::Log, async move {
-            let _ = done.send(standby::capture(&agent, &request).await);
+            let _ = result_sender.send(standby::capture(&agent, &request).await);
         });
-        outcome.await.map_err(|_| unavailable())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
+        result_receiver.await.map_err(|_| unavailable_error())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
     }
     Router::new().route(super::STANDBY_STATES, post(capture)).with_state((agent, supervisor))
 }
 
-fn local_copy_ages(view: &ClusterState, me: NodeId, pools: &Pools, clock: &Clock) -> CopyAges {
-    pools.copies.ages(view, me, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
+fn local_copy_ages(view: &ClusterState, local_member: NodeId, pools: &Pools, clock: &Clock) -> CopyAges {
+    pools.copies.ages(view, local_member, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
 }
 
-/// Looks for copies on all members that keep any.
+/// Queries the ages of the standby copies on all members that keep any.
 #[derive(Debug)]
 pub struct PeerStandbys {
     pub pools: Arc<Pools>,
@@ -69,18 +72,20 @@ pub struct PeerStandbys {
 impl StandbyAges for PeerStandbys {
     async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         let view = self.peers.cluster.view();
-        let me = self.peers.cluster.raft_status().me;
-        let keepers: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
-        let mut answers = BTreeMap::new();
-        let store = |node: NodeId, ages: CopyAges| {
-            answers.insert(node, ages);
+        let local_member = self.peers.cluster.raft_status().me;
+        let standby_members: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
+        let mut ages_by_member = BTreeMap::new();
+        let store_ages = |node: NodeId, ages: CopyAges| {
+            ages_by_member.insert(node, ages);
         };
-        self.peers.get_json_from_others(super::STANDBYS, DEADLINE, |node| keepers.contains(&node), store).await;
-        let own = local_copy_ages(&view, me, &self.pools, &self.clock);
+        self.peers
+            .get_json_from_others(super::STANDBYS, RESPONSE_TIMEOUT, |node| standby_members.contains(&node), store_ages)
+            .await;
+        let local_ages = local_copy_ages(&view, local_member, &self.pools, &self.clock);
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (node, reported) in answers.into_iter().chain([(me, own)]) {
-            for (id, age) in reported {
-                copies.entry(id).or_default().push((node, age));
+        for (node, member_ages) in ages_by_member.into_iter().chain([(local_member, local_ages)]) {
+            for (id, age_secs) in member_ages {
+                copies.entry(id).or_default().push((node, age_secs));
             }
         }
         copies

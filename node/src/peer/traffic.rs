@@ -1,4 +1,5 @@
-//! Traffic of projects: each member has its own sums, and adds those of the others on request.
+//! Adds up the network traffic of projects. Each member counts its own guests, and fetches the sums of the other
+//! members on request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,43 +18,52 @@ use super::vms::AgentSource;
 use super::{TRAFFIC, path_of};
 
 /// Time limit for an answer.
-const DEADLINE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves this member's sums of a month.
 pub fn routes(agent: AgentSource) -> Router {
-    async fn sent(State(agent): State<AgentSource>, Path(month): Path<u32>) -> Result<Json<Traffic>, StatusCode> {
+    async fn serve_traffic(
+        State(agent): State<AgentSource>,
+        Path(month): Path<u32>,
+    ) -> Result<Json<Traffic>, StatusCode> {
         Ok(Json(agent().ok_or(StatusCode::SERVICE_UNAVAILABLE)?.traffic_in_month(month).await))
     }
-    Router::new().route(TRAFFIC, get(sent)).with_state(agent)
+    Router::new().route(TRAFFIC, get(serve_traffic)).with_state(agent)
 }
 
 /// Last answers of the other members, each with its month.
 #[derive(Debug)]
 pub struct PeerTraffic {
     peers: Arc<PeerClient>,
-    reported: Mutex<BTreeMap<NodeId, (u32, Traffic)>>,
+    last_answers: Mutex<BTreeMap<NodeId, (u32, Traffic)>>,
 }
 
 impl PeerTraffic {
     pub fn new(peers: Arc<PeerClient>) -> Self {
-        PeerTraffic { peers, reported: Mutex::default() }
+        PeerTraffic { peers, last_answers: Mutex::default() }
     }
 
-    /// Adds the sums of the other members to `own`. A member that does not answer counts with its last answer.
-    pub async fn total(&self, month: u32, mut own: Traffic) -> Traffic {
+    /// Adds the sums of the other members to `traffic`, which holds this member's sums. For a member that does not
+    /// answer, its last answer is used.
+    pub async fn total(&self, month: u32, mut traffic: Traffic) -> Traffic {
         let view = self.peers.cluster.view();
         let path = path_of(TRAFFIC, &[&month]);
         let mut answers = Vec::new();
         self.peers
-            .get_json_from_others(&path, DEADLINE, |_| true, |node, sent: Traffic| answers.push((node, (month, sent))))
+            .get_json_from_others(
+                &path,
+                RESPONSE_TIMEOUT,
+                |_| true,
+                |node, member_traffic: Traffic| answers.push((node, (month, member_traffic))),
+            )
             .await;
-        let mut reported = self.reported.lock();
-        reported.extend(answers);
-        reported.retain(|node, (of, _)| *of == month && view.members.contains_key(node));
-        for (project, bytes) in reported.values().flat_map(|(_, sent)| sent) {
-            let sum = own.entry(*project).or_default();
+        let mut last_answers = self.last_answers.lock();
+        last_answers.extend(answers);
+        last_answers.retain(|node, (answer_month, _)| *answer_month == month && view.members.contains_key(node));
+        for (project, bytes) in last_answers.values().flat_map(|(_, member_traffic)| member_traffic) {
+            let sum = traffic.entry(*project).or_default();
             *sum = sum.saturating_add(*bytes);
         }
-        own
+        traffic
     }
 }

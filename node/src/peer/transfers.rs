@@ -1,5 +1,6 @@
-//! Progress of volume transfers, for users who wait on a member other than the receiver, and for the target members of
-//! VMs, whose source members copy the changes.
+//! Reports the progress of volume transfers to other members. It is requested for users who wait on a member other than
+//! the receiver, and by the target of a VM's migration, because the source copies the changes. A round is one precopy
+//! pass, which sends the data that has changed since the previous pass.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +16,14 @@ use basalt_port::transfer::{Rounds, Transfer, Transfers};
 use super::client::PeerClient;
 
 /// Time limit for an answer.
-const DEADLINE: Duration = Duration::from_millis(500);
-/// Time limit for an answer about rounds. It is longer, so that a busy member does not lose the final count.
-const ROUNDS_DEADLINE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for an answer about rounds. It is longer, so that the final count of a busy member is not missed.
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Volumes, each with bytes done, bytes in total, and milliseconds since the start, as sent between members.
 type TransferReports = Vec<(VolumeId, (u64, u64, u64))>;
 
-/// Volumes, each with the number of rounds in which it was copied, and the milliseconds that the last one took.
+/// Volumes, each with the number of rounds in which it was copied, and the milliseconds that the last round took.
 type RoundCounts = Vec<(VolumeId, (u64, u64))>;
 
 fn milliseconds(time: Duration) -> u64 {
@@ -31,23 +32,26 @@ fn milliseconds(time: Duration) -> u64 {
 
 /// Serves the transfers to this member.
 pub fn routes(pools: Arc<Pools>) -> Router {
-    async fn all(State(pools): State<Arc<Pools>>) -> Json<TransferReports> {
-        let reported = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.elapsed));
-        Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, reported(transfer))).collect())
+    async fn serve_transfers(State(pools): State<Arc<Pools>>) -> Json<TransferReports> {
+        let to_report = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.elapsed));
+        Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, to_report(transfer))).collect())
     }
-    async fn rounds(State(pools): State<Arc<Pools>>) -> Json<RoundCounts> {
-        let reported = |rounds: Rounds| (rounds.count, milliseconds(rounds.last_duration));
-        Json(pools.transfers.rounds().into_iter().map(|(volume, rounds)| (volume, reported(rounds))).collect())
+    async fn serve_rounds(State(pools): State<Arc<Pools>>) -> Json<RoundCounts> {
+        let to_report = |rounds: Rounds| (rounds.count, milliseconds(rounds.last_duration));
+        Json(pools.transfers.rounds().into_iter().map(|(volume, rounds)| (volume, to_report(rounds))).collect())
     }
-    Router::new().route(super::TRANSFERS, get(all)).route(super::ROUNDS, get(rounds)).with_state(pools)
+    Router::new()
+        .route(super::TRANSFERS, get(serve_transfers))
+        .route(super::ROUNDS, get(serve_rounds))
+        .with_state(pools)
 }
 
-/// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer.
+/// Asks a member for the rounds of its current or just completed copy of a volume. `None` if it does not answer.
 pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-    let reported = peers.get_json::<RoundCounts>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
-    let counted = reported.into_iter().find(|(reported, _)| *reported == volume);
-    let (count, last) = counted.map(|(_, counted)| counted).unwrap_or_default();
-    Some(Rounds { count, last_duration: Duration::from_millis(last) })
+    let reports = peers.get_json::<RoundCounts>(node, super::ROUNDS, ROUNDS_TIMEOUT).await.ok()?;
+    let entry = reports.into_iter().find(|(id, _)| *id == volume);
+    let (count, last_duration_ms) = entry.map(|(_, report)| report).unwrap_or_default();
+    Some(Rounds { count, last_duration: Duration::from_millis(last_duration_ms) })
 }
 
 /// Looks for transfers on all members.
@@ -63,9 +67,9 @@ impl Transfers for PeerTransfers {
         if node == self.peers.cluster.raft_status().me {
             return self.pools.transfers.all().remove(&volume);
         }
-        let reported = self.peers.get_json::<TransferReports>(node, super::TRANSFERS, DEADLINE).await.ok()?;
-        let (_, (done, total, took)) = reported.into_iter().find(|(reported, _)| *reported == volume)?;
-        Some(Transfer { done, total, elapsed: Duration::from_millis(took) })
+        let reports = self.peers.get_json::<TransferReports>(node, super::TRANSFERS, RESPONSE_TIMEOUT).await.ok()?;
+        let (_, (done_bytes, total_bytes, elapsed_ms)) = reports.into_iter().find(|(id, _)| *id == volume)?;
+        Some(Transfer { done: done_bytes, total: total_bytes, elapsed: Duration::from_millis(elapsed_ms) })
     }
 
     async fn rounds(&self, node: NodeId, volume: VolumeId) -> Option<Rounds> {

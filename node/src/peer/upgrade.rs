@@ -1,4 +1,4 @@
-//! Bidirectional byte streams between members: upgraded requests.
+//! Opens bidirectional byte streams between members by upgrading HTTP requests.
 
 use std::io;
 
@@ -20,9 +20,9 @@ pub(super) fn accept(
     supervisor: &Supervisor,
     serve: impl FnOnce(TokioIo<Upgraded>) + Send + 'static,
 ) -> Response {
-    let asked = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes() == protocol.as_bytes());
+    let requests_protocol = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes() == protocol.as_bytes());
     let upgrade = match request.extensions_mut().remove::<OnUpgrade>() {
-        Some(upgrade) if asked => upgrade,
+        Some(upgrade) if requests_protocol => upgrade,
         Some(_) | None => return (StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(),
     };
     supervisor.spawn("connection upgrade", OnPanic::Log, async move {
@@ -43,9 +43,12 @@ pub(super) async fn open(
 ) -> io::Result<TokioIo<Upgraded>> {
     let request = Request::get(path).header(CONNECTION, "Upgrade").header(UPGRADE, protocol);
     let request = request.body(Body::empty()).map_err(io::Error::other)?;
-    let mut answer = peers.send(node, request).await.map_err(|error| io::Error::other(chain(&error)))?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(io::Error::other(format!("member {node} refused the connection: it returned {}", answer.status())));
+    let mut response = peers.send(node, request).await.map_err(|error| io::Error::other(chain(&error)))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(io::Error::other(format!(
+            "member {node} refused the connection: it returned {}",
+            response.status()
+        )));
     }
-    Ok(TokioIo::new(hyper::upgrade::on(&mut answer).await.map_err(io::Error::other)?))
+    Ok(TokioIo::new(hyper::upgrade::on(&mut response).await.map_err(io::Error::other)?))
 }

@@ -1,4 +1,5 @@
-//! Live migration of VMs between members.
+//! The requests that the target of a VM's live migration sends to the source: for the VM's hardware and description,
+//! and for the migration's connections, each of which is identified by a `Line`.
 
 use std::io;
 use std::sync::Arc;
@@ -24,10 +25,10 @@ use super::{VM_DESCRIPTION, VM_HARDWARE, VM_LINE, path_of, transfers, upgrade};
 
 /// Name of the protocol that follows the upgrade.
 const PROTOCOL: &str = "basalt-machine";
-/// Longest description or refusal, in bytes.
+/// Maximum size of a VM's description or of an error text, in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
-/// Returns this member's agent once there is one.
+/// Returns this member's agent, or `None` before it has started.
 pub type AgentSource = Arc<dyn Fn() -> Option<Arc<Agent>> + Send + Sync>;
 
 #[derive(Clone)]
@@ -36,12 +37,12 @@ struct Service {
     supervisor: Supervisor,
 }
 
-fn error_response(why: &StepError) -> Response {
-    let status = if why.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
-    (status, why.to_string()).into_response()
+fn error_response(error: &StepError) -> Response {
+    let status = if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
+    (status, error.to_string()).into_response()
 }
 
-/// Serves the VMs that leave this member.
+/// Serves the requests about VMs that migrate away from this member.
 pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
@@ -81,11 +82,12 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         .with_state(Service { agent, supervisor })
 }
 
-/// Asks a member for a text. `None` if it has none.
+/// Sends a GET to `owner` and returns the response as text. `None` if the response has no content.
 async fn get_text(peers: &PeerClient, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
-    let answer = peers.get(owner, path, MAX_RESPONSE_SIZE).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
-    let text = String::from_utf8_lossy(answer.body()).into_owned();
-    match answer.status() {
+    let response =
+        peers.get(owner, path, MAX_RESPONSE_SIZE).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
+    let text = String::from_utf8_lossy(response.body()).into_owned();
+    match response.status() {
         StatusCode::OK => Ok(Some(text)),
         StatusCode::NO_CONTENT => Ok(None),
         StatusCode::CONFLICT => Err(StepError::Refused(text)),
@@ -102,8 +104,8 @@ impl VmTransport for PeerClient {
 
     async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
         let path = path_of(VM_DESCRIPTION, &[&migration_id.id, &migration_id.target_epoch.0]);
-        let described = get_text(self, owner, &path).await?;
-        described.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
+        let description = get_text(self, owner, &path).await?;
+        description.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
     }
 
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds> {

@@ -1,4 +1,5 @@
-//! Requests to the owner of a volume: its usage, and the snapshots for a round of standby copies.
+//! Requests to the owner of a volume: for its usage, and to take the snapshots for the next update (round) of its
+//! standby copies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use super::{STANDBY_STATES, VOLUME_USAGE, path_of};
 
 /// Timeout for measuring a volume: its owner may have to scan every file.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for the snapshots of a group: its owner may have to wait for the volumes.
+/// Timeout for the snapshots of an instance group: its owner may have to wait for the volumes.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum length of a refusal's text, in bytes.
 const MAX_REFUSAL_SIZE: usize = 64 << 10;
@@ -52,8 +53,8 @@ impl VolumeTransport for PeerVolumes {
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
         let exchange = self.0.post(owner, STANDBY_STATES, request, MAX_REFUSAL_SIZE);
         let why = match tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await {
-            Ok(Ok(answer)) if answer.status() == StatusCode::OK => return Ok(()),
-            Ok(Ok(refusal)) => String::from_utf8_lossy(refusal.body()).into_owned(),
+            Ok(Ok(response)) if response.status() == StatusCode::OK => return Ok(()),
+            Ok(Ok(error_response)) => String::from_utf8_lossy(error_response.body()).into_owned(),
             Ok(Err(error)) => chain(&error),
             Err(_) => "it timed out".to_owned(),
         };

@@ -1,5 +1,5 @@
-//! Executes a plan: proposes its commands, and waits until members have met the prerequisites of the next ones. An
-//! unrecoverable volume does not block others. After a crash, a new scan finds the remaining work.
+//! Executes a recovery plan: proposes its commands, and waits until members have met the prerequisites of the following
+//! commands. An unrecoverable volume does not block others. After a crash, a new search finds the remaining work.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
     let mut failures = Vec::new();
     for step in steps {
-        let failed = match step {
+        let failure = match step {
             Step::Propose(command) => match cluster.propose(*command).await {
                 Ok(_) => None,
                 Err(ProposeError::Rejected(why)) => Some(why.to_string()),
@@ -27,16 +27,16 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
                     return failures;
                 }
             },
-            waits @ (Step::Pool(..) | Step::Instance(_)) => wait_for_step(cluster, &waits).await,
+            wait_step @ (Step::Pool(..) | Step::Instance(_)) => wait_for_step(cluster, &wait_step).await,
         };
-        failures.extend(failed);
+        failures.extend(failure);
     }
     failures
 }
 
 /// Waits until a member has completed a step. Returns the reason if it failed or timed out.
 async fn wait_for_step(cluster: &dyn Cluster, step: &Step) -> Option<String> {
-    let settled = async {
+    let completion = async {
         let mut view = cluster.view();
         loop {
             if let Some(outcome) = outcome(&view, step) {
@@ -45,7 +45,9 @@ async fn wait_for_step(cluster: &dyn Cluster, step: &Step) -> Option<String> {
             view = cluster.changed_since(view.version).await;
         }
     };
-    tokio::time::timeout(STEP_TIMEOUT, settled).await.unwrap_or_else(|_| Some(timeout_message(&cluster.view(), step)))
+    tokio::time::timeout(STEP_TIMEOUT, completion)
+        .await
+        .unwrap_or_else(|_| Some(timeout_message(&cluster.view(), step)))
 }
 
 /// Returns the result of a step; `None` while it is pending.
@@ -71,7 +73,7 @@ fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
 }
 
 fn timeout_message(view: &StateView, step: &Step) -> String {
-    let what = match step {
+    let subject = match step {
         Step::Propose(_) => "a change".to_owned(),
         Step::Pool(name, _) => format!("storage pool {name}"),
         Step::Instance(id) => {
@@ -79,5 +81,5 @@ fn timeout_message(view: &StateView, step: &Step) -> String {
             format!("instance {}", instance.unwrap_or_default())
         }
     };
-    format!("{what} was not processed within {} s", STEP_TIMEOUT.as_secs())
+    format!("{subject} was not processed within {} s", STEP_TIMEOUT.as_secs())
 }

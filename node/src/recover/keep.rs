@@ -1,8 +1,9 @@
 //! Keeps the recovery records in this member's volumes in sync with the cluster state.
 //!
-//! A change is written within seconds, unless there are many at once. The digests of the written records are stored
-//! across restarts, so that volumes are not mounted just to read their records. A clean stop writes the pending
-//! records.
+//! A record is a file in a volume from which `basalt recover` can recreate its instance or storage volume. Changed
+//! records are written in rounds, within seconds unless there are many changes at once. The digests of the written
+//! records are stored across restarts, so that volumes are not mounted just to read their records. A clean stop writes
+//! the pending records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,10 +24,10 @@ use super::record::{ExpectedRecord, Record};
 
 /// Shortest time between two rounds, so that one round covers all the changes of a new instance.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// After each record, rest for this multiple of the time that it took, up to `LONGEST_REST`. Each record is synced,
-/// which delays other disk I/O.
-const REST_FACTOR: u32 = 50;
-const LONGEST_REST: Duration = Duration::from_secs(1);
+/// After each record, pause for this multiple of the time that its write took, up to `MAX_PAUSE`. Each record is
+/// synced, which delays other disk I/O.
+const PAUSE_FACTOR: u32 = 50;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for a state change before the next round.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delay before retrying a volume that was busy, or whose pool was unavailable or full.
@@ -39,10 +40,10 @@ const DIGEST_SAVE_INTERVAL: Duration = Duration::from_secs(600);
 pub const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const DIGESTS_FILE: &str = "volume-records.json";
 
-/// The records of one member.
+/// Writes the recovery records of this member's volumes.
 #[derive(Debug)]
 pub struct Records {
-    me: NodeId,
+    local_member: NodeId,
     cluster: Arc<dyn Cluster>,
     pools: Arc<Pools>,
     state_dir: PathBuf,
@@ -54,88 +55,93 @@ pub struct Records {
 
 impl Records {
     /// Loads the digests stored before a restart. Without them, all records are written again.
-    pub fn new(me: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
+    pub fn new(local_member: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
         let state_dir = pools.host().state_dir.clone();
-        let stored = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
-        let written = serde_json::from_slice(&stored).unwrap_or_default();
-        Records { me, cluster, pools, state_dir, written_digests: written, pending: BTreeSet::new() }
+        let digests_json = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
+        let written_digests = serde_json::from_slice(&digests_json).unwrap_or_default();
+        Records { local_member, cluster, pools, state_dir, written_digests, pending: BTreeSet::new() }
     }
 
     /// Runs until `shutdown`, which should come after the last request, and delays it for one last round.
     pub async fn run(mut self, shutdown: Shutdown) {
         let _guard = shutdown.guard("records of volumes");
-        let mut previous = StateView::default();
-        let mut stored = Instant::now();
+        let mut previous_view = StateView::default();
+        let mut digests_saved_at = Instant::now();
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
-            self.write_changed(&previous, &view, &shutdown).await;
-            previous = view.clone();
-            if stored.elapsed() > DIGEST_SAVE_INTERVAL {
+            self.write_changed(&previous_view, &view, &shutdown).await;
+            previous_view = view.clone();
+            if digests_saved_at.elapsed() > DIGEST_SAVE_INTERVAL {
                 self.save_digests().await;
-                stored = Instant::now();
+                digests_saved_at = Instant::now();
             }
             let time_limit = if self.pending.is_empty() { IDLE_TIMEOUT } else { RETRY_DELAY };
-            let due = async {
+            let next_round = async {
                 tokio::time::sleep(ROUND_INTERVAL).await;
                 let _ = tokio::time::timeout(time_limit, self.cluster.changed_since(view.version)).await;
             };
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = due => {}
+                () = next_round => {}
             }
         }
-        if tokio::time::timeout(LAST_ROUND_TIMEOUT, self.write_last_round(&previous)).await.is_err() {
+        if tokio::time::timeout(LAST_ROUND_TIMEOUT, self.write_last_round(&previous_view)).await.is_err() {
             tracing::warn!("some records of volumes are only written at the next start");
         }
         self.save_digests().await;
     }
 
-    /// Writes all pending records without pauses. Volumes without any record come first: they could not be recovered.
-    async fn write_last_round(&mut self, previous: &ClusterState) {
-        let now = self.cluster.view();
-        let mut due = Vec::from_iter(self.take_due(previous, &now));
-        due.sort_by_key(|id| self.written_digests.contains_key(id));
-        for id in due {
-            self.update_record(&now, id).await;
+    /// Writes all pending records without pauses. Volumes without any record come first: they could not be recovered
+    /// otherwise.
+    async fn write_last_round(&mut self, previous_state: &ClusterState) {
+        let state = self.cluster.view();
+        let mut due_volumes = Vec::from_iter(self.take_due(previous_state, &state));
+        due_volumes.sort_by_key(|id| self.written_digests.contains_key(id));
+        for id in due_volumes {
+            self.update_record(&state, id).await;
         }
     }
 
-    fn take_due(&mut self, previous: &ClusterState, now: &ClusterState) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut self.pending).into_iter().chain(changed_volumes(previous, now, self.me)).collect()
+    /// Returns the volumes whose records are pending or may have changed, and clears `pending`.
+    fn take_due(&mut self, previous_state: &ClusterState, state: &ClusterState) -> BTreeSet<VolumeId> {
+        std::mem::take(&mut self.pending)
+            .into_iter()
+            .chain(changed_volumes(previous_state, state, self.local_member))
+            .collect()
     }
 
-    /// Writes the records that have changed since `previous`.
-    async fn write_changed(&mut self, previous: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
-        let mut due = self.take_due(previous, now);
-        while let Some(id) = due.pop_first() {
-            let begun = Instant::now();
-            self.update_record(now, id).await;
-            let rest = (begun.elapsed() * REST_FACTOR).min(LONGEST_REST);
-            if tokio::time::timeout(rest, shutdown.cancelled()).await.is_ok() {
-                self.pending.append(&mut due);
+    /// Writes the records that have changed since `previous_state`.
+    async fn write_changed(&mut self, previous_state: &ClusterState, state: &ClusterState, shutdown: &Shutdown) {
+        let mut due_volumes = self.take_due(previous_state, state);
+        while let Some(id) = due_volumes.pop_first() {
+            let started_at = Instant::now();
+            self.update_record(state, id).await;
+            let pause = (started_at.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+            if tokio::time::timeout(pause, shutdown.cancelled()).await.is_ok() {
+                self.pending.append(&mut due_volumes);
                 return;
             }
         }
     }
 
     /// Writes the record of one volume, unless it is up to date.
-    async fn update_record(&mut self, now: &ClusterState, id: VolumeId) {
-        let Some(ExpectedRecord { pool, record, replacement_number: replaced }) = Record::expected(now, self.me, id)
+    async fn update_record(&mut self, state: &ClusterState, id: VolumeId) {
+        let Some(ExpectedRecord { pool, record, replacement_number }) = Record::expected(state, self.local_member, id)
         else {
-            if !belongs_here(now, self.me, id) {
+            if !belongs_on_member(state, self.local_member, id) {
                 self.written_digests.remove(&id);
             }
             return;
         };
         // In a shared pool, the file system of an ISO volume is mounted read-only.
-        if now.is_shared_pool(&pool) && now.volumes.get(&id).is_some_and(|volume| volume.content == Content::Iso) {
+        if state.is_shared_pool(&pool) && state.volumes.get(&id).is_some_and(|volume| volume.content == Content::Iso) {
             return;
         }
         let bytes = match record.encode() {
             Ok(bytes) => bytes,
             Err(error) => return tracing::error!(volume = %id, %error, "its record cannot be encoded"),
         };
-        let digest = digest(&bytes, replaced);
+        let digest = digest(&bytes, replacement_number);
         if self.written_digests.get(&id) == Some(&digest) {
             return;
         }
@@ -150,45 +156,48 @@ impl Records {
 
     async fn write(&self, pool: &PoolName, id: VolumeId, bytes: Vec<u8>) -> Result<(), BoxError> {
         let store = self.pools.get(pool)?;
-        let _held = tokio::time::timeout(LOCK_TIMEOUT, self.pools.lock(id).read()).await?;
-        let attached = store.volumes.open(id).await?.ok_or("the volume is not there")?;
-        let directory = attached.volume().to_owned();
+        let _volume_lock = tokio::time::timeout(LOCK_TIMEOUT, self.pools.lock(id).read()).await?;
+        let attached_volume = store.volumes.open(id).await?.ok_or("the volume is not there")?;
+        let directory = attached_volume.volume().to_owned();
         Ok(spawn_blocking("write record", move || Record::write(&directory, &bytes)).await??)
     }
 
     async fn save_digests(&self) {
         let directory = self.state_dir.clone();
-        let written = serde_json::to_vec(&self.written_digests).unwrap_or_default();
-        let store = move || Tree::open(&directory)?.replace(DIGESTS_FILE, &written, 0o600);
-        if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
+        let digests_json = serde_json::to_vec(&self.written_digests).unwrap_or_default();
+        let write_file = move || Tree::open(&directory)?.replace(DIGESTS_FILE, &digests_json, 0o600);
+        if let Ok(Err(error)) = spawn_blocking("store digests", write_file).await {
             tracing::debug!(%error, "all volume records will be rewritten after a restart");
         }
     }
 }
 
-fn digest(record: &[u8], replaced: u64) -> String {
-    let digest = Sha256::new().chain_update(record).chain_update(replaced.to_le_bytes()).finalize();
+/// Returns the digest of a record. It includes `replacement_number`, so the record is written again after the volume's
+/// content was replaced.
+fn digest(record: &[u8], replacement_number: u64) -> String {
+    let digest = Sha256::new().chain_update(record).chain_update(replacement_number.to_le_bytes()).finalize();
     digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether the volume belongs on this member, even if it has no record now.
-fn belongs_here(state: &ClusterState, me: NodeId, id: VolumeId) -> bool {
+/// Whether the volume belongs on this member, even if no record is expected for it at present.
+fn belongs_on_member(state: &ClusterState, local_member: NodeId, id: VolumeId) -> bool {
     let instance = state.instances.get(&InstanceId(id.0));
-    instance.is_some_and(|instance| instance.placement.concerns(me))
-        || state.volumes.get(&id).is_some_and(|volume| volume.owner == me)
+    instance.is_some_and(|instance| instance.placement.concerns(local_member))
+        || state.volumes.get(&id).is_some_and(|volume| volume.owner == local_member)
 }
 
 /// Returns the volumes on this member whose records may have to change.
-fn changed_volumes(previous: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<VolumeId> {
-    let is_common_state_unchanged = common_state(previous) == common_state(now);
-    let instances = if is_common_state_unchanged { now.instances.changed_since(&previous.instances) } else { None };
+fn changed_volumes(previous_state: &ClusterState, state: &ClusterState, local_member: NodeId) -> BTreeSet<VolumeId> {
+    let is_common_state_unchanged = common_state(previous_state) == common_state(state);
     let instances =
-        instances.unwrap_or_else(|| now.instances_on_or_moving_to(me).map(|instance| instance.id).collect());
-    let volumes = now.volumes.values().filter(|volume| {
-        volume.owner == me
+        if is_common_state_unchanged { state.instances.changed_since(&previous_state.instances) } else { None };
+    let instances = instances
+        .unwrap_or_else(|| state.instances_on_or_moving_to(local_member).map(|instance| instance.id).collect());
+    let volumes = state.volumes.values().filter(|volume| {
+        volume.owner == local_member
             && (!is_common_state_unchanged
-                || previous.volumes.get(&volume.id) != Some(*volume)
-                || !previous.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id)))
+                || previous_state.volumes.get(&volume.id) != Some(*volume)
+                || !previous_state.snapshots_of_volume(volume.id).eq(state.snapshots_of_volume(volume.id)))
     });
     instances.into_iter().map(VolumeId::from).chain(volumes.map(|volume| volume.id)).collect()
 }

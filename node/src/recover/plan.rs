@@ -5,8 +5,8 @@
 //!  volumes found by all members --newest copy of each--> projects, networks, pools, volumes, profiles, instances
 //!                                                                 | refused: named, or missing
 //! ```
-//! Records come from disks that anybody may have written. They are checked like requests: names by their types, keys by
-//! their tables, the rest by apply.
+//! Recovery records come from disks that anybody may have written. They are checked like requests: names by their
+//! types, configuration keys by the tables of valid keys, and everything else by applying the commands.
 
 mod surroundings;
 mod volumes;
@@ -29,6 +29,7 @@ use super::search::{RecordStatus, SearchResult, UnknownVolume};
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     pub(super) volumes: Vec<wire::Volume>,
+    /// Descriptions of the objects that the operator must create first.
     pub(super) missing: BTreeSet<String>,
     pub(super) notes: Vec<String>,
 }
@@ -60,33 +61,33 @@ struct ChosenCopy<'a> {
     record: &'a Record,
 }
 
-/// Builds the plan. Guests that were running when the cluster was lost are started again if `start` is set; those still
-/// running continue.
-pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, SearchResult>, start: bool) -> Plan {
+/// Builds the plan from each member's search result. Guests that were running when the cluster was lost are started
+/// again if `starts_guests` is set; guests that are still running continue.
+pub(super) fn plan(view: &ClusterState, search_results: &BTreeMap<NodeId, SearchResult>, starts_guests: bool) -> Plan {
     let mut planner = Planner {
         state: view.clone(),
-        starts_guests: start,
+        starts_guests,
         new_projects: BTreeSet::new(),
         waiting_profiles: BTreeSet::new(),
         plan: Plan::default(),
     };
-    planner.plan.notes.extend(finds.values().flat_map(|finds| finds.refusals.iter().cloned()));
-    let chosen = planner.choose_newest_copies(finds);
-    let records = || chosen.iter().map(|chosen| chosen.record);
+    planner.plan.notes.extend(search_results.values().flat_map(|result| result.refusals.iter().cloned()));
+    let chosen_copies = planner.choose_newest_copies(search_results);
+    let records = || chosen_copies.iter().map(|copy| copy.record);
     planner.plan_projects(newest_by_key(records().map(|r| &r.project), |p| p.name.clone(), |p| p.generation));
     planner
         .plan_networks(newest_by_key(records().flat_map(|r| &r.networks), Network::id, |n| n.generation).into_values());
-    planner.plan_pools(finds, &chosen);
-    for chosen in &chosen {
-        if let Subject::Volume { volume, snapshots } = &chosen.record.of {
-            planner.plan_volume(*chosen, volume, snapshots);
+    planner.plan_pools(search_results, &chosen_copies);
+    for copy in &chosen_copies {
+        if let Subject::Volume { volume, snapshots } = &copy.record.of {
+            planner.plan_volume(*copy, volume, snapshots);
         }
     }
-    let key = |profile: &Profile| (profile.project.clone(), profile.name.clone());
-    planner.plan_profiles(newest_by_key(records().flat_map(|r| &r.profiles), key, |p| p.generation));
-    for chosen in &chosen {
-        if let Subject::Instance { instance, snapshots } = &chosen.record.of {
-            planner.plan_instance(*chosen, instance, snapshots);
+    let profile_key = |profile: &Profile| (profile.project.clone(), profile.name.clone());
+    planner.plan_profiles(newest_by_key(records().flat_map(|r| &r.profiles), profile_key, |p| p.generation));
+    for copy in &chosen_copies {
+        if let Subject::Instance { instance, snapshots } = &copy.record.of {
+            planner.plan_instance(*copy, instance, snapshots);
         }
     }
     planner.plan.volumes.sort();
@@ -95,18 +96,18 @@ pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, SearchResult>, 
 
 /// Returns the newest version of each object.
 fn newest_by_key<'a, T, K: Ord>(
-    all: impl Iterator<Item = &'a T>,
+    objects: impl Iterator<Item = &'a T>,
     key: impl Fn(&T) -> K,
     generation: impl Fn(&T) -> Generation,
 ) -> BTreeMap<K, &'a T> {
-    let mut newest: BTreeMap<K, &T> = BTreeMap::new();
-    for one in all {
-        let held = newest.entry(key(one)).or_insert(one);
-        if generation(one) > generation(held) {
-            *held = one;
+    let mut newest_objects: BTreeMap<K, &T> = BTreeMap::new();
+    for object in objects {
+        let newest_object = newest_objects.entry(key(object)).or_insert(object);
+        if generation(object) > generation(newest_object) {
+            *newest_object = object;
         }
     }
-    newest
+    newest_objects
 }
 
 struct Planner {
@@ -121,38 +122,41 @@ struct Planner {
 }
 
 impl Planner {
-    /// Chooses the newest copy of each volume. A move, or a member that was away, may have left older ones.
-    fn choose_newest_copies<'a>(&mut self, finds: &'a BTreeMap<NodeId, SearchResult>) -> Vec<ChosenCopy<'a>> {
-        let mut all: BTreeMap<VolumeId, Vec<ChosenCopy<'a>>> = BTreeMap::new();
-        let found = finds.iter().flat_map(|(node, finds)| finds.volumes.iter().map(move |find| (*node, find)));
+    /// Chooses the newest copy of each volume. A move, or a member that was offline, may have left older copies.
+    fn choose_newest_copies<'a>(&mut self, search_results: &'a BTreeMap<NodeId, SearchResult>) -> Vec<ChosenCopy<'a>> {
+        let mut copies_by_volume: BTreeMap<VolumeId, Vec<ChosenCopy<'a>>> = BTreeMap::new();
+        let unknown_volumes =
+            search_results.iter().flat_map(|(node, result)| result.volumes.iter().map(move |volume| (*node, volume)));
         // A member may have searched before it learned that another member owns the volume.
-        for (node, find) in found.filter(|(_, find)| !self.state.may_remove_volume_data(find.id, find.epoch)) {
-            let why = match &find.reported {
-                _ if self.is_known(find.id) => "the cluster continues with an older copy",
+        for (node, volume) in
+            unknown_volumes.filter(|(_, volume)| !self.state.may_remove_volume_data(volume.id, volume.epoch))
+        {
+            let why = match &volume.reported {
+                _ if self.is_known(volume.id) => "the cluster continues with an older copy",
                 RecordStatus::Record(record) => {
-                    all.entry(find.id).or_default().push(ChosenCopy { node, find, record });
+                    copies_by_volume.entry(volume.id).or_default().push(ChosenCopy { node, find: volume, record });
                     continue;
                 }
                 RecordStatus::Nothing { why } => why.as_str(),
             };
-            let location = self.location_text(node, &find.pool);
-            self.plan.notes.push(format!("volume {} {location} stays as it is: {why}", find.id));
+            let location = self.location_text(node, &volume.pool);
+            self.plan.notes.push(format!("volume {} {location} stays as it is: {why}", volume.id));
         }
-        let mut chosen = Vec::new();
-        for mut copies in all.into_values() {
+        let mut chosen_copies = Vec::new();
+        for mut copies in copies_by_volume.into_values() {
             copies.sort_by_key(|copy| copy.find.epoch);
-            let Some(newest) = copies.pop() else { continue };
-            let what = describe_subject(&newest.record.of);
-            let location = self.location_text(newest.node, &newest.find.pool);
-            for old in copies {
-                let older = self.location_text(old.node, &old.find.pool);
-                self.plan
-                    .notes
-                    .push(format!("{what}: the copy {older} is not recovered, because the one {location} is newer"));
+            let Some(newest_copy) = copies.pop() else { continue };
+            let subject = describe_subject(&newest_copy.record.of);
+            let location = self.location_text(newest_copy.node, &newest_copy.find.pool);
+            for older_copy in copies {
+                let older_location = self.location_text(older_copy.node, &older_copy.find.pool);
+                self.plan.notes.push(format!(
+                    "{subject}: the copy {older_location} is not recovered, because the one {location} is newer"
+                ));
             }
-            chosen.push(newest);
+            chosen_copies.push(newest_copy);
         }
-        chosen
+        chosen_copies
     }
 
     fn is_known(&self, id: VolumeId) -> bool {
@@ -167,18 +171,18 @@ impl Planner {
         format!("in pool {pool} on {}", self.member_name(node))
     }
 
-    fn to_wire(&self, chosen: ChosenCopy<'_>) -> wire::Volume {
-        let (kind, name) = match &chosen.record.of {
+    fn to_wire(&self, copy: ChosenCopy<'_>) -> wire::Volume {
+        let (kind, name) = match &copy.record.of {
             Subject::Instance { instance, .. } => (instance.spec.kind.as_str(), instance.name.to_string()),
             Subject::Volume { volume, .. } => ("volume", volume.name.to_string()),
         };
         wire::Volume {
-            project: chosen.record.of.project().to_string(),
+            project: copy.record.of.project().to_string(),
             kind: kind.to_owned(),
             name,
-            pool: chosen.find.pool.to_string(),
-            location: self.member_name(chosen.node),
-            snapshots: chosen.find.snapshots.len(),
+            pool: copy.find.pool.to_string(),
+            location: self.member_name(copy.node),
+            snapshots: copy.find.snapshots.len(),
         }
     }
 
@@ -190,13 +194,14 @@ impl Planner {
     }
 
     /// Adds a command for an object of a project, or reports why it cannot be recovered.
-    fn plan_object(&mut self, what: &str, project: &ProjectName, command: Command) -> Verdict {
+    fn plan_object(&mut self, description: &str, project: &ProjectName, command: Command) -> Verdict {
         match self.try_add_command(command) {
             Ok(()) => return Verdict::Planned,
-            Err(Rejected::NotFound { what, name }) if what == "profile" && self.waiting_profiles.contains(&name) => {}
-            Err(Rejected::NotFound { what, name }) => self.record_missing(&what, &name, project),
+            Err(Rejected::NotFound { what: kind, name })
+                if kind == "profile" && self.waiting_profiles.contains(&name) => {}
+            Err(Rejected::NotFound { what: kind, name }) => self.record_missing(&kind, &name, project),
             Err(why) => {
-                self.plan.notes.push(format!("{what} stays behind: {why}"));
+                self.plan.notes.push(format!("{description} stays behind: {why}"));
                 return Verdict::Refused;
             }
         }
@@ -204,50 +209,52 @@ impl Planner {
     }
 
     /// Adds the command that recovers a volume. Returns whether it is planned.
-    fn plan_recovery(&mut self, chosen: ChosenCopy<'_>, command: Command) -> bool {
-        let verdict = self.plan_object(&describe_subject(&chosen.record.of), chosen.record.of.project(), command);
+    fn plan_recovery(&mut self, copy: ChosenCopy<'_>, command: Command) -> bool {
+        let verdict = self.plan_object(&describe_subject(&copy.record.of), copy.record.of.project(), command);
         if verdict != Verdict::Refused {
-            let volume = self.to_wire(chosen);
+            let volume = self.to_wire(copy);
             self.plan.volumes.push(volume);
         }
-        let addresses = chosen.record.addresses.clone();
-        // Allocate the recorded addresses at once, which frees the newly assigned ones for their former holders.
+        let addresses = copy.record.addresses.clone();
+        // Allocate the recorded IP addresses at once. That frees the addresses that the recovery has just assigned,
+        // which other recorded instances may have had.
         if verdict == Verdict::Planned
             && !addresses.is_empty()
             && let Err(why) = self.try_add_command(Command::Network(NetworkCommand::Allocate { addresses }))
         {
             self.plan
                 .notes
-                .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&chosen.record.of)));
+                .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&copy.record.of)));
         }
         verdict == Verdict::Planned
     }
 
-    fn record_missing(&mut self, what: &str, name: &str, project: &ProjectName) {
-        let mut letters = what.chars();
-        let shown = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect::<String>();
-        self.plan.missing.insert(match what {
-            "project" | "storage pool" => format!("{shown} {name:?}"),
-            _ => format!("{shown} {name:?} in project \"{project}\""),
+    fn record_missing(&mut self, kind: &str, name: &str, project: &ProjectName) {
+        let mut letters = kind.chars();
+        let capitalized_kind =
+            letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect::<String>();
+        self.plan.missing.insert(match kind {
+            "project" | "storage pool" => format!("{capitalized_kind} {name:?}"),
+            _ => format!("{capitalized_kind} {name:?} in project \"{project}\""),
         });
     }
 
     /// Returns the configuration without its invalid keys. An earlier release may have accepted keys that have no
     /// effect.
-    fn without_invalid_keys(&mut self, what: &str, table: &'static [Entry], config: &Config) -> Config {
-        let mut valid = config.clone();
-        if let Err(wrong) = keys::validate(table, config, self.state.feature_level) {
-            for wrong in wrong {
-                valid.remove(&wrong.key);
-                self.plan.notes.push(format!("{what} is recovered without {wrong}"));
+    fn without_invalid_keys(&mut self, description: &str, table: &'static [Entry], config: &Config) -> Config {
+        let mut valid_config = config.clone();
+        if let Err(errors) = keys::validate(table, config, self.state.feature_level) {
+            for error in errors {
+                valid_config.remove(&error.key);
+                self.plan.notes.push(format!("{description} is recovered without {error}"));
             }
         }
-        valid
+        valid_config
     }
 }
 
-fn describe_subject(of: &Subject) -> String {
-    match of {
+fn describe_subject(subject: &Subject) -> String {
+    match subject {
         Subject::Instance { instance, .. } => format!("instance {} of project {}", instance.name, instance.project),
         Subject::Volume { volume, .. } => format!("storage volume {} of project {}", volume.name, volume.project),
     }

@@ -1,5 +1,5 @@
-//! The leader calls each member back: heartbeats also arrive from a member whose own ports are blocked, and which the
-//! others cannot use.
+//! The leader's probes of each member's cluster port and API port. Heartbeats alone are not enough: they also arrive
+//! from a member whose inbound ports are blocked, and which the other members therefore cannot use.
 
 use std::io;
 use std::sync::Arc;
@@ -18,42 +18,43 @@ use crate::peer::client::{PeerClient, parse_json};
 
 /// Interval between calls, and time limit for an answer.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Most healthy members that are called in one period. Each call takes two TLS handshakes.
+/// Maximum number of healthy members that are called in one period. Each call takes two TLS handshakes.
 const MAX_CALLS: usize = 32;
 
-/// Calls the members while this one leads.
+/// Calls the members while this member leads.
 pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     let mut tick = interval(PERIOD);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 0..=usize::MAX {
         tick.tick().await;
-        let standing = cluster.raft_status();
-        if standing.leader == Some(standing.me) {
+        let raft_status = cluster.raft_status();
+        if raft_status.leader == Some(raft_status.me) {
             let view = cluster.view();
-            let call = |member| call(member, member.id == standing.me, &view, &peers, &heartbeats);
-            join_all(members_to_call(&view, &heartbeats, round).map(call)).await;
+            let call_member = |member| call(member, member.id == raft_status.me, &view, &peers, &heartbeats);
+            join_all(members_to_call(&view, &heartbeats, round).map(call_member)).await;
         }
     }
 }
 
-/// The members to call in this round. Healthy ones take turns; the others are always called, as one failed call must not
-/// count as a lasting failure.
+/// Returns the members to call in period number `round`. Healthy members take turns. Offline members and those whose
+/// last call failed are called every time, so that one failed call does not count as a lasting failure.
 fn members_to_call<'a>(
     state: &'a ClusterState,
     heartbeats: &'a Heartbeats,
     round: usize,
 ) -> impl Iterator<Item = &'a Member> {
-    let rounds = state.members.len().div_ceil(MAX_CALLS);
+    let rounds_per_cycle = state.members.len().div_ceil(MAX_CALLS);
     state.members.values().enumerate().filter_map(move |(index, member)| {
-        let fails = |port| heartbeats.call_failure_duration(member.id, port).is_some_and(|time| !time.is_zero());
-        let is_due =
-            index % rounds == round % rounds || !state.is_online(member.id) || Port::ALL.into_iter().any(fails);
+        let is_failing = |port| heartbeats.call_failure_duration(member.id, port).is_some_and(|time| !time.is_zero());
+        let is_due = index % rounds_per_cycle == round % rounds_per_cycle
+            || !state.is_online(member.id)
+            || Port::ALL.into_iter().any(is_failing);
         is_due.then_some(member)
     })
 }
 
 async fn call(member: &Member, is_local: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
-    let (level, api) = if is_local {
+    let (level, is_api_reachable) = if is_local {
         (Some(FEATURE_LEVEL), true)
     } else {
         tokio::join!(feature_level_of(member.id, peers), api_answers(member, view))
@@ -62,29 +63,32 @@ async fn call(member: &Member, is_local: bool, view: &StateView, peers: &PeerCli
     let is_outdated = level.is_some_and(|level| level < view.feature_level);
     heartbeats.set_outdated(member.id, is_outdated);
     heartbeats.record_call(member.id, Port::Cluster, level.is_some() && !is_outdated);
-    heartbeats.record_call(member.id, Port::Api, api);
+    heartbeats.record_call(member.id, Port::Api, is_api_reachable);
 }
 
-/// Whether an agent answers as this member.
+/// Whether the agent of `node` answers on its cluster port.
 pub(crate) async fn cluster_port_answers(node: NodeId, peers: &PeerClient) -> bool {
     feature_level_of(node, peers).await.is_some()
 }
 
-/// Returns the feature level of the program that a member runs, or `None` if its cluster port does not answer.
+/// Returns the feature level of the release that a member runs, or `None` if its cluster port does not answer.
 async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
-    let answer = timeout(PERIOD, peers.get(node, crate::peer::HEARTBEAT, super::MAX_RESPONSE_SIZE)).await.ok()?;
-    let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "the cluster port does not answer")).ok()?;
-    // Up to level 10, this route only takes heartbeats.
-    if answer.status() == StatusCode::METHOD_NOT_ALLOWED {
+    let response = timeout(PERIOD, peers.get(node, crate::peer::HEARTBEAT, super::MAX_RESPONSE_SIZE)).await.ok()?;
+    let response =
+        response.inspect_err(|error| tracing::debug!(%node, %error, "the cluster port does not answer")).ok()?;
+    // Releases up to level 10 accept only POST on this route.
+    if response.status() == StatusCode::METHOD_NOT_ALLOWED {
         return Some(LEVEL_10);
     }
     // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
-    Some(parse_json(&answer).unwrap_or(FEATURE_LEVEL))
+    Some(parse_json(&response).unwrap_or(FEATURE_LEVEL))
 }
 
 async fn api_answers(member: &Member, view: &StateView) -> bool {
-    let pin = basalt_client::pem_fingerprint(&view.secrets.api_certificate);
-    let Ok(tls) = pin.and_then(|pin| basalt_client::pinned_config(&pin, None)) else { return true };
+    let fingerprint = basalt_client::pem_fingerprint(&view.secrets.api_certificate);
+    let Ok(tls) = fingerprint.and_then(|fingerprint| basalt_client::pinned_config(&fingerprint, None)) else {
+        return true;
+    };
     let name = basalt_raft::pki::node_server_name(member.id);
     match https::open(&member.announced.api_address, name, Arc::new(tls), PERIOD).await {
         Ok(_) => true,

@@ -1,7 +1,7 @@
-//! A leader that the others cannot call hands its leadership over.
+//! Transfers the leadership away from a leader whose cluster port the other voters cannot reach.
 //!
-//! Entries are sent over connections that the leader opens. So if its cluster port is closed, no voter times out or
-//! starts an election; but their writes and heartbeats do not arrive, and their leases would expire.
+//! Raft entries are sent over connections that the leader opens. So if its cluster port is blocked, no voter times out
+//! or starts an election; but the voters' writes and heartbeats do not arrive, and their leases would expire.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,19 +15,20 @@ use tokio::time::sleep;
 use super::callback::cluster_port_answers;
 use crate::peer::client::PeerClient;
 
-/// Interval between two checks. If a sleep takes twice as long, this member was stalled, and the silence proves
-/// nothing.
+/// Interval between two checks. If a sleep takes twice as long, this member was stalled, and missing heartbeats are no
+/// evidence of a blocked port.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Number of checks without a heartbeat before the voters are called, and again after one has answered. Two heartbeats
-/// are due in that time.
+/// Number of checks without a heartbeat before the voters are called, and again after a voter has answered. Two
+/// heartbeats are due in that time.
 const SILENT_CHECKS: usize = 4;
 
-/// Runs until it is dropped.
+/// Watches for a blocked cluster port until the future is dropped.
 pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     loop {
-        // A voter that was only frozen or busy sends a heartbeat once it answers, which ends the second wait.
+        // A voter that was only frozen or busy sends a heartbeat once it answers the call, so the second
+        // `hears_no_voter` is false.
         if hears_no_voter(&*raft, &heartbeats).await
-            && a_voter_answers(&*raft, &peers).await
+            && any_voter_answers(&*raft, &peers).await
             && hears_no_voter(&*raft, &heartbeats).await
         {
             tracing::warn!(
@@ -40,14 +41,14 @@ pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc
 
 /// Whether this member remains leader for [`SILENT_CHECKS`] without a heartbeat from another voter.
 async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool {
-    let since = Instant::now();
+    let started_at = Instant::now();
     for _ in 0..SILENT_CHECKS {
-        let asleep = Instant::now();
+        let sleep_started_at = Instant::now();
         sleep(CHECK_INTERVAL).await;
         let voters = followers(cluster);
-        if asleep.elapsed() > CHECK_INTERVAL * 2
+        if sleep_started_at.elapsed() > CHECK_INTERVAL * 2
             || voters.is_empty()
-            || voters.iter().any(|id| heartbeats.has_heartbeat_since(*id, since))
+            || voters.iter().any(|id| heartbeats.has_heartbeat_since(*id, started_at))
         {
             return false;
         }
@@ -55,14 +56,14 @@ async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool 
     true
 }
 
-async fn a_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
+async fn any_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
     let calls = followers(cluster).into_iter().map(|voter| cluster_port_answers(voter, peers));
     join_all(calls).await.contains(&true)
 }
 
-/// The other voters if this member leads a majority; none otherwise.
+/// Returns the other voters if this member is the leader and in contact with a quorum; none otherwise.
 fn followers(cluster: &dyn Cluster) -> Vec<NodeId> {
-    let standing = cluster.raft_status();
-    let leads = standing.leader == Some(standing.me) && !standing.stale;
-    standing.voters.into_iter().filter(|id| leads && *id != standing.me).collect()
+    let raft_status = cluster.raft_status();
+    let is_leader = raft_status.leader == Some(raft_status.me) && !raft_status.stale;
+    raft_status.voters.into_iter().filter(|id| is_leader && *id != raft_status.me).collect()
 }
