@@ -34,7 +34,7 @@ use sha2::{Digest, Sha256};
 /// Maximum size of a request in bytes. The route needs no authentication, so anybody can send a request.
 const MAX_REQUEST_SIZE: usize = 16 * 1024;
 /// Time limit for a request to arrive.
-const REQUEST_TIMEOUT_LIMIT: Duration = Duration::from_secs(30);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Request of a joiner.
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub struct Admission {
 pub fn routes(admission: Admission) -> Router {
     async fn join(State(admission): State<Admission>, request: Request) -> Response {
         let join_request =
-            match tokio::time::timeout(REQUEST_TIMEOUT_LIMIT, Json::<JoinRequest>::from_request(request, &())).await {
+            match tokio::time::timeout(RECEIVE_TIMEOUT, Json::<JoinRequest>::from_request(request, &())).await {
                 Ok(Ok(Json(join_request))) => join_request,
                 Ok(Err(refusal)) => return refusal.into_response(),
                 Err(_) => return (StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time").into_response(),
