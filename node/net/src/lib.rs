@@ -12,22 +12,22 @@
 //! PortRules  --ensure_port_rules--->  table bridge basalt_ports (what guests may send and receive)
 //!                               table inet basalt__direct (the same without a bridge)
 //! Policy     --Confiner------->  tables basalt__tenants    (what the guests of restricted projects may reach)
-//!                               tables basalt__guard      (disconnect guests while those are missing; owned by an nft process)
+//!                               tables basalt__guard      (disconnect guests while basalt__tenants is missing)
 //! Translation --ensure_translations--> table inet basalt__proxies (ports of this host that lead to guests)
 //! state_dir/NAME/               marker, leases, static hosts, what was loaded last
 //! ```
 //!
 //! Invariants: everything is reconciled from the actual state of the host, so `ensure_*` and `remove_*` are idempotent
 //! and repair whatever a crash left behind. A host that is already in the desired state is not modified. A bridge is
-//! ours if it has our alias (which contains our state directory) or has a directory there; any other interface is
-//! refused. The directory is created first and removed last.
+//! managed by this agent if its interface alias names the agent's state directory, or if it has a subdirectory there;
+//! any other interface is refused. The subdirectory is created first and removed last.
 //!
 //! On failure the error names the bridge and the step, and the next attempt does the rest. Names that reach a command
 //! line or a file are validated newtypes.
 //!
-//! It works in the network namespace of the calling thread's process and keeps no connection open, except for
-//! [`TableChanges`] and [`NewAddresses`]. It neither creates the veth pairs of containers (LXC does) nor remembers which
-//! container should have one.
+//! The crate works in the network namespace of the calling process and keeps no connection open, except for
+//! [`TableChanges`] and [`NewAddresses`]. It neither creates the veth pairs of containers (LXC does) nor remembers
+//! which container should have one.
 
 pub mod confinement;
 pub mod dns;

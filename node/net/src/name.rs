@@ -4,15 +4,15 @@ use std::{fmt, str::FromStr};
 
 /// A text that is not a valid name of this kind.
 #[derive(thiserror::Error, Debug, Clone, PartialEq, Eq)]
-#[error("invalid {what} {given:?}: {why}")]
+#[error("invalid {kind} {input:?}: {problem}")]
 pub struct InvalidName {
-    what: &'static str,
-    given: String,
-    why: &'static str,
+    kind: &'static str,
+    input: String,
+    problem: &'static str,
 }
 
-/// The name of a network interface that we create or change: 1 to 15 of `a-z A-Z 0-9 . _ -`, starting with a letter or
-/// digit.
+/// The name of a network interface that Basalt creates or changes: 1 to 15 of `a-z A-Z 0-9 . _ -`, starting with a
+/// letter or digit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IfName(String);
 
@@ -23,7 +23,7 @@ impl IfName {
     /// Validates a name.
     pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
         let name = name.into();
-        let why = if name.is_empty() || name.len() > Self::MAX_LENGTH {
+        let problem = if name.is_empty() || name.len() > Self::MAX_LENGTH {
             "must have 1 to 15 characters"
         } else if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             "must start with a letter or digit"
@@ -35,7 +35,7 @@ impl IfName {
         } else {
             return Ok(Self(name));
         };
-        Err(InvalidName { what: "interface name", given: name, why })
+        Err(InvalidName { kind: "interface name", input: name, problem })
     }
 
     /// The text.
@@ -52,17 +52,17 @@ impl DnsName {
     /// Validates a name.
     pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
         let name = name.into();
-        let label = |label: &str| {
+        let is_valid_label = |label: &str| {
             (1..=63).contains(&label.len())
                 && !label.starts_with('-')
                 && !label.ends_with('-')
                 && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
         };
-        if name.len() <= 253 && name.split('.').all(label) {
+        if name.len() <= 253 && name.split('.').all(is_valid_label) {
             return Ok(Self(name));
         }
-        let why = "must be labels of 1 to 63 letters, digits and '-', joined by dots";
-        Err(InvalidName { what: "DNS name", given: name, why })
+        let problem = "must be labels of 1 to 63 letters, digits and '-', joined by dots";
+        Err(InvalidName { kind: "DNS name", input: name, problem })
     }
 
     /// The text.
@@ -103,14 +103,14 @@ impl FromStr for HwAddr {
             parts.next().is_none().then_some(Self(bytes))
         };
         parse().ok_or_else(|| InvalidName {
-            what: "hardware address",
-            given: text.to_owned(),
-            why: "must be six pairs of hexadecimal digits",
+            kind: "hardware address",
+            input: text.to_owned(),
+            problem: "must be six pairs of hexadecimal digits",
         })
     }
 }
 
-macro_rules! text {
+macro_rules! impl_display_and_from_str {
     ($name:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -128,8 +128,8 @@ macro_rules! text {
     };
 }
 
-text!(IfName);
-text!(DnsName);
+impl_display_and_from_str!(IfName);
+impl_display_and_from_str!(DnsName);
 
 #[cfg(test)]
 mod tests {

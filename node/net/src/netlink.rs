@@ -73,7 +73,7 @@ pub struct Counters {
     pub tx_dropped: u64,
 }
 
-/// A network interface, ours or not.
+/// A network interface, whether Basalt manages it or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     /// The name; it may be one that [`IfName`] does not allow.
@@ -94,7 +94,7 @@ pub struct Link {
     pub has_carrier: bool,
     /// The index of the bridge or bond that it is a port of.
     pub master: Option<u32>,
-    /// The index of a veth's other end, in the namespace where that is.
+    /// The index of a veth's other end, in that end's namespace.
     pub peer: Option<u32>,
     pub alias: Option<String>,
     pub addresses: Vec<Address>,
@@ -113,7 +113,7 @@ pub(crate) struct LinkChange {
     pub(crate) mac: Option<HwAddr>,
     pub(crate) mtu: Option<u32>,
     pub(crate) alias: Option<String>,
-    /// 0 for none.
+    /// The index of the bridge to attach the link to; 0 detaches it.
     pub(crate) master: Option<u32>,
     pub(crate) up: bool,
 }
@@ -133,11 +133,11 @@ pub(crate) async fn links() -> io::Result<Vec<Link>> {
 
 /// One link, if it exists.
 pub(crate) async fn link(name: &IfName) -> io::Result<Option<Link>> {
-    let found = with_socket(async |handle| {
-        let get = handle.link().dump().match_name(name.as_str());
-        std::pin::pin!(get.execute()).try_next().await
+    let lookup = with_socket(async |handle| {
+        let request = handle.link().dump().match_name(name.as_str());
+        std::pin::pin!(request.execute()).try_next().await
     });
-    let mut link = match found.await {
+    let mut link = match lookup.await {
         Ok(Some(message)) => link_from(message),
         Ok(None) => return Ok(None),
         Err(error) if is_no_device(&error) => return Ok(None),
@@ -157,7 +157,7 @@ pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> 
     .await
 }
 
-/// Has a bridge pass the packets between its ports through the rules for routed ones.
+/// Makes a bridge pass the packets between its ports through the firewall rules for routed packets (br_netfilter).
 pub(crate) async fn filter_bridged(name: &IfName) -> io::Result<()> {
     let message = LinkBridge::new(name.as_str()).nf_call_iptables(true).nf_call_ip6tables(true).build();
     with_socket(async |handle| handle.link().change(message).execute().await).await
@@ -168,7 +168,7 @@ pub(crate) async fn set_hairpin(port: u32, is_on: bool) -> io::Result<()> {
     let message = LinkBridgePort::new(port).hairpin(is_on).build();
     match with_socket(async |handle| handle.link().set_port(message).execute().await).await {
         Err(error) if is_no_device(&error) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
@@ -176,12 +176,12 @@ pub(crate) async fn set_hairpin(port: u32, is_on: bool) -> io::Result<()> {
 pub(crate) async fn forget_neighbour(index: u32, address: IpAddr) -> io::Result<()> {
     match with_socket(async |handle| handle.neighbour().del_neigh(index, address).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
-pub(crate) async fn create_veth_pair(one: &IfName, other: &IfName) -> io::Result<()> {
-    let message = LinkVeth::new(one.as_str(), other.as_str()).build();
+pub(crate) async fn create_veth_pair(first_end: &IfName, second_end: &IfName) -> io::Result<()> {
+    let message = LinkVeth::new(first_end.as_str(), second_end.as_str()).build();
     with_socket(async |handle| handle.link().add(message).execute().await).await
 }
 
@@ -217,7 +217,7 @@ pub(crate) async fn change(index: u32, change: LinkChange) -> io::Result<()> {
 pub(crate) async fn delete(index: u32) -> io::Result<()> {
     match with_socket(async |handle| handle.link().del_ifindex(index).execute().await).await {
         Err(error) if is_no_device(&error) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
@@ -225,13 +225,13 @@ pub(crate) async fn delete(index: u32) -> io::Result<()> {
 pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
     let mut message = AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(net.addr(), net.prefix_len());
     if net.addr().is_ipv6() {
-        // We assign each address only once, so duplicate address detection would only cause a delay.
+        // Basalt assigns each address only once, so duplicate address detection would only cause a delay.
         message = message.flags(AddressFlags::NoDad);
     }
-    let added = with_socket(async |handle| handle.address().add(message.build()).execute().await);
-    match added.await {
+    let request = with_socket(async |handle| handle.address().add(message.build()).execute().await);
+    match request.await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EEXIST) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
@@ -239,12 +239,12 @@ pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
 pub(crate) async fn remove_address(index: u32, address: Address) -> io::Result<()> {
     match with_socket(async |handle| handle.address().del_ip(index, address.ip, address.prefix).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
-/// Collects a list. The kernel sends a long list in parts, and reports an interruption if it changes between two of them,
-/// as it does whenever a guest starts or stops. The list is then requested again.
+/// Collects a netlink dump. The kernel sends a long dump in parts, and reports an interruption if the data changes
+/// between two parts, as it does whenever a guest starts or stops. The dump is then requested again.
 async fn dump<T, S>(request: impl Fn(Handle) -> S) -> io::Result<Vec<T>>
 where
     S: Stream<Item = Result<T, rtnetlink::Error>>,
@@ -268,7 +268,7 @@ where
         // The connection only ends by itself when its socket breaks.
         tokio::select! {
             answer = request(handle) => answer.map_err(to_io),
-            ended = connection => match ended {
+            connection_result = connection => match connection_result {
                 Ok(()) => Err(io::Error::other("the netlink socket was closed")),
                 Err(error) => Err(io::Error::other(error)),
             },
@@ -282,7 +282,7 @@ fn to_io(error: rtnetlink::Error) -> io::Error {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.to_io(),
         rtnetlink::Error::IncompleteDump => io::Error::new(io::ErrorKind::Interrupted, error),
-        other => io::Error::other(other),
+        other_error => io::Error::other(other_error),
     }
 }
 
@@ -343,11 +343,11 @@ fn link_from(message: LinkMessage) -> Link {
 
 fn address_from(message: &AddressMessage) -> Option<Address> {
     // On a point-to-point link, `Address` is that of the other side.
-    let local = message.attributes.iter().find_map(|attribute| match attribute {
+    let local_address = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
         _ => None,
     });
-    let any = message.attributes.iter().find_map(|attribute| match attribute {
+    let plain_address = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Address(ip) => Some(*ip),
         _ => None,
     });
@@ -356,5 +356,5 @@ fn address_from(message: &AddressMessage) -> Option<Address> {
         AddressScope::Host => Scope::Host,
         _ => Scope::Global,
     };
-    Some(Address { ip: local.or(any)?, prefix: message.header.prefix_len, scope })
+    Some(Address { ip: local_address.or(plain_address)?, prefix: message.header.prefix_len, scope })
 }

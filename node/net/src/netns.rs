@@ -13,7 +13,7 @@ use crate::{Error, Link, netlink};
 /// The interfaces in the network namespace of process `pid` (for a container, its init), with addresses and counters.
 /// The caller makes sure that the pid still belongs to that process.
 pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
-    let failed = |step, source| Error::Namespace { pid, step, source };
+    let to_error = |step, source| Error::Namespace { pid, step, source };
     let (sender, reply) = oneshot::channel();
     thread::Builder::new()
         .name("netns".to_owned())
@@ -21,17 +21,18 @@ pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
             // The caller may be gone.
             let _ = sender.send(list_links_in_namespace(pid));
         })
-        .map_err(|source| failed("start a thread to list the interfaces", source))?;
-    let panic_error = |_| failed("list the interfaces", io::Error::other("the thread panicked"));
-    reply.await.map_err(panic_error)?.map_err(|(step, source)| failed(step, source))
+        .map_err(|source| to_error("start a thread to list the interfaces", source))?;
+    let panic_error = |_| to_error("list the interfaces", io::Error::other("the thread panicked"));
+    reply.await.map_err(panic_error)?.map_err(|(step, source)| to_error(step, source))
 }
 
+/// An error consists of the step that failed, and its cause.
 fn list_links_in_namespace(pid: u32) -> Result<Vec<Link>, (&'static str, io::Error)> {
     let namespace = File::open(format!("/proc/{pid}/ns/net")).map_err(|error| ("open the network namespace", error))?;
     setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| ("enter the network namespace", errno.into()))?;
-    let list = || {
+    let list_links = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(netlink::links())
     };
-    list().map_err(|error| ("list the interfaces", error))
+    list_links().map_err(|error| ("list the interfaces", error))
 }

@@ -17,7 +17,7 @@ const ATTRIBUTE_OFFSET: usize = NETLINK_HEADER_LENGTH + 8;
 pub struct NewAddresses {
     socket: TokioSocket,
     /// The addresses seen so far. The kernel also reports each renewal of an address, which must be ignored.
-    known: BTreeSet<Vec<u8>>,
+    known_addresses: BTreeSet<Vec<u8>>,
 }
 
 impl std::fmt::Debug for NewAddresses {
@@ -32,18 +32,18 @@ impl NewAddresses {
         let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
         let groups = 1 << (libc::RTNLGRP_IPV4_IFADDR - 1) | 1 << (libc::RTNLGRP_IPV6_IFADDR - 1);
         socket.socket_ref().bind(&SocketAddr::new(0, groups))?;
-        Ok(Self { socket, known: BTreeSet::new() })
+        Ok(Self { socket, known_addresses: BTreeSet::new() })
     }
 
     /// Waits until this host may have a new global address.
     pub async fn next(&mut self) -> io::Result<()> {
         loop {
             match self.socket.recv_from_full().await {
-                Ok((message, _)) if record_address(&mut self.known, &message) => return Ok(()),
+                Ok((message, _)) if record_address(&mut self.known_addresses, &message) => return Ok(()),
                 Ok(_) => {}
                 // The kernel has dropped messages.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    self.known.clear();
+                    self.known_addresses.clear();
                     return Ok(());
                 }
                 Err(error) => return Err(error),
@@ -52,18 +52,19 @@ impl NewAddresses {
     }
 }
 
-/// Returns whether a message adds a global address to the `known` ones. The kernel sends each in its own datagram.
-fn record_address(known: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
-    let number = |position: usize| Some(u16::from_ne_bytes(*message.get(position..)?.first_chunk()?));
+/// Updates `known_addresses` from a netlink message, and returns whether it adds a global address. The kernel sends
+/// each message in its own datagram.
+fn record_address(known_addresses: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
+    let read_u16 = |position: usize| Some(u16::from_ne_bytes(*message.get(position..)?.first_chunk()?));
     if message.get(SCOPE_OFFSET) != Some(&libc::RT_SCOPE_UNIVERSE) {
         return false;
     }
-    let length = number(ATTRIBUTE_OFFSET).map_or(0, usize::from);
+    let length = read_u16(ATTRIBUTE_OFFSET).map_or(0, usize::from);
     let Some(address) = message.get(ATTRIBUTE_OFFSET..ATTRIBUTE_OFFSET + length) else { return false };
-    if number(4) == Some(libc::RTM_NEWADDR) {
-        return known.insert(address.to_vec());
+    if read_u16(4) == Some(libc::RTM_NEWADDR) {
+        return known_addresses.insert(address.to_vec());
     }
-    known.remove(address);
+    known_addresses.remove(address);
     false
 }
 
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn only_global_addresses_count_and_not_their_renewals() {
-        let mut known = BTreeSet::new();
+        let mut known_addresses = BTreeSet::new();
         for (kind, scope, is_new) in [
             (libc::RTM_NEWADDR, libc::RT_SCOPE_LINK, false),
             (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, true),
@@ -86,7 +87,7 @@ mod tests {
             (libc::RTM_DELADDR, libc::RT_SCOPE_UNIVERSE, false),
             (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, true),
         ] {
-            assert_eq!(record_address(&mut known, &message(kind, scope)), is_new, "{kind} {scope}");
+            assert_eq!(record_address(&mut known_addresses, &message(kind, scope)), is_new, "{kind} {scope}");
         }
     }
 }

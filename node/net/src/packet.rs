@@ -36,7 +36,7 @@ impl PacketSocket {
         Ok(())
     }
 
-    /// Waits briefly for a frame. If that is an ARP reply, returns the address of its sender.
+    /// Waits briefly for a frame. If the frame is an ARP reply, returns the address of its sender.
     pub(crate) fn receive_arp_reply(&self) -> io::Result<Option<Ipv4Addr>> {
         let mut frame = [0; 42];
         match socket::recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty()) {
@@ -69,8 +69,9 @@ impl ArpRequest {
     }
 }
 
-/// An unsolicited neighbour advertisement (RFC 4861, 7.2.6) from `source`, which says that `owner` has `address`.
-pub(crate) fn neighbour_advertisement(source: HwAddr, owner: HwAddr, address: Ipv6Addr) -> Vec<u8> {
+/// An unsolicited neighbour advertisement (RFC 4861, 7.2.6) from `source`, which announces that `address` belongs to
+/// `target_mac`.
+pub(crate) fn neighbour_advertisement(source: HwAddr, target_mac: HwAddr, address: Ipv6Addr) -> Vec<u8> {
     const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
     const ICMPV6: u8 = 58;
@@ -78,7 +79,7 @@ pub(crate) fn neighbour_advertisement(source: HwAddr, owner: HwAddr, address: Ip
     const ADVERTISEMENT_WITH_OVERRIDE: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
     const LINK_LAYER_OPTION: [u8; 2] = [2, 1];
     let addresses = [address.octets(), ALL_NODES.octets()].concat();
-    let mut message = [&ADVERTISEMENT_WITH_OVERRIDE[..], &address.octets(), &LINK_LAYER_OPTION, &owner.0].concat();
+    let mut message = [&ADVERTISEMENT_WITH_OVERRIDE[..], &address.octets(), &LINK_LAYER_OPTION, &target_mac.0].concat();
     let sum = checksum(&[&addresses[..], &[0, LENGTH, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     [&ALL_NODES_MAC[..], &source.0, &ETHERTYPE_IPV6, &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255], &addresses, &message]

@@ -27,11 +27,11 @@ const TABLE_NAME: &str = "basalt_ports";
 pub struct PortRules {
     /// The interface on the host.
     pub name: IfName,
-    /// As the guest sees it: ingress is what it receives.
+    /// The directions are the guest's: ingress is what the guest receives.
     pub rates: Rates,
     /// Allowed source addresses; `None` for any.
     pub source: Option<SourceFilter>,
-    /// Whether it is cut off from other isolated interfaces.
+    /// Whether the interface is cut off from other isolated interfaces.
     pub isolated: bool,
     /// `None` for a port of a bridge.
     pub unbridged: Option<Unbridged>,
@@ -40,7 +40,7 @@ pub struct PortRules {
 /// Allowed source addresses of a guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceFilter {
-    /// `None` if there is none yet: then the guest may not send anything.
+    /// `None` if the interface has no MAC address yet; the guest may then not send anything.
     pub mac: Option<HwAddr>,
     /// `None` for any.
     pub ipv4: Option<Vec<Ipv4Addr>>,
@@ -48,15 +48,15 @@ pub struct SourceFilter {
     pub ipv6: Option<Vec<Ipv6Addr>>,
     /// Subnets that are routed to the guest, which it may use too.
     pub routes: Vec<IpNet>,
-    /// Whether it may answer DHCP requests, with which it could become the router of other guests.
+    /// Whether the guest may answer DHCP requests, by which it could make itself the router of other guests.
     pub serves_dhcp: bool,
 }
 
 impl SourceFilter {
-    /// Returns the condition that `field` is in none of the routes of a family. They are not in the set of addresses, as
-    /// nft refuses a set whose elements overlap.
-    fn outside_routes_condition(&self, field: &str, v4: bool) -> String {
-        let routes = self.routes.iter().filter(|route| route.addr().is_ipv4() == v4);
+    /// Returns the condition that `field` is in none of the routes of a family. The routes are not added to the set of
+    /// allowed addresses, because nft refuses a set whose elements overlap.
+    fn outside_routes_condition(&self, field: &str, is_ipv4: bool) -> String {
+        let routes = self.routes.iter().filter(|route| route.addr().is_ipv4() == is_ipv4);
         let routes = IpNet::aggregate(&routes.copied().collect());
         if routes.is_empty() { String::new() } else { format!("{field} != {{ {} }} ", comma_separated(routes)) }
     }
@@ -71,43 +71,54 @@ pub(crate) async fn ensure(
     state.create()?;
     let table = Table { family: "bridge", name: table_name.to_string(), state, error_interface: &table_name };
     table.ensure(runner, &chains(ports)).await?;
-    let others: Vec<_> = ports.iter().filter_map(|port| Some((&port.name, port.unbridged?, port.rates))).collect();
-    unbridged::ensure(runner, &state.subdirectory("unbridged"), &others).await
+    let unbridged_ports: Vec<_> =
+        ports.iter().filter_map(|port| Some((&port.name, port.unbridged?, port.rates))).collect();
+    unbridged::ensure(runner, &state.subdirectory("unbridged"), &unbridged_ports).await
 }
 
 fn chains(ports: &[PortRules]) -> Vec<String> {
     let mut chains = Vec::new();
-    let mut entries = Vec::new();
-    let mut exits = Vec::new();
+    let mut from_guest_jumps = Vec::new();
+    let mut to_guest_jumps = Vec::new();
     for port in ports {
         let name = &port.name;
-        let from = rules_from_guest(port);
-        let to = rules_to_guest(port);
-        if let Some(advertised) = advertisement_rules(port) {
-            chains.push(chain(&format!("nd_{name}"), &advertised));
+        let from_guest_rules = rules_from_guest(port);
+        let to_guest_rules = rules_to_guest(port);
+        if let Some(nd_rules) = advertisement_rules(port) {
+            chains.push(chain(&format!("nd_{name}"), &nd_rules));
         }
-        if !from.is_empty() {
-            chains.push(chain(&format!("from_{name}"), &from));
-            entries.push(format!("\"{name}\" : jump from_{name}"));
+        if !from_guest_rules.is_empty() {
+            chains.push(chain(&format!("from_{name}"), &from_guest_rules));
+            from_guest_jumps.push(format!("\"{name}\" : jump from_{name}"));
         }
-        if !to.is_empty() {
-            chains.push(chain(&format!("to_{name}"), &to));
-            exits.push(format!("\"{name}\" : jump to_{name}"));
+        if !to_guest_rules.is_empty() {
+            chains.push(chain(&format!("to_{name}"), &to_guest_rules));
+            to_guest_jumps.push(format!("\"{name}\" : jump to_{name}"));
         }
     }
-    let map = |key: &str, jumps: &[String]| match jumps {
+    let verdict_map = |key: &str, jumps: &[String]| match jumps {
         [] => Vec::new(),
         jumps => vec![format!("{key} vmap {{ {} }}", jumps.join(", "))],
     };
-    let isolated: Vec<String> = ports.iter().filter(|p| p.isolated).map(|p| format!("\"{}\"", p.name)).collect();
-    let isolation = match isolated.join(", ") {
-        none if none.is_empty() => Vec::new(),
-        all => vec![format!("iifname {{ {all} }} oifname {{ {all} }} drop")],
+    let isolated_names: Vec<String> = ports.iter().filter(|p| p.isolated).map(|p| format!("\"{}\"", p.name)).collect();
+    let isolation = if isolated_names.is_empty() {
+        Vec::new()
+    } else {
+        let names = isolated_names.join(", ");
+        vec![format!("iifname {{ {names} }} oifname {{ {names} }} drop")]
     };
     // Before br_netfilter, which passes bridged traffic through the host's own rules.
-    chains.extend(base_chain("prerouting", "filter hook prerouting priority -300", &map("iifname", &entries)));
+    chains.extend(base_chain(
+        "prerouting",
+        "filter hook prerouting priority -300",
+        &verdict_map("iifname", &from_guest_jumps),
+    ));
     chains.extend(base_chain("forward", "filter hook forward priority -200", &isolation));
-    chains.extend(base_chain("postrouting", "filter hook postrouting priority 300", &map("oifname", &exits)));
+    chains.extend(base_chain(
+        "postrouting",
+        "filter hook postrouting priority 300",
+        &verdict_map("oifname", &to_guest_jumps),
+    ));
     chains
 }
 
@@ -120,11 +131,11 @@ fn rules_from_guest(port: &PortRules) -> Vec<String> {
 fn rules_to_guest(port: &PortRules) -> Vec<String> {
     // A VLAN tag would take a packet past the access lists, and guests accept the tag 0 without being set up for it.
     let is_filtered = port.source.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
-    let tagged = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
-    // The guest would configure an address that it may not use.
+    let drop_vlan_tags = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
+    // From a router advertisement, the guest would configure an IPv6 address that it may not use.
     let lacks_ipv6 = port.source.as_ref().is_some_and(|source| source.ipv6.as_ref().is_some_and(Vec::is_empty));
-    let routers = lacks_ipv6.then(|| "icmpv6 type nd-router-advert drop".to_owned());
-    tagged.into_iter().chain(routers).chain(rates::ingress_rule(port.rates)).collect()
+    let drop_advertisements = lacks_ipv6.then(|| "icmpv6 type nd-router-advert drop".to_owned());
+    drop_vlan_tags.into_iter().chain(drop_advertisements).chain(rates::ingress_rule(port.rates)).collect()
 }
 
 fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
@@ -141,12 +152,12 @@ fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
         rules.push("ether type { 8021q, 8021ad } drop".to_owned());
         rules.extend((!source.serves_dhcp).then(|| "udp dport { 68, 546 } drop".to_owned()));
     }
-    if let Some(own) = &source.ipv4 {
-        let all = comma_separated(own.iter().chain([&Ipv4Addr::UNSPECIFIED]));
+    if let Some(allowed_addresses) = &source.ipv4 {
+        let address_list = comma_separated(allowed_addresses.iter().chain([&Ipv4Addr::UNSPECIFIED]));
         for field in ["arp saddr ip", "ip saddr"] {
-            rules.push(format!("{field} != {{ {all} }} {}drop", source.outside_routes_condition(field, true)));
+            rules.push(format!("{field} != {{ {address_list} }} {}drop", source.outside_routes_condition(field, true)));
         }
-        if own.is_empty() {
+        if allowed_addresses.is_empty() {
             rules.push("ip saddr 0.0.0.0 drop".to_owned());
         } else {
             // DHCP requests are allowed without an address.
@@ -154,15 +165,15 @@ fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
             rules.push("ip saddr 0.0.0.0 ip protocol != udp drop".to_owned());
         }
     }
-    if let Some(own) = &source.ipv6 {
+    if let Some(allowed_addresses) = &source.ipv6 {
         rules.push("icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned());
         // An extension header would move the fields that are matched by their offsets.
         rules.push("icmpv6 type nd-neighbor-advert @nh,48,8 != 58 drop".to_owned());
         rules.extend(foreign_link_local_rules(mac));
-        let all = comma_separated(own);
-        let comma = if own.is_empty() { "" } else { ", " };
+        let address_list = comma_separated(allowed_addresses);
+        let comma = if allowed_addresses.is_empty() { "" } else { ", " };
         rules.push(format!(
-            "ip6 saddr != {{ ::, fe80::/10{comma}{all} }} {}drop",
+            "ip6 saddr != {{ ::, fe80::/10{comma}{address_list} }} {}drop",
             source.outside_routes_condition("ip6 saddr", false)
         ));
         rules.push(format!("icmpv6 type nd-neighbor-advert jump nd_{name}"));
@@ -174,18 +185,19 @@ fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
 /// for them. The gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
 fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
     const LINK: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
-    let own = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);
-    [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packets, at)| {
-        format!("{packets} @nh,{at},16 0xfe80 @nh,{},16 0xfffe @nh,{at},128 != 0x{own:032x} drop", at + 88)
+    let own_address = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);
+    [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packet_match, bit_offset)| {
+        format!("{packet_match} @nh,{bit_offset},16 0xfe80 @nh,{},16 0xfffe @nh,{bit_offset},128 != 0x{own_address:032x} drop", bit_offset + 88)
     })
 }
 
-/// The addresses that a guest may announce by neighbour advertisement. nft 1.0 has no name for that field.
+/// The rules that limit the addresses that a guest may announce by neighbour advertisement. They match by offset,
+/// because nft 1.0 has no name for the target address.
 fn advertisement_rules(port: &PortRules) -> Option<Vec<String>> {
     let source = port.source.as_ref().filter(|source| source.mac.is_some())?;
-    let own = source.ipv6.as_ref()?;
+    let allowed_addresses = source.ipv6.as_ref()?;
     let mut rules = vec!["@nh,384,16 and 0xffc0 == 0xfe80 return".to_owned()];
-    rules.extend(own.iter().map(|ip| format!("@nh,384,128 0x{:032x} return", u128::from(*ip))));
+    rules.extend(allowed_addresses.iter().map(|ip| format!("@nh,384,128 0x{:032x} return", u128::from(*ip))));
     for route in &source.routes {
         let IpNet::V6(route) = route else { continue };
         let [mask, network] = [route.netmask(), route.network()].map(u128::from);
@@ -195,8 +207,8 @@ fn advertisement_rules(port: &PortRules) -> Option<Vec<String>> {
     Some(rules)
 }
 
-fn comma_separated<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
-    all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", ")
+fn comma_separated<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use basalt_runtime::fs;
 /// Whether a process is in the calling thread's namespace of this kind, such as `net`.
 pub(crate) fn same_namespace(pid: i32, kind: &str) -> bool {
     // Not /proc/self: namespaces belong to threads, and the calling thread's are the ones that count.
-    let ours = fs::read_link(format!("/proc/thread-self/ns/{kind}"));
-    let theirs = fs::read_link(format!("/proc/{pid}/ns/{kind}"));
-    matches!((ours, theirs), (Ok(ours), Ok(theirs)) if ours == theirs)
+    let thread_namespace = fs::read_link(format!("/proc/thread-self/ns/{kind}"));
+    let process_namespace = fs::read_link(format!("/proc/{pid}/ns/{kind}"));
+    matches!((thread_namespace, process_namespace), (Ok(a), Ok(b)) if a == b)
 }
 
 /// Splits the content of `cmdline` or `environ`.

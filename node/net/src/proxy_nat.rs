@@ -1,9 +1,10 @@
-//! Proxies that translate addresses: traffic to ports of this host is sent to guests, as by the forwards of a bridge.
+//! Proxy devices in NAT mode: traffic to ports of this host is translated and sent to guests, as by the forwards of a
+//! bridge.
 //!
 //! ```text
 //! table inet basalt__proxies
 //!   inward, inward_own   destination NAT, for incoming packets and for those of the host itself
-//!   back                 source NAT for clients next to the guest: its answers must come back through the host
+//!   back                 source NAT for clients on the guest's subnet: replies must come back through the host
 //! ```
 //! All proxies share one table, because they are created and removed with guests, which need not be on a managed
 //! bridge.
@@ -31,19 +32,19 @@ pub struct Translation {
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,
-    all: &[Translation],
+    translations: &[Translation],
 ) -> Result<(), Error> {
     let table_name = name();
     state.create()?;
-    table(state, &table_name).ensure(runner, &chains(all)).await
+    table(state, &table_name).ensure(runner, &chains(translations)).await
 }
 
 /// Returns a predicate that tests whether a translation was in the last applied set.
 pub(crate) fn was_applied_predicate(state: &StateDirectory) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
-    let text = table(state, &name()).last_loaded_script()?.unwrap_or_default();
-    Ok(move |one: &Translation| {
-        let rule = forward::rule(&one.forward);
-        text.lines().any(|line| line.trim_start() == rule)
+    let script = table(state, &name()).last_loaded_script()?.unwrap_or_default();
+    Ok(move |translation: &Translation| {
+        let rule = forward::rule(&translation.forward);
+        script.lines().any(|line| line.trim_start() == rule)
     })
 }
 
@@ -55,20 +56,20 @@ fn table<'a>(state: &'a StateDirectory, table_name: &'a IfName) -> Table<'a> {
     Table { family: "inet", name: table_name.to_string(), state, error_interface: table_name }
 }
 
-fn chains(all: &[Translation]) -> Vec<String> {
-    let inward: Vec<String> = all.iter().map(|one| forward::rule(&one.forward)).collect();
-    let back: BTreeSet<String> = all.iter().map(hairpin_rule).collect();
-    let back: Vec<String> = back.into_iter().collect();
+fn chains(translations: &[Translation]) -> Vec<String> {
+    let dnat_rules: Vec<String> = translations.iter().map(|translation| forward::rule(&translation.forward)).collect();
+    let hairpin_rules: BTreeSet<String> = translations.iter().map(hairpin_rule).collect();
+    let hairpin_rules: Vec<String> = hairpin_rules.into_iter().collect();
     let chains = [
-        base_chain("inward", "nat hook prerouting priority dstnat", &inward),
-        base_chain("inward_own", "nat hook output priority -100", &inward),
-        base_chain("back", "nat hook postrouting priority srcnat", &back),
+        base_chain("inward", "nat hook prerouting priority dstnat", &dnat_rules),
+        base_chain("inward_own", "nat hook output priority -100", &dnat_rules),
+        base_chain("back", "nat hook postrouting priority srcnat", &hairpin_rules),
     ];
     chains.into_iter().flatten().collect()
 }
 
-fn hairpin_rule(one: &Translation) -> String {
-    let Translation { forward: Forward { target, .. }, neighbours } = one;
+fn hairpin_rule(translation: &Translation) -> String {
+    let Translation { forward: Forward { target, .. }, neighbours } = translation;
     let family = if target.is_ipv4() { "ip" } else { "ip6" };
     format!("ct status dnat {family} saddr {neighbours} {family} daddr {target} masquerade")
 }

@@ -1,5 +1,5 @@
-//! Rules that limit the rate of a guest interface. Traffic above a rate is dropped in both directions: queues would belong
-//! to the interface, and disappear with it.
+//! nftables rules that limit the rate of a guest interface. Excess traffic is dropped in both directions, not queued: a
+//! queueing discipline would belong to the interface, and disappear with it.
 
 use basalt_model::device::Rates;
 

@@ -1,4 +1,4 @@
-//! Tunnels that are ports of a bridge.
+//! The GRE and VXLAN tunnels that users configure as ports of a bridge.
 //!
 //! Their names are recorded before they are created, so that other programs' interfaces are left alone. A tunnel whose
 //! settings differ is recreated: the kernel can change few of them.
@@ -17,15 +17,15 @@ const TUNNELS_FILE: &str = "tunnels";
 
 /// Creates as many tunnels as possible, and returns the first error.
 pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let before = state.read(TUNNELS_FILE)?.unwrap_or_default();
-    if spec.tunnels.is_empty() && before.is_empty() {
+    let recorded_names = state.read(TUNNELS_FILE)?.unwrap_or_default();
+    if spec.tunnels.is_empty() && recorded_names.is_empty() {
         return Ok(());
     }
     let links = netlink::links().await.map_err(netlink_error(&spec.name, "list all interfaces"))?;
     let is_local_address = |ip: IpAddr| links.iter().flat_map(|link| &link.addresses).any(|address| address.ip == ip);
     let is_free = |name: &IfName| {
-        let ours = before.lines().any(|line| line == name.as_str());
-        links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| ours && is_tunnel(link))
+        let is_recorded = recorded_names.lines().any(|line| line == name.as_str());
+        links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| is_recorded && is_tunnel(link))
     };
     let mut ports = Vec::new();
     let mut result = Ok(());
@@ -50,10 +50,12 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
     result
 }
 
-/// Deletes the tunnels that are not in `kept`.
-pub(super) async fn release(state: &StateDirectory, kept: &[&str]) -> Result<(), Error> {
-    let recorded = state.read(TUNNELS_FILE)?.unwrap_or_default();
-    for name in recorded.lines().filter(|name| !kept.contains(name)).filter_map(|name| IfName::new(name).ok()) {
+/// Deletes the recorded tunnels that are not in `kept_names`.
+pub(super) async fn release(state: &StateDirectory, kept_names: &[&str]) -> Result<(), Error> {
+    let recorded_names = state.read(TUNNELS_FILE)?.unwrap_or_default();
+    for name in
+        recorded_names.lines().filter(|name| !kept_names.contains(name)).filter_map(|name| IfName::new(name).ok())
+    {
         if let Some(link) = find_link(&name).await?.filter(is_tunnel) {
             netlink::delete(link.index).await.map_err(netlink_error(&name, "delete it"))?;
         }
@@ -65,8 +67,8 @@ fn is_tunnel(link: &Link) -> bool {
     ["gretap", "ip6gretap", "vxlan"].iter().any(|kind| link.is_kind(kind))
 }
 
-fn tunnel_error(spec: &BridgeSpec, name: &IfName, why: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {why}") }
+fn tunnel_error(spec: &BridgeSpec, name: &IfName, problem: &str) -> Error {
+    Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {problem}") }
 }
 
 async fn ensure_tunnel(
@@ -76,21 +78,21 @@ async fn ensure_tunnel(
     tunnel: &Tunnel,
     links: &[Link],
 ) -> Result<(), Error> {
-    let refuse = |why: String| tunnel_error(spec, name, &why);
-    let request = tunnels::request(name, tunnel, underlay_interface(tunnel, links).await.map_err(refuse)?);
-    let mut found = find_link(name).await?;
-    if let Some(old) = &found
-        && !tunnels::is_as_requested(old.index, &request).await.map_err(netlink_error(name, "look it up"))?
+    let to_error = |problem: String| tunnel_error(spec, name, &problem);
+    let request = tunnels::request(name, tunnel, underlay_interface(tunnel, links).await.map_err(to_error)?);
+    let mut existing_link = find_link(name).await?;
+    if let Some(old_link) = &existing_link
+        && !tunnels::is_as_requested(old_link.index, &request).await.map_err(netlink_error(name, "look it up"))?
     {
-        netlink::delete(old.index).await.map_err(netlink_error(name, "delete it"))?;
-        found = None;
+        netlink::delete(old_link.index).await.map_err(netlink_error(name, "delete it"))?;
+        existing_link = None;
     }
-    let link = match found {
+    let link = match existing_link {
         Some(link) => link,
         None => {
             tunnels::create(request)
                 .await
-                .map_err(|error| refuse(format!("cannot be made: {}", describe_creation_error(&error))))?;
+                .map_err(|error| to_error(format!("cannot be made: {}", describe_creation_error(&error))))?;
             find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
         }
     };
@@ -100,8 +102,8 @@ async fn ensure_tunnel(
         netlink::change(link.index, change).await.map_err(netlink_error(name, "attach it to its bridge"))?;
     }
     let Some(mtu) = spec.mtu.filter(|mtu| *mtu != link.mtu) else { return Ok(()) };
-    let changed = netlink::change(link.index, LinkChange { mtu: Some(mtu), ..LinkChange::default() }).await;
-    changed.map_err(|error| refuse(format!("cannot have an MTU of {mtu}, so lower the bridge's: {error}")))
+    let mtu_result = netlink::change(link.index, LinkChange { mtu: Some(mtu), ..LinkChange::default() }).await;
+    mtu_result.map_err(|error| to_error(format!("cannot have an MTU of {mtu}, so lower the bridge's: {error}")))
 }
 
 /// Returns the index of the interface that carries a VXLAN tunnel, if it is configured or the remote address is a

@@ -7,28 +7,28 @@ use crate::netlink::{self, LinkChange};
 use crate::{Error, IfName, sysctl};
 
 impl Host {
-    /// Makes sure that there is an interface for a VLAN of `parent`, and that it is up. It stays until the host boots:
-    /// guests may share it that this host no longer knows about.
+    /// Creates an interface for a VLAN of `parent` unless it exists, and brings it up. It stays until the host reboots,
+    /// because guests that the agent does not know may still use it.
     pub async fn ensure_vlan(&self, name: &IfName, parent: &IfName, vlan: u16) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
-        let missing = |name: &IfName| Error::NotFound { name: name.clone() };
+        let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
         if find_link(name).await?.is_none() {
-            let parent = find_link(parent).await?.ok_or_else(|| missing(parent))?.index;
+            let parent = find_link(parent).await?.ok_or_else(|| not_found_error(parent))?.index;
             netlink::create_vlan(name, parent, vlan).await.map_err(netlink_error(name, "create it"))?;
         }
         // Set on every call: an earlier attempt may have been interrupted after it created the interface.
         sysctl::enable_proxy_ndp(name);
-        let link = find_link(name).await?.ok_or_else(|| missing(name))?;
+        let link = find_link(name).await?.ok_or_else(|| not_found_error(name))?;
         bring_up(name, &link).await
     }
 
-    /// Attaches an existing interface to a bridge, as a new port in these VLANs, and brings it up. After an error it is
-    /// on no bridge.
+    /// Attaches an existing interface to a bridge, as a new port in these VLANs, and brings it up. After an error, the
+    /// interface is not on any bridge.
     pub async fn attach_with_vlans(&self, bridge: &IfName, port: &IfName, vlans: &Vlans) -> Result<(), Error> {
         let _lock = self.bridge_changes.lock().await;
-        let missing = |name: &IfName| Error::NotFound { name: name.clone() };
-        let master = find_link(bridge).await?.ok_or_else(|| missing(bridge))?.index;
-        let index = find_link(port).await?.ok_or_else(|| missing(port))?.index;
+        let not_found_error = |name: &IfName| Error::NotFound { name: name.clone() };
+        let master = find_link(bridge).await?.ok_or_else(|| not_found_error(bridge))?.index;
+        let index = find_link(port).await?.ok_or_else(|| not_found_error(port))?.index;
         if !netlink::filters_vlans(master).await.map_err(netlink_error(bridge, "look it up"))? {
             let mistake = format!("it has no VLAN filtering, so {port} cannot use VLANs on it");
             return Err(Error::Invalid { bridge: bridge.clone(), mistake });
@@ -39,14 +39,14 @@ impl Host {
             netlink::change(index, LinkChange { master: Some(master), ..LinkChange::default() }).await?;
             netlink::set_vlans(index, vlans).await
         };
-        let attached = attach.await;
-        if attached.is_err() {
-            let detached = netlink::change(index, LinkChange { master: Some(0), ..LinkChange::default() }).await;
-            detached.map_err(netlink_error(port, "detach it from its bridge"))?;
+        let attach_result = attach.await;
+        if attach_result.is_err() {
+            let detach_result = netlink::change(index, LinkChange { master: Some(0), ..LinkChange::default() }).await;
+            detach_result.map_err(netlink_error(port, "detach it from its bridge"))?;
         }
         netlink::change(index, LinkChange { up: true, ..LinkChange::default() })
             .await
             .map_err(netlink_error(port, "bring it up"))?;
-        attached.map_err(netlink_error(port, "attach it to its bridge"))
+        attach_result.map_err(netlink_error(port, "attach it to its bridge"))
     }
 }

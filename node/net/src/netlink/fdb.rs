@@ -13,7 +13,7 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUES
 use super::{dump, with_socket};
 use crate::HwAddr;
 
-/// Stands for all frames that have no entry: broadcasts, and those for unknown addresses.
+/// The key of the entries for all frames without an entry of their own: broadcasts, and frames for unknown addresses.
 pub(crate) const FLOOD_MAC: HwAddr = HwAddr([0; 6]);
 
 /// One entry of a VXLAN interface.
@@ -25,8 +25,8 @@ pub(crate) struct Entry {
 }
 
 pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
-    let all = dump(|handle| handle.neighbour().dump().match_family(AddressFamily::Bridge).execute()).await?;
-    Ok(all.iter().filter(|message| message.header.ifindex == index).filter_map(parse_entry).collect())
+    let messages = dump(|handle| handle.neighbour().dump().match_family(AddressFamily::Bridge).execute()).await?;
+    Ok(messages.iter().filter(|message| message.header.ifindex == index).filter_map(parse_entry).collect())
 }
 
 /// Adds a permanent entry, beside others for the same hardware address.
@@ -49,7 +49,7 @@ pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
 pub(crate) async fn remove(index: u32, entry: Entry) -> io::Result<()> {
     match with_socket(async |handle| handle.neighbour().del(message(index, entry)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 

@@ -34,7 +34,7 @@ impl MarkedRoute {
     }
 }
 
-/// Adds these routes through a link. Their rules must follow.
+/// Adds these routes through the link with this index. They take effect once `ensure_rules` has added their rules.
 pub(crate) async fn add_routes(index: u32, routes: &[MarkedRoute]) -> io::Result<()> {
     for route in routes {
         let message = RouteMessageBuilder::<IpAddr>::new_static().gateway(route.gateway).output_interface(index);
@@ -44,16 +44,16 @@ pub(crate) async fn add_routes(index: u32, routes: &[MarkedRoute]) -> io::Result
     Ok(())
 }
 
-/// Adds the rules of these routes, and removes the other rules whose mark `is_ours`.
-pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> bool) -> io::Result<()> {
-    let mut present = dump(|handle| handle.rule().dump().match_family(AddressFamily::Unspec).execute()).await?;
-    present.retain(|rule| rule_mark(rule).is_some_and(is_ours));
+/// Adds the rules of these routes, and removes the other rules for whose mark `is_managed_mark` holds.
+pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_managed_mark: fn(u32) -> bool) -> io::Result<()> {
+    let mut existing_rules = dump(|handle| handle.rule().dump().match_family(AddressFamily::Unspec).execute()).await?;
+    existing_rules.retain(|rule| rule_mark(rule).is_some_and(is_managed_mark));
     for route in routes {
-        if !present.iter().any(|rule| route.matches_rule(rule)) {
+        if !existing_rules.iter().any(|rule| route.matches_rule(rule)) {
             with_socket(async |handle| handle.rule().add(route.rule()).execute().await).await?;
         }
     }
-    for rule in present {
+    for rule in existing_rules {
         if !routes.iter().any(|route| route.matches_rule(&rule)) {
             with_socket(async |handle| handle.rule().del(rule).execute().await).await?;
         }
@@ -61,7 +61,7 @@ pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> boo
     Ok(())
 }
 
-/// The mark of a rule that has our priority.
+/// The mark of a rule, if the rule has the priority `PRIORITY`.
 fn rule_mark(rule: &RuleMessage) -> Option<u32> {
     if !rule.attributes.contains(&RuleAttribute::Priority(PRIORITY)) {
         return None;

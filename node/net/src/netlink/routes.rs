@@ -14,11 +14,11 @@ use super::{dump, with_socket};
 
 /// The subnets that are routed to the link. Lists all routes of the host.
 pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
-    let mut found = Vec::new();
+    let mut subnets = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        found.extend(all_routes(family).await?.iter().filter_map(|message| direct_route_subnet(message, index)));
+        subnets.extend(all_routes(family).await?.iter().filter_map(|message| direct_route_subnet(message, index)));
     }
-    Ok(found)
+    Ok(subnets)
 }
 
 async fn all_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
@@ -26,8 +26,8 @@ async fn all_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
 }
 
 /// Returns the index of the link of the preferred default route.
-pub(crate) async fn default_route_link(v4: bool) -> io::Result<Option<u32>> {
-    let family = if v4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
+pub(crate) async fn default_route_link(is_ipv4: bool) -> io::Result<Option<u32>> {
+    let family = if is_ipv4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let messages = all_routes(family).await?;
     Ok(messages.iter().filter_map(default_route_metric_and_link).min().map(|(_, index)| index))
 }
@@ -43,8 +43,8 @@ fn default_route_metric_and_link(message: &RouteMessage) -> Option<(u32, u32)> {
     let mut link = None;
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Priority(found) => metric = *found,
-            RouteAttribute::Oif(found) => link = Some(*found),
+            RouteAttribute::Priority(priority) => metric = *priority,
+            RouteAttribute::Oif(index) => link = Some(*index),
             _ => {}
         }
     }
@@ -59,7 +59,7 @@ pub(crate) async fn add_route(index: u32, net: IpNet) -> io::Result<()> {
 pub(crate) async fn remove_route(index: u32, net: IpNet) -> io::Result<()> {
     match with_socket(async |handle| handle.route().del(message(index, net)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
@@ -81,11 +81,11 @@ fn message(index: u32, net: IpNet) -> RouteMessage {
 /// The subnet of a static route, if it leads directly to the link.
 fn direct_route_subnet(message: &RouteMessage, index: u32) -> Option<IpNet> {
     let attributes = &message.attributes;
-    let indirect =
+    let is_gateway =
         |attribute: &RouteAttribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));
     if (message.header.table, message.header.protocol) != (RouteHeader::RT_TABLE_MAIN, RouteProtocol::Static)
         || !attributes.contains(&RouteAttribute::Oif(index))
-        || attributes.iter().any(indirect)
+        || attributes.iter().any(is_gateway)
     {
         return None;
     }

@@ -69,29 +69,35 @@ pub(crate) async fn create(request: LinkMessage) -> io::Result<()> {
 /// Whether a link is what the request would create.
 pub(crate) async fn is_as_requested(index: u32, request: &LinkMessage) -> io::Result<bool> {
     with_socket(async |handle| {
-        let get = handle.link().dump().match_ifindex(index);
-        let found = std::pin::pin!(get.execute()).try_next().await?;
-        Ok(found.is_some_and(|found| has_settings(&found, request)))
+        let query = handle.link().dump().match_ifindex(index);
+        let link = std::pin::pin!(query.execute()).try_next().await?;
+        Ok(link.is_some_and(|link| has_settings(&link, request)))
     })
     .await
 }
 
-/// Ignores settings that are never requested.
-fn has_settings(found: &LinkMessage, request: &LinkMessage) -> bool {
-    match (settings(found), settings(request)) {
-        (Some(InfoData::GreTap(found)), Some(InfoData::GreTap(wanted))) => contains_all(found, wanted),
-        (Some(InfoData::GreTap6(found)), Some(InfoData::GreTap6(wanted))) => contains_all(found, wanted),
-        (Some(InfoData::Vxlan(found)), Some(InfoData::Vxlan(wanted))) => {
-            let is_optional =
-                |one: &&InfoVxlan| matches!(one, InfoVxlan::Local(_) | InfoVxlan::Local6(_) | InfoVxlan::Link(_));
-            contains_all(found, wanted) && found.iter().filter(is_optional).all(|one| wanted.contains(one))
+/// Whether `link` has the settings in `request`. Settings that Basalt never requests are ignored.
+fn has_settings(link: &LinkMessage, request: &LinkMessage) -> bool {
+    match (settings(link), settings(request)) {
+        (Some(InfoData::GreTap(link_settings)), Some(InfoData::GreTap(requested_settings))) => {
+            contains_all(link_settings, requested_settings)
+        }
+        (Some(InfoData::GreTap6(link_settings)), Some(InfoData::GreTap6(requested_settings))) => {
+            contains_all(link_settings, requested_settings)
+        }
+        (Some(InfoData::Vxlan(link_settings)), Some(InfoData::Vxlan(requested_settings))) => {
+            let is_optional = |setting: &&InfoVxlan| {
+                matches!(setting, InfoVxlan::Local(_) | InfoVxlan::Local6(_) | InfoVxlan::Link(_))
+            };
+            contains_all(link_settings, requested_settings)
+                && link_settings.iter().filter(is_optional).all(|setting| requested_settings.contains(setting))
         }
         _ => false,
     }
 }
 
-fn contains_all<T: PartialEq>(found: &[T], wanted: &[T]) -> bool {
-    wanted.iter().all(|one| found.contains(one))
+fn contains_all<T: PartialEq>(items: &[T], required_items: &[T]) -> bool {
+    required_items.iter().all(|item| items.contains(item))
 }
 
 fn settings(message: &LinkMessage) -> Option<&InfoData> {

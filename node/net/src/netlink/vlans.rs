@@ -15,29 +15,29 @@ const MAX_VLAN_ID: u16 = 4094;
 /// Whether a bridge filters VLANs.
 pub(crate) async fn filters_vlans(bridge: u32) -> io::Result<bool> {
     with_socket(async |handle| {
-        let get = handle.link().dump().match_ifindex(bridge);
-        let found = std::pin::pin!(get.execute()).try_next().await?;
-        Ok(found.is_some_and(|message| message.attributes.iter().any(enables_vlan_filtering)))
+        let query = handle.link().dump().match_ifindex(bridge);
+        let link_message = std::pin::pin!(query.execute()).try_next().await?;
+        Ok(link_message.is_some_and(|message| message.attributes.iter().any(enables_vlan_filtering)))
     })
     .await
 }
 
 fn enables_vlan_filtering(attribute: &LinkAttribute) -> bool {
-    let filters = |info: &LinkInfo| match info {
+    let has_vlan_filtering = |info: &LinkInfo| match info {
         LinkInfo::Data(InfoData::Bridge(properties)) => properties.contains(&InfoBridge::VlanFiltering(true)),
         _ => false,
     };
-    matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(filters))
+    matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(has_vlan_filtering))
 }
 
 /// Puts a new port of a bridge into its VLANs. Without an untagged VLAN, the port stays in the bridge's default VLAN.
 pub(crate) async fn set_vlans(port: u32, vlans: &Vlans) -> io::Result<()> {
     let mut message = LinkBridgeVlan::new(port);
     if let Some(vlan) = vlans.untagged {
-        let first = LinkBridgeVlan::new(port);
-        let plain = BridgeVlanInfoFlags::empty();
-        let all = first.vlan_range_start(1, plain).vlan_range_end(MAX_VLAN_ID, plain).build();
-        with_socket(async |handle| handle.link().del(all).execute().await).await?;
+        let builder = LinkBridgeVlan::new(port);
+        let no_flags = BridgeVlanInfoFlags::empty();
+        let all_vlans = builder.vlan_range_start(1, no_flags).vlan_range_end(MAX_VLAN_ID, no_flags).build();
+        with_socket(async |handle| handle.link().del(all_vlans).execute().await).await?;
         message = message.vlan(vlan, BridgeVlanInfoFlags::Pvid | BridgeVlanInfoFlags::Untagged);
     }
     for vlan in &vlans.tagged {

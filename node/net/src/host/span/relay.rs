@@ -1,15 +1,17 @@
-//! The relay: a routed link between all members, which carries the traffic of forwards to the member of their target.
+//! The relay: a routed VXLAN link between all members, which carries the traffic of network forwards to the member that
+//! runs their target.
 //!
 //! ```text
 //! client -> member with the listen address --bsx0--> member of the target -> bridge -> guest
 //!           translates the destination,              records in the connection's mark
 //!           marks the packet by that target          where the replies have to go
 //! ```
-//! The source address stays, so the guest and its access lists see the client wherever the guest runs. The bridges
-//! cannot carry this traffic: all members have the same addresses there. Each mark selects the route to one member.
+//! The source address is not translated, so the guest and its access lists see the client's address wherever the guest
+//! runs. The bridges cannot carry this traffic, because all members have the same addresses there. Each packet mark
+//! selects the route to one member.
 //!
-//! Every member also translates what it and its guests send to a listen address. Otherwise the packets for a guest of
-//! its own would come back through the relay with one of its own addresses as their source.
+//! Every member also translates the packets that it and its guests send to a listen address. Otherwise a packet for one
+//! of its own guests would come back through the relay with one of the member's own addresses as its source.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,12 +30,12 @@ const VXLAN_ID: u32 = 0x00ff_ffff;
 const TABLE: &str = "basalt__relay";
 /// The members' addresses on the link.
 const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 64, 0), 18);
-/// Marks of packets and connections have this prefix, and the position of a member in their lowest bits.
+/// The relay's packet and connection marks have this prefix, and a member's `Endpoint` number in their lowest bits.
 const MARK_PREFIX: u32 = 0xb000_0000;
 const PREFIX_BITS: u32 = 0xf000_0000;
 const MARK_BITS: u32 = PREFIX_BITS | 0x3fff;
 
-/// What this host needs to pass traffic to the guests of other members, and to take theirs.
+/// What this host needs to pass traffic to the guests of other members, and to receive traffic for its own guests.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Relay {
     /// The ID of this member.
@@ -138,27 +140,28 @@ impl Host {
     }
 
     async fn relay_ends(&self, relay: &Relay) -> Result<Option<TunnelEnds>, Error> {
-        let Some(own) = relay.members.get(&relay.member) else { return Ok(None) };
+        let Some(own_endpoint) = relay.members.get(&relay.member) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
-        let span = Span { own_endpoint: own.clone(), peers, ..Span::default() };
-        // The tunnels of the bridges have the same ends, and report what is wrong with them.
+        let span = Span { own_endpoint: own_endpoint.clone(), peers, ..Span::default() };
+        // Problems are discarded: the tunnels of the bridges have the same ends, and report them.
         Ok(self.resolve_tunnel_ends(&span, &self.list_links().await?, &mut Vec::new()).await)
     }
 }
 
 /// Returns the index of the link.
 async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<u32, Error> {
-    let own = Endpoint::for_member(relay.member);
+    let local_endpoint = Endpoint::for_member(relay.member);
     let link = ensure_vxlan(name, VXLAN_ID, ends.local, name).await?;
     flood_to(name, link.index, &ends.peers).await?;
-    if link.mac != Some(own.mac()) || link.mtu != relay.mtu || !link.up {
-        let change = LinkChange { mac: Some(own.mac()), mtu: Some(relay.mtu), up: true, ..LinkChange::default() };
+    if link.mac != Some(local_endpoint.mac()) || link.mtu != relay.mtu || !link.up {
+        let change =
+            LinkChange { mac: Some(local_endpoint.mac()), mtu: Some(relay.mtu), up: true, ..LinkChange::default() };
         netlink::change(link.index, change).await.map_err(netlink_error(name, "change it"))?;
     }
     sysctl::prepare_relay(name, relay.has_ipv6());
-    let mut addresses = vec![IpNet::V4(Ipv4Net::new_assert(own.ipv4(), SUBNET.prefix_len()))];
+    let mut addresses = vec![IpNet::V4(Ipv4Net::new_assert(local_endpoint.ipv4(), SUBNET.prefix_len()))];
     if relay.has_ipv6() {
-        addresses.push(IpNet::V6(Ipv6Net::new_assert(own.ipv6(), 64)));
+        addresses.push(IpNet::V6(Ipv6Net::new_assert(local_endpoint.ipv6(), 64)));
     }
     for address in addresses {
         netlink::add_address(link.index, address).await.map_err(netlink_error(name, "add an address"))?;
@@ -168,38 +171,39 @@ async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<
 
 fn chains(relay: &Relay) -> Vec<String> {
     // Guests and outside hosts must not reach the members' own addresses on the link.
-    let to_members = [format!("oifname \"{INTERFACE}\" ip daddr {SUBNET} drop")];
-    let guard = base_chain("guard", "filter hook forward priority filter", &to_members);
+    let guard_rules = [format!("oifname \"{INTERFACE}\" ip daddr {SUBNET} drop")];
+    let guard_chain = base_chain("guard", "filter hook forward priority filter", &guard_rules);
     if relay.forwards.is_empty() {
-        return guard.into_iter().collect();
+        return guard_chain.into_iter().collect();
     }
     let forwards: Vec<String> =
-        forward::in_match_order(&relay.forwards).map(|one| forward::rule_with_condition(one, "")).collect();
-    // br_netfilter also shows the frames of a LAN that only pass through a bridge. There is no route back to those.
-    let from_routed = ["fib saddr . iif oif exists jump forwards".to_owned()];
-    let mut arriving = Vec::new();
+        forward::in_match_order(&relay.forwards).map(|f| forward::rule_with_condition(f, "")).collect();
+    // br_netfilter also passes on the frames of a LAN that only cross a bridge. They are skipped, because this host has
+    // no route back to their source.
+    let routed_source_rules = ["fib saddr . iif oif exists jump forwards".to_owned()];
+    let mut arrival_rules = Vec::new();
     for peer in relay.peers().map(|(id, _)| Endpoint::for_member(*id)) {
-        let record = format!("ct mark set ct mark and {:#010x} or {:#010x}", !MARK_BITS, peer.mark());
-        arriving.push(format!("ct direction original ether saddr {} {record}", peer.mac()));
+        let store_mark = format!("ct mark set ct mark and {:#010x} or {:#010x}", !MARK_BITS, peer.mark());
+        arrival_rules.push(format!("ct direction original ether saddr {} {store_mark}", peer.mac()));
     }
-    let incoming = [format!("iifname \"{INTERFACE}\" goto arriving"), "goto choose_member".to_owned()];
+    let steering_rules = [format!("iifname \"{INTERFACE}\" goto arriving"), "goto choose_member".to_owned()];
     // The tunnel's own packet inherits the mark, and would be routed into the tunnel again.
-    let unmark = [format!("oifname \"{INTERFACE}\" meta mark set 0")];
-    let hooks = [
-        guard,
-        base_chain("inward", "nat hook prerouting priority dstnat + 1", &from_routed),
+    let clear_mark_rules = [format!("oifname \"{INTERFACE}\" meta mark set 0")];
+    let base_chains = [
+        guard_chain,
+        base_chain("inward", "nat hook prerouting priority dstnat + 1", &routed_source_rules),
         base_chain("inward_own", "nat hook output priority -99", &["jump forwards".to_owned()]),
-        base_chain("steer", "filter hook prerouting priority dstnat + 10", &incoming),
+        base_chain("steer", "filter hook prerouting priority dstnat + 10", &steering_rules),
         base_chain("steer_own", "route hook output priority -90", &["goto choose_member".to_owned()]),
         base_chain("sources", "nat hook postrouting priority srcnat - 10", &source_nat_rules(relay)),
-        base_chain("clear_mark", "filter hook postrouting priority srcnat + 10", &unmark),
+        base_chain("clear_mark", "filter hook postrouting priority srcnat + 10", &clear_mark_rules),
     ];
-    let called = [
+    let regular_chains = [
         chain("forwards", &forwards),
-        chain("arriving", &arriving),
+        chain("arriving", &arrival_rules),
         chain("choose_member", &member_marking_rules(relay)),
     ];
-    called.into_iter().chain(hooks.into_iter().flatten()).collect()
+    regular_chains.into_iter().chain(base_chains.into_iter().flatten()).collect()
 }
 
 fn relayed_condition() -> String {
@@ -222,9 +226,10 @@ fn member_marking_rules(relay: &Relay) -> Vec<String> {
 }
 
 fn source_nat_rules(relay: &Relay) -> Vec<String> {
-    // Keeps the NAT of other bridges from choosing an address that the other member has too.
-    let keep = |family: &str| format!("oifname \"{INTERFACE}\" snat {family} to {family} saddr");
-    let mut rules = vec![keep("ip"), keep("ip6")];
+    // Translating the source to itself keeps the NAT of other bridges from choosing an address that the other member
+    // has too.
+    let keep_source = |family: &str| format!("oifname \"{INTERFACE}\" snat {family} to {family} saddr");
+    let mut rules = vec![keep_source("ip"), keep_source("ip6")];
     for subnet in &relay.subnets {
         // A guest would answer its neighbour directly, and not from the address that the neighbour has contacted.
         let family = if subnet.addr().is_ipv4() { "ip" } else { "ip6" };

@@ -1,4 +1,5 @@
-//! The rules of the tunnel between members: who may send its packets, and which frames may enter and leave it.
+//! The firewall rules of the VXLAN tunnel between members: who may send tunnel packets, and which frames may enter and
+//! leave the tunnel.
 //!
 //! ```text
 //! inet   prerouting   packets for the tunnel's port: only from a member's address, and by the route back to it
@@ -45,52 +46,53 @@ fn table<'a>(family: &'static str, state: &'a StateDirectory, bridge: &'a IfName
     Table { family, name: format!("basalt_vx_{bridge}"), state, error_interface: bridge }
 }
 
-/// Matches packets whose `side` is a member.
+/// Matches packets whose `side` (`saddr` or `daddr`) is the address of a member.
 fn member_condition(side: &str, ends: &TunnelEnds) -> String {
     let family = if ends.local.is_ipv4() { "ip" } else { "ip6" };
     format!("{family} {side} {}", set(ends.peers.iter().chain([&ends.local])))
 }
 
 pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
-    let from = member_condition("saddr", ends);
-    let to = member_condition("daddr", ends);
-    let tunnel = [
-        format!("{from} {to} fib saddr . iif oif exists accept"),
-        format!("{to} drop"),
-        // The kernel listens on all addresses, but other members keep their guests only from the one that they know.
+    let from_member = member_condition("saddr", ends);
+    let to_member = member_condition("daddr", ends);
+    let tunnel_rules = [
+        format!("{from_member} {to_member} fib saddr . iif oif exists accept"),
+        format!("{to_member} drop"),
+        // The kernel accepts tunnel packets on all addresses, including broadcast and multicast ones, but other members
+        // block their guests only from the address that they know.
         "fib daddr type != unicast drop".to_owned(),
     ];
-    let entry =
+    let entry_chain =
         base_chain("prerouting", "filter hook prerouting priority filter", &[format!("udp dport {PORT} jump tunnel")]);
-    [chain("tunnel", &tunnel)].into_iter().chain(entry).collect()
+    [chain("tunnel", &tunnel_rules)].into_iter().chain(entry_chain).collect()
 }
 
 fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<String> {
     let Some(span) = &spec.span else { return Vec::new() };
-    let from = format!("iifname \"{tunnel}\"");
-    let to = format!("oifname \"{tunnel}\"");
-    let forged =
+    let from_tunnel = format!("iifname \"{tunnel}\"");
+    let to_tunnel = format!("oifname \"{tunnel}\"");
+    let drop_forged_rule =
         format!("udp dport {PORT} iifname \"{}*\" {} drop", span.guest_prefix, member_condition("daddr", ends));
-    let mut local = vec![
-        format!("{to} udp dport {{ 67, 68, 546, 547 }} drop"),
-        format!("{to} icmpv6 type {{ nd-router-solicit, nd-router-advert }} drop"),
+    let mut keep_local_rules = vec![
+        format!("{to_tunnel} udp dport {{ 67, 68, 546, 547 }} drop"),
+        format!("{to_tunnel} icmpv6 type {{ nd-router-solicit, nd-router-advert }} drop"),
     ];
     if let Some(gateway) = spec.mac {
-        local.extend(["saddr", "daddr"].map(|side| format!("{to} ether {side} {gateway} drop")));
+        keep_local_rules.extend(["saddr", "daddr"].map(|side| format!("{to_tunnel} ether {side} {gateway} drop")));
     }
-    let mut isolation = Vec::new();
-    let (here, all) = &span.isolated;
-    if !here.is_empty() && !all.is_empty() {
-        let ports = set(here.iter().map(|port| format!("\"{port}\"")));
-        let macs = set(all);
-        isolation.push(format!("{from} oifname {ports} ether saddr {macs} drop"));
-        isolation.push(format!("{to} iifname {ports} ether daddr {macs} drop"));
+    let mut isolation_rules = Vec::new();
+    let (local_isolated_ports, isolated_macs) = &span.isolated;
+    if !local_isolated_ports.is_empty() && !isolated_macs.is_empty() {
+        let ports = set(local_isolated_ports.iter().map(|port| format!("\"{port}\"")));
+        let macs = set(isolated_macs);
+        isolation_rules.push(format!("{from_tunnel} oifname {ports} ether saddr {macs} drop"));
+        isolation_rules.push(format!("{to_tunnel} iifname {ports} ether daddr {macs} drop"));
     }
     let chains = [
-        base_chain("prerouting", "filter hook prerouting priority -300", &[forged]),
-        base_chain("input", "filter hook input priority -200", &[format!("{from} drop")]),
-        base_chain("forward", "filter hook forward priority -200", &isolation),
-        base_chain("postrouting", "filter hook postrouting priority 300", &local),
+        base_chain("prerouting", "filter hook prerouting priority -300", &[drop_forged_rule]),
+        base_chain("input", "filter hook input priority -200", &[format!("{from_tunnel} drop")]),
+        base_chain("forward", "filter hook forward priority -200", &isolation_rules),
+        base_chain("postrouting", "filter hook postrouting priority 300", &keep_local_rules),
     ];
     chains.into_iter().flatten().collect()
 }
