@@ -1,4 +1,5 @@
-//! Confines the monitor once it has opened its files. See `README.md` for the threat that each measure addresses.
+//! The jail, which is the monitor's sandbox: namespaces, an empty root directory, its own user, Landlock and seccomp.
+//! The monitor enters it once it has opened its files. See `README.md` for the threat that each measure addresses.
 
 mod seccomp;
 
@@ -19,7 +20,8 @@ pub(crate) const SHARE_DIRECTORY: &str = "/share";
 pub(crate) const SOCKET_DIRECTORY: &str = "/vsock";
 /// Bytes of stack for each thread.
 const THREAD_STACK_BYTES: usize = 1 << 20;
-const NOTHING: Option<&str> = None;
+/// An omitted argument of mount(2).
+const NO_ARGUMENT: Option<&str> = None;
 
 /// Confines this process, which must have one thread.
 pub(crate) fn enter(config: &Config) -> Result<()> {
@@ -31,9 +33,9 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     let user = Uid::from_raw(config.user);
     let group = Gid::from_raw(config.user);
     // A process loses all capabilities when none of its user IDs is root any more.
-    let changed =
+    let result =
         setgroups(&[]).and_then(|()| setresgid(group, group, group)).and_then(|()| setresuid(user, user, user));
-    changed.context("change the user")?;
+    result.context("change the user")?;
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(ABI::V3))?.create()?;
     let share = PathBeneath::new(PathFd::new(SHARE_DIRECTORY)?, AccessFs::ReadFile | AccessFs::ReadDir);
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
@@ -48,27 +50,27 @@ fn change_root(config: &Config) -> Result<()> {
     let restrictions = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let remount_read_only = |path: &Path| {
         mount(
-            NOTHING,
+            NO_ARGUMENT,
             path,
-            NOTHING,
+            NO_ARGUMENT,
             restrictions | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY,
-            NOTHING,
+            NO_ARGUMENT,
         )
     };
-    mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)?;
+    mount(NO_ARGUMENT, "/", NO_ARGUMENT, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NO_ARGUMENT)?;
     mount(Some("jail"), &root, Some("tmpfs"), restrictions, Some("mode=0755,size=4k"))?;
     for (source, path_in_jail) in
         [(config.share.clone(), SHARE_DIRECTORY), (config.directory.join(VSOCK_DIRECTORY), SOCKET_DIRECTORY)]
     {
         let target = root.join(&path_in_jail[1..]);
         std::fs::create_dir(&target)?;
-        mount(Some(&source), &target, NOTHING, MsFlags::MS_BIND, NOTHING)
+        mount(Some(&source), &target, NO_ARGUMENT, MsFlags::MS_BIND, NO_ARGUMENT)
             .with_context(|| source.display().to_string())?;
         remount_read_only(&target)?;
     }
     remount_read_only(&root)?;
     chdir(&root)?;
-    // That puts the old root on top of the new one, from where it is taken off: see pivot_root(2).
+    // This stacks the old root on top of the new one, from where it is then unmounted: see pivot_root(2).
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     Ok(chdir("/")?)
@@ -80,11 +82,15 @@ pub(crate) fn spawn(
     role: Role,
     work: impl FnOnce() + Send + 'static,
 ) -> Result<std::thread::JoinHandle<()>> {
-    let restricted = move || match restrict_thread(role) {
+    let run_restricted = move || match restrict_thread(role) {
         Ok(()) => work(),
         Err(error) => sys::exit_with_error(format_args!("{error:#}")),
     };
-    std::thread::Builder::new().name(name).stack_size(THREAD_STACK_BYTES).spawn(restricted).context("start a thread")
+    std::thread::Builder::new()
+        .name(name)
+        .stack_size(THREAD_STACK_BYTES)
+        .spawn(run_restricted)
+        .context("start a thread")
 }
 
 #[cfg(test)]

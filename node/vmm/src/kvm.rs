@@ -21,13 +21,14 @@ use crate::sys;
 use registers::Registers;
 pub(crate) use vcpu::Vcpus;
 
-/// How much two rates of a TSC may differ, in parts per million. NTP in the guest corrects twice as much.
+/// How much the guest's and the host's TSC frequency may differ without scaling, in parts per million. NTP in the guest
+/// corrects twice as much.
 const TSC_TOLERANCE_PPM: u64 = 250;
 
 pub(crate) fn open() -> Result<Kvm> {
     let kvm = Kvm::new().context("cannot open /dev/kvm")?;
-    for needed in [Cap::Irqchip, Cap::Ioeventfd, Cap::SignalMsi, Cap::ImmediateExit, Cap::Xsave] {
-        ensure!(kvm.check_extension(needed), "this kernel's KVM does not support {needed:?}");
+    for capability in [Cap::Irqchip, Cap::Ioeventfd, Cap::SignalMsi, Cap::ImmediateExit, Cap::Xsave] {
+        ensure!(kvm.check_extension(capability), "this kernel's KVM does not support {capability:?}");
     }
     Ok(kvm)
 }
@@ -40,7 +41,7 @@ impl Interrupts for VmFd {
     fn send_msi(&self, address: u64, data: u32) {
         let address_lo = address as u32;
         let address_hi = (address >> 32) as u32;
-        // It fails if the guest has named no processor.
+        // This fails if the guest's MSI address matches no processor.
         let _ = self.signal_msi(kvm_msi { address_lo, address_hi, data, ..kvm_msi::default() });
     }
 }
@@ -91,7 +92,7 @@ impl Vm {
         let vcpus = vcpus.context("KVM cannot create a vCPU")?;
         // The frequency is unknown if the host's TSC is unstable.
         let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
-        let model = ProcessorModel {
+        let host_model = ProcessorModel {
             cpuid: cpuid::entries_for_host(&kvm)?,
             capabilities: cpuid::read_arch_capabilities(&kvm)?,
             tsc_khz,
@@ -100,7 +101,7 @@ impl Vm {
             fd: Arc::new(fd),
             memory,
             vcpus: Arc::new(Vcpus::new(vcpus)),
-            host_model: model,
+            host_model,
             msrs: registers::msrs_to_save(&kvm)?,
         })
     }
@@ -116,20 +117,20 @@ impl Vm {
 
     /// Gives the processors, which have not run yet, their model. Returns their state after a reset.
     pub(crate) fn apply_model(&self, model: &ProcessorModel) -> Result<KvmState> {
-        if let Some(why) = model.describe().describe_missing_features(&self.host_model.describe()) {
-            anyhow::bail!("this host cannot run the guest: {why}");
+        if let Some(reason) = model.describe().describe_missing_features(&self.host_model.describe()) {
+            anyhow::bail!("this host cannot run the guest: {reason}");
         }
         let guest_khz = u64::from(model.tsc_khz);
         let host_khz = u64::from(self.host_model.tsc_khz);
         for (id, vcpu) in (0..).zip(self.vcpus.lock_each()) {
             vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::entries_for_vcpu(&model.cpuid, id))?).context("set CPUID")?;
             if guest_khz != 0 && guest_khz.abs_diff(host_khz) * 1_000_000 > host_khz * TSC_TOLERANCE_PPM {
-                let why = || {
+                let describe_error = || {
                     format!(
                         "the guest's TSC runs at {guest_khz} kHz, and this host cannot scale its {host_khz} kHz to match"
                     )
                 };
-                vcpu.set_tsc_khz(model.tsc_khz).with_context(why)?;
+                vcpu.set_tsc_khz(model.tsc_khz).with_context(describe_error)?;
             }
             registers::apply_firmware_settings(&vcpu, model.capabilities)?;
         }
@@ -143,14 +144,14 @@ impl Vm {
 
     pub(crate) fn save(&self) -> Result<KvmState> {
         let registers = self.vcpus.lock_each().map(|vcpu| Registers::read(&vcpu, &self.msrs)).collect::<Result<_>>()?;
-        let chip = |chip_id| {
+        let read_chip = |chip_id| {
             let mut chip = kvm_irqchip { chip_id, ..kvm_irqchip::default() };
             self.fd.get_irqchip(&mut chip).map(|()| chip)
         };
         // Two PICs and the I/O APIC.
         Ok(KvmState {
             registers,
-            chips: (0..3).map(chip).collect::<Result<_, _>>()?,
+            chips: (0..3).map(read_chip).collect::<Result<_, _>>()?,
             clock: self.fd.get_clock()?.clock,
         })
     }

@@ -47,16 +47,16 @@ impl Trigger for InterruptLine {
     }
 }
 
-/// What the guest has written, and is not in the log yet.
+/// The output of the guest that is not in the log yet.
 struct PendingOutput {
     bytes: Vec<u8>,
-    wake: Arc<EventFd>,
+    wake_event: Arc<EventFd>,
 }
 
 impl Write for PendingOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.bytes.is_empty() {
-            self.wake.write(1)?;
+            self.wake_event.write(1)?;
         }
         self.bytes.extend(bytes.iter().take(MAX_PENDING_BYTES.saturating_sub(self.bytes.len())));
         Ok(bytes.len())
@@ -77,20 +77,21 @@ struct OutputSinks {
 
 impl OutputSinks {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if let Some((client, unsent)) = &mut self.client {
-            unsent.extend(bytes.iter().take(MAX_PENDING_BYTES - unsent.len()));
-            while let Ok(count @ 1..) = client.write(unsent.as_slices().0) {
-                unsent.drain(..count);
+        if let Some((client, unsent_bytes)) = &mut self.client {
+            unsent_bytes.extend(bytes.iter().take(MAX_PENDING_BYTES - unsent_bytes.len()));
+            while let Ok(count @ 1..) = client.write(unsent_bytes.as_slices().0) {
+                unsent_bytes.drain(..count);
             }
         }
         self.log.write_all(bytes)?;
         if self.log.seek(SeekFrom::End(0))? > MAX_LOG_BYTES {
-            // In the jail, files cannot be renamed. On a full disk, the log is emptied all the same.
-            let mut part = vec![0; 64 << 10];
+            // Copy the log, because files cannot be renamed in the jail (the monitor's sandbox). Empty it even if the
+            // disk is full.
+            let mut buffer = vec![0; 64 << 10];
             let mut offset = 0;
             self.old_log.set_len(0)?;
-            while let Ok(count @ 1..) = self.log.read_at(&mut part, offset)
-                && self.old_log.write_all(&part[..count]).is_ok()
+            while let Ok(count @ 1..) = self.log.read_at(&mut buffer, offset)
+                && self.old_log.write_all(&buffer[..count]).is_ok()
             {
                 offset += count as u64;
             }
@@ -123,7 +124,7 @@ pub(crate) struct Serial {
     port: Mutex<vm_superio::Serial<InterruptLine, NoEvents, PendingOutput>>,
     sinks: Mutex<OutputSinks>,
     listener: UnixListener,
-    wake: Arc<EventFd>,
+    wake_event: Arc<EventFd>,
     is_halted: AtomicBool,
 }
 
@@ -133,12 +134,12 @@ impl Serial {
             File::options().read(true).append(true).create(true).open(directory.join(name)).context("open the log")
         };
         let sinks = Mutex::new(OutputSinks { log: open("console.log")?, old_log: open("console.old")?, client: None });
-        let wake = Arc::new(EventFd::new(EFD_NONBLOCK)?);
+        let wake_event = Arc::new(EventFd::new(EFD_NONBLOCK)?);
         let port = vm_superio::Serial::new(
             InterruptLine(interrupts),
-            PendingOutput { bytes: Vec::new(), wake: Arc::clone(&wake) },
+            PendingOutput { bytes: Vec::new(), wake_event: Arc::clone(&wake_event) },
         );
-        Ok(Serial { port: Mutex::new(port), sinks, listener, wake, is_halted: true.into() })
+        Ok(Serial { port: Mutex::new(port), sinks, listener, wake_event, is_halted: true.into() })
     }
 
     pub(super) fn read(&self, register: u8) -> u8 {
@@ -151,10 +152,10 @@ impl Serial {
 
     pub(super) fn resume(&self) {
         self.is_halted.store(false, SeqCst);
-        let _ = self.wake.write(1);
+        let _ = self.wake_event.write(1);
     }
 
-    /// Also completes the log, as the process may be about to end.
+    /// Stops the input, and flushes the output to the log, because the process may be about to exit.
     pub(super) fn halt(&self) {
         self.is_halted.store(true, SeqCst);
         self.flush_output(&mut lock(&self.sinks));
@@ -169,57 +170,60 @@ impl Serial {
         SerialState(lock(&self.port).state())
     }
 
-    pub(super) fn restore(&self, saved: SerialState) -> Result<()> {
+    pub(super) fn restore(&self, state: SerialState) -> Result<()> {
         let mut port = lock(&self.port);
-        let output = PendingOutput { bytes: Vec::new(), wake: Arc::clone(&self.wake) };
-        let restored = vm_superio::Serial::from_state(&saved.0, port.interrupt_evt().clone(), NoEvents, output);
-        *port = restored.map_err(|_| anyhow!("the state of its serial port is damaged"))?;
+        let output = PendingOutput { bytes: Vec::new(), wake_event: Arc::clone(&self.wake_event) };
+        let restored_port = vm_superio::Serial::from_state(&state.0, port.interrupt_evt().clone(), NoEvents, output);
+        *port = restored_port.map_err(|_| anyhow!("the state of its serial port is damaged"))?;
         Ok(())
     }
 
     fn flush_output(&self, sinks: &mut OutputSinks) {
         let bytes = std::mem::take(&mut lock(&self.port).writer_mut().bytes);
-        // The guest runs on without a log.
+        // Ignore errors: the guest keeps running without a log.
         let _ = sinks.append(&bytes);
     }
 
-    /// Passes on output and input. Returns what to wait for, and for how long.
+    /// Passes on output and input. Returns the descriptor and events to poll for, and the timeout of that poll.
     fn transfer_io(&self) -> ((i32, i16), Option<Duration>) {
         let sinks = &mut *lock(&self.sinks);
         if sinks.client.is_none() {
-            let accepted = accept_with(&self.listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
-            sinks.client = accepted.ok().map(|client| (client.into(), VecDeque::new()));
+            let accept_result = accept_with(&self.listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
+            sinks.client = accept_result.ok().map(|client| (client.into(), VecDeque::new()));
         }
         self.flush_output(sinks);
-        let Some((client, unsent)) = &mut sinks.client else { return ((self.listener.as_raw_fd(), POLLIN), None) };
-        let events = if unsent.is_empty() { 0 } else { POLLOUT };
+        let Some((client, unsent_bytes)) = &mut sinks.client else {
+            return ((self.listener.as_raw_fd(), POLLIN), None);
+        };
+        let events = if unsent_bytes.is_empty() { 0 } else { POLLOUT };
         let mut port = lock(&self.port);
         let mut input = vec![0; if self.is_halted.load(SeqCst) { 0 } else { port.fifo_capacity() }];
-        let (wait, has_disconnected) = if input.is_empty() {
+        let (next_poll, has_disconnected) = if input.is_empty() {
             (
                 ((client.as_raw_fd(), events), Some(10 * BATCH_INTERVAL)),
                 sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
             )
         } else {
-            let read = client.read(&mut input);
-            let _ = port.enqueue_raw_bytes(&input[..*read.as_ref().unwrap_or(&0)]);
-            let has_disconnected = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
+            let read_result = client.read(&mut input);
+            let _ = port.enqueue_raw_bytes(&input[..*read_result.as_ref().unwrap_or(&0)]);
+            let has_disconnected =
+                read_result.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
             (((client.as_raw_fd(), events | POLLIN), None), has_disconnected)
         };
         if has_disconnected {
             sinks.client = None;
             return ((self.listener.as_raw_fd(), POLLIN), None);
         }
-        wait
+        next_poll
     }
 
     pub(super) fn spawn_thread(self: &Arc<Self>) -> Result<()> {
         let serial = Arc::clone(self);
         let serve = move || loop {
-            let _ = serial.wake.read();
-            let (file, timeout) = serial.transfer_io();
+            let _ = serial.wake_event.read();
+            let (poll_fd, timeout) = serial.transfer_io();
             std::thread::sleep(BATCH_INTERVAL);
-            sys::poll(&[file, (serial.wake.as_raw_fd(), POLLIN)], timeout);
+            sys::poll(&[poll_fd, (serial.wake_event.as_raw_fd(), POLLIN)], timeout);
         };
         jail::spawn("serial port".to_owned(), Role::Serial, serve).map(drop)
     }

@@ -1,4 +1,5 @@
-//! The directory `config`, from which the guest starts its agent: the transport of 9P over virtio.
+//! The virtio transport of 9P, which gives the guest read-only access to the directory `config`. The guest starts its
+//! agent from there.
 
 mod server;
 
@@ -14,7 +15,7 @@ use server::Server;
 
 const HAS_TAG: u64 = 1;
 const MOUNT_TAG: &str = "config";
-/// Bytes that are read of a request. Only those that write are longer, and they are refused.
+/// The maximum number of bytes read from a request. Only write requests are longer, and they are refused.
 const MAX_REQUEST_BYTES: usize = 8192;
 
 pub(crate) struct Share(Server);
@@ -51,13 +52,13 @@ impl Device for Share {
 
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
-            let [_, _, _, _, kind, tag_low, tag_high] = chain.readable.read_header()?;
+            let [_, _, _, _, message_type, tag_low, tag_high] = chain.readable.read_header()?;
             let mut body = vec![0; chain.readable.len().min(MAX_REQUEST_BYTES)];
             chain.readable.read_exact(&mut body)?;
-            let (kind, body) = self.0.respond(kind, &body);
-            let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[kind, tag_low, tag_high]].concat();
-            let written = chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&body));
-            ensure!(written.is_ok(), "a request has no space for its answer");
+            let (message_type, body) = self.0.respond(message_type, &body);
+            let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[message_type, tag_low, tag_high]].concat();
+            let write_result = chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&body));
+            ensure!(write_result.is_ok(), "a request has no space for its answer");
             queues.finish(0, &chain)?;
         }
         Ok(Wait::default())
@@ -67,8 +68,8 @@ impl Device for Share {
         Ok(rmp_serde::to_vec(&self.0.fids)?)
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        self.0.fids = rmp_serde::from_slice(saved)?;
+    fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
+        self.0.fids = rmp_serde::from_slice(saved_state)?;
         Ok(())
     }
 }

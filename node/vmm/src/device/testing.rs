@@ -1,4 +1,5 @@
-//! A guest's driver for tests and for the fuzzer. It sets a device up through its registers, and needs no KVM.
+//! A simulated guest driver for tests and for the fuzzer. It sets a virtio device up through its registers, and needs
+//! no KVM.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -24,20 +25,22 @@ use crate::layout::Slot;
 use crate::memory::{self, Memory};
 use crate::protocol;
 
+/// Descriptor flags.
 pub(super) const NEXT: u16 = 1;
 pub(super) const WRITE: u16 = 2;
 pub(super) const QUEUE_SIZE: u16 = 16;
+/// The size of the guest's memory in bytes.
 pub(super) const MEMORY: u64 = 2 << 20;
-/// Buffers lie from here on, after the queues.
+/// The guest address of the first buffer, after the queues.
 pub(super) const BUFFERS: u64 = 0x1_0000;
 /// The size of a disk in bytes.
 pub(super) const DISK: u64 = 1 << 20;
 
 thread_local! {
-    static SHARED: &'static Memory = memory::reserve(MEMORY).expect("it is small");
+    static THREAD_MEMORY: &'static Memory = memory::reserve(MEMORY).expect("it is small");
 }
 
-/// The data of the interrupts that were sent.
+/// Records the line or MSI data of each interrupt that was sent.
 #[derive(Default)]
 pub(super) struct Sent(pub(super) Mutex<Vec<u32>>);
 
@@ -55,7 +58,7 @@ impl Interrupts for Sent {
 pub(super) struct Host {
     pub(super) directory: TempDir,
     pub(super) disk: Arc<Disk>,
-    /// The other end of the tap, which keeps packets apart like one.
+    /// The host's end of the simulated tap. A datagram socket keeps packet boundaries, as a tap does.
     pub(super) network: UnixDatagram,
     tap: UnixDatagram,
     vsock: UnixListener,
@@ -76,6 +79,7 @@ impl Host {
         Ok(Host { directory, disk: Arc::new(disk), network, tap, vsock })
     }
 
+    /// Returns a network card whose MAC address repeats the byte `mac`.
     pub(super) fn card(&self, mac: u8) -> Result<Box<dyn Device>> {
         let config = protocol::Interface { tap: String::new(), mac: [mac; 6], mtu: None, offloads: false };
         Ok(Box::new(Net::new(Arc::new(Tap { file: OwnedFd::from(self.tap.try_clone()?).into(), config }))))
@@ -85,7 +89,7 @@ impl Host {
         Ok(Box::new(Vsock::new(self.vsock.try_clone()?, self.directory.path().to_owned())))
     }
 
-    /// A client of the vsock device that has named this port of the guest.
+    /// Returns a host client of the vsock device that has asked to connect to this port of the guest.
     pub(super) fn client(&self, port: u32) -> Result<UnixStream> {
         let mut client = UnixStream::connect(self.directory.path().join("guest"))?;
         std::io::Write::write_all(&mut client, format!("CONNECT {port}\n").as_bytes())?;
@@ -110,11 +114,13 @@ impl Host {
 pub(super) struct Driver {
     pub(super) function: PciFunction,
     pub(super) memory: &'static Memory,
+    /// The interrupts that the device has sent.
     pub(super) sent: Arc<Sent>,
-    queues: usize,
-    /// How many descriptors of each queue, and how many buffers, it has used.
-    descriptors: [u16; 6],
-    buffers: u64,
+    queue_count: usize,
+    /// The index of the next descriptor in each queue.
+    next_descriptors: [u16; 6],
+    /// The number of request buffers used so far.
+    buffer_count: u64,
 }
 
 /// The addresses of the descriptors, the available ring and the used ring of a queue.
@@ -125,12 +131,12 @@ pub(super) fn structures(queue: usize) -> [u64; 3] {
 impl Driver {
     /// Returns a driver whose device is not set up yet. All drivers of one thread share their memory.
     pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
-        let memory = SHARED.with(|memory| *memory);
-        let sent = Arc::<Sent>::default();
-        let queues = device.kind().queue_count;
-        let function = PciFunction::new(Slot { bus: 0, device: 1 }, device, memory, sent.clone())?;
+        let memory = THREAD_MEMORY.with(|memory| *memory);
+        let interrupts = Arc::<Sent>::default();
+        let queue_count = device.kind().queue_count;
+        let function = PciFunction::new(Slot { bus: 0, device: 1 }, device, memory, interrupts.clone())?;
         function.resume();
-        Ok(Driver { function, memory, sent, queues, descriptors: [0; 6], buffers: 0 })
+        Ok(Driver { function, memory, sent: interrupts, queue_count, next_descriptors: [0; 6], buffer_count: 0 })
     }
 
     pub(super) fn new(device: Box<dyn Device>) -> Result<Self> {
@@ -139,43 +145,45 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Resets the device, and gives it empty queues. Each interrupts with its number.
-    pub(super) fn set_up(&mut self, size: u16, places: impl Fn(usize) -> [u64; 3]) -> Result<()> {
+    /// Resets the device, and gives it empty queues of `size` descriptors at `queue_addresses`. The interrupt data of
+    /// each queue is its index.
+    pub(super) fn set_up(&mut self, size: u16, queue_addresses: impl Fn(usize) -> [u64; 3]) -> Result<()> {
         self.memory.write_slice(&[0; 0x8000], GuestAddress(0))?;
-        self.descriptors = [0; 6];
+        self.next_descriptors = [0; 6];
         let write = |offset, value: u64, size: usize| self.function.write(offset, &value.to_le_bytes()[..size]);
         self.function.write_config(0x92, &[0, 0x80]);
         // Version 1, and no other feature.
         write(0x14, 0, 1).and(write(0x08, 1, 4)).and(write(0x0c, 1, 4)).and(write(0x14, 11, 1))?;
-        for queue in 0..self.queues as u64 {
+        for queue in 0..self.queue_count as u64 {
             write(0x2008 + 16 * queue, queue, 8).and(write(0x16, queue, 2)).and(write(0x1a, queue, 2))?;
             (0x20..)
                 .step_by(8)
-                .zip(places(queue as usize))
+                .zip(queue_addresses(queue as usize))
                 .try_for_each(|(offset, address)| write(offset, address, 8))?;
             write(0x18, size.into(), 2).and(write(0x1c, 1, 2))?;
         }
         write(0x14, 15, 1)
     }
 
-    /// The same driver after its VM was saved and resumed with another device.
+    /// Returns this driver after its device's state was saved and restored into `device`, as in a migration.
     pub(super) fn moved_to(self, device: Box<dyn Device>) -> Result<Self> {
-        let next = Driver::unready(device)?;
-        next.function.restore(rmp_serde::from_slice(&rmp_serde::to_vec_named(&self.function.save()?)?)?)?;
-        Ok(Driver { function: next.function, sent: next.sent, ..self })
+        let new_driver = Driver::unready(device)?;
+        new_driver.function.restore(rmp_serde::from_slice(&rmp_serde::to_vec_named(&self.function.save()?)?)?)?;
+        Ok(Driver { function: new_driver.function, sent: new_driver.sent, ..self })
     }
 
-    /// Makes descriptors available as they are: address, length, flags, and the next one, counted from the first.
+    /// Makes a chain available without checking it. Each descriptor is an address, a length, flags, and the index of
+    /// the next descriptor relative to the head.
     pub(super) fn offer_raw(&mut self, queue: usize, chain: &[(u64, u32, u16, u16)]) -> Result<()> {
         let [table, ring, _] = structures(queue).map(GuestAddress);
-        let head = self.descriptors[queue];
+        let head = self.next_descriptors[queue];
         let position = self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?;
         let table = DescriptorTable::new(self.memory, table, QUEUE_SIZE);
         for (index, (address, length, flags, next)) in (head..).zip(chain) {
             let next = if *next < QUEUE_SIZE { (head + next) % QUEUE_SIZE } else { *next };
             table.store(index % QUEUE_SIZE, Descriptor::new(*address, *length, *flags, next).into())?;
         }
-        self.descriptors[queue] = (head + chain.len() as u16) % QUEUE_SIZE;
+        self.next_descriptors[queue] = (head + chain.len() as u16) % QUEUE_SIZE;
         // `AvailRing::new` resets the index, so it is restored below.
         let ring = AvailRing::new(self.memory, ring, QUEUE_SIZE);
         ring.ring().ref_at(usize::from(position % QUEUE_SIZE))?.store(head);
@@ -186,14 +194,15 @@ impl Driver {
     /// Makes a request available with these bytes and this much space for the response. Returns the address of the
     /// response.
     pub(super) fn offer(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<u64> {
-        self.buffers += 1;
-        let address = BUFFERS + self.buffers % 12 * 0x2_0000;
+        self.buffer_count += 1;
+        let address = BUFFERS + self.buffer_count % 12 * 0x2_0000;
         self.memory.write_slice(request, GuestAddress(address))?;
-        let answer = address + request.len() as u64;
-        self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (answer, capacity, WRITE, 0)])
-            .map(|()| answer)
+        let response_address = address + request.len() as u64;
+        self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (response_address, capacity, WRITE, 0)])
+            .map(|()| response_address)
     }
 
+    /// Lets the device process its queues.
     pub(super) fn work(&self) -> Result<Wait> {
         self.function.process_queues()
     }
@@ -208,20 +217,20 @@ impl Driver {
 
     /// Offers a request, and lets the device work. Returns the answer, if there is one yet.
     pub(super) fn ask(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<Option<Vec<u8>>> {
-        let before = self.finished(queue);
+        let finished_before = self.finished(queue);
         let address = self.offer(queue, request, capacity)?;
         self.work()?;
-        if self.finished(queue) == before {
+        if self.finished(queue) == finished_before {
             return Ok(None);
         }
-        let entry = structures(queue)[2] + 4 + 8 * u64::from(before % QUEUE_SIZE);
+        let entry = structures(queue)[2] + 4 + 8 * u64::from(finished_before % QUEUE_SIZE);
         let mut answer = vec![0; self.memory.read_obj::<u32>(GuestAddress(entry + 4))? as usize];
         self.memory.read_slice(&mut answer, GuestAddress(address))?;
         Ok(Some(answer))
     }
 }
 
-/// Takes some bytes of the input; zeros after its end.
+/// Takes `count` bytes of the input, padded with zeros after its end.
 fn take(input: &mut &[u8], count: usize) -> Vec<u8> {
     let mut bytes = input.split_off(..count.min(input.len())).unwrap_or_default().to_vec();
     bytes.resize(count, 0);
@@ -236,27 +245,27 @@ fn take_number(input: &mut &[u8], size: usize) -> u64 {
 /// device may fail, but must neither panic nor hang.
 #[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))]
 pub fn fuzz(input: &[u8]) {
-    let _refused = run(input);
+    let _result = run(input);
 }
 
 fn run(mut input: &[u8]) -> Result<()> {
     let input = &mut input;
     let host = Host::new()?;
-    let kind = take(input, 1)[0];
-    let mut driver = Driver::new(host.device(kind)?)?;
+    let device_type = take(input, 1)[0];
+    let mut driver = Driver::new(host.device(device_type)?)?;
     let mut clients = Vec::new();
     while !input.is_empty() {
         let [action, size] = [0; 2].map(|_| usize::from(take(input, 1)[0]));
-        let queue = action / 16 % driver.queues;
+        let queue = action / 16 % driver.queue_count;
         match action % 16 {
             0..=5 => drop(driver.offer(queue, &take(input, size), take_number(input, 2) as u32)?),
             6 | 7 => {
-                let mut descriptor = |_| {
+                let mut take_descriptor = |_| {
                     let [address, length, flags, next] =
                         [size % 8 + 1, size / 8 % 4 + 1, 1, 1].map(|size| take_number(input, size));
                     (address, length as u32, flags as u16, next as u16)
                 };
-                driver.offer_raw(queue, &(0..=size / 32).map(&mut descriptor).collect::<Vec<_>>())?;
+                driver.offer_raw(queue, &(0..=size / 32).map(&mut take_descriptor).collect::<Vec<_>>())?;
             }
             8 => driver.memory.write_slice(&take(input, size), GuestAddress(take_number(input, 2)))?,
             9 | 10 => driver.function.write(take_number(input, 2) % 0x4000, &take(input, size % 8 + 1))?,
@@ -265,9 +274,9 @@ fn run(mut input: &[u8]) -> Result<()> {
                 driver.function.write_config(size as u64, &take(input, size % 4 + 1));
                 driver.function.read_config(size as u64, &mut [0; 4]);
             }
-            12 => driver = driver.moved_to(host.device(kind)?)?,
+            12 => driver = driver.moved_to(host.device(device_type)?)?,
             13 => drop(host.network.send(&take(input, size))),
-            // More would wait for the device to accept them.
+            // Further clients would block until the device accepts them.
             14 if clients.len() < 8 => clients.push(host.client(size as u32)?),
             _ => match clients.get_mut(size % 8) {
                 Some(client) if size < 128 => drop(std::io::Write::write(client, &take(input, size))),

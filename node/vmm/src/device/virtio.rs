@@ -42,12 +42,12 @@ pub(crate) enum Event {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeviceKind {
     pub(super) name: &'static str,
-    /// Its number in section 5 of the specification.
+    /// The device id in section 5 of the VIRTIO specification.
     pub(super) id: u16,
     /// Its class and subclass on PCI.
     pub(super) class: u16,
     pub(super) queue_count: usize,
-    /// The most descriptors in each queue.
+    /// The maximum number of descriptors in each queue.
     pub(super) queue_size: u16,
     pub(super) thread_role: Role,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Wait {
 pub(crate) trait Device: Send {
     fn kind(&self) -> DeviceKind;
 
-    /// The features of its type that it offers.
+    /// The device-specific feature bits that the device offers.
     fn features(&self) -> u64 {
         0
     }
@@ -79,14 +79,14 @@ pub(crate) trait Device: Send {
     /// The guest writes to its configuration.
     fn write_config(&mut self, _offset: u64, _value: u64) {}
 
-    /// Forgets everything about its driver.
+    /// Resets the device to its state without a driver.
     fn reset(&mut self) {}
 
     /// Does all work that needs no waiting for the guest or the host. May be called spuriously, and while the device
     /// has no driver: all queues are empty then.
     ///
     /// # Errors
-    /// The guest has to be stopped.
+    /// The guest has misused the device, and must be stopped.
     fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
 
     /// The state that another monitor needs to resume it.
@@ -94,7 +94,7 @@ pub(crate) trait Device: Send {
         Ok(Vec::new())
     }
 
-    fn restore(&mut self, _saved: &[u8]) -> Result<()> {
+    fn restore(&mut self, _saved_state: &[u8]) -> Result<()> {
         Ok(())
     }
 }

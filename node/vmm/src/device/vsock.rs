@@ -23,40 +23,41 @@ use packet::{GUEST_CID, HEADER_BYTES, Header, Operation, Ports};
 
 const TO_GUEST_QUEUE: usize = 0;
 const FROM_GUEST_QUEUE: usize = 1;
-/// The most connections that each side may begin, so that the guest cannot lock the host out.
+/// The maximum number of connections that each side may open. They are counted separately, so that the guest cannot
+/// lock the host out.
 const MAX_CONNECTIONS: usize = 256;
 /// Limit on queued control packets for the guest. At the limit, packets from the guest are not processed.
 const MAX_PENDING_PACKETS: usize = 1024;
-/// The largest payload, and the longest line of a client, in bytes.
+/// The largest payload, and the longest `CONNECT` line of a host client, in bytes.
 const MAX_PAYLOAD: usize = 64 << 10;
 const MAX_LINE: usize = 32;
-/// Connections that the host begins have ports from here on.
+/// The first host port of connections that the host opens.
 const FIRST_HOST_SIDE_PORT: u32 = 1 << 30;
 const SOCKET_FLAGS: SocketFlags = SocketFlags::NONBLOCK.union(SocketFlags::CLOEXEC);
 
 pub(crate) struct Vsock {
     listener: UnixListener,
-    /// Where the host listens for the guest.
+    /// The directory of the sockets on which the host listens for the guest's connections.
     directory: PathBuf,
-    /// Clients that have not named a port yet, with what they have sent.
+    /// Host clients that have not completed their `CONNECT` line, each with the bytes received so far.
     handshaking_clients: Vec<(UnixStream, Vec<u8>)>,
     connections: BTreeMap<Ports, Connection>,
     /// Queued control packets for the guest, with their flags.
     pending_packets: VecDeque<(Ports, Operation, u32)>,
-    /// How many connections the host has begun.
+    /// The number of connections that the host has opened.
     host_connection_count: u32,
     buffer: Vec<u8>,
 }
 
 impl Vsock {
     pub(crate) fn new(listener: UnixListener, directory: PathBuf) -> Self {
-        let (clients, connections, waiting) = Default::default();
+        let (handshaking_clients, connections, pending_packets) = Default::default();
         Vsock {
             listener,
             directory,
-            handshaking_clients: clients,
+            handshaking_clients,
             connections,
-            pending_packets: waiting,
+            pending_packets,
             host_connection_count: 0,
             buffer: vec![0; MAX_PAYLOAD],
         }
@@ -66,7 +67,8 @@ impl Vsock {
         self.connections.keys().filter(|ports| (ports.host >= FIRST_HOST_SIDE_PORT) == is_opened_by_host).count()
     }
 
-    /// Accepts clients, and asks the guest for the ports that they name. Without a driver, they are turned away at once.
+    /// Accepts host clients, and asks the guest to connect the ports that they request. Without a driver, clients are
+    /// disconnected at once.
     fn accept_clients(&mut self, has_driver: bool) {
         for client in std::iter::from_fn(|| accept_with(&self.listener, SOCKET_FLAGS).ok()).take(MAX_CONNECTIONS) {
             if has_driver && self.handshaking_clients.len() + self.count_connections(true) < MAX_CONNECTIONS {
@@ -86,12 +88,14 @@ impl Vsock {
                 str::from_utf8(&line).ok().and_then(|line| line.strip_prefix("CONNECT ")?.trim().parse().ok());
             if is_line_incomplete {
                 self.handshaking_clients.push((client, line));
-            } else if let Some(guest) = requested_port
+            } else if let Some(guest_port) = requested_port
                 && byte == *b"\n"
             {
                 self.host_connection_count = self.host_connection_count.wrapping_add(1);
-                let ports =
-                    Ports { host: FIRST_HOST_SIDE_PORT + self.host_connection_count % FIRST_HOST_SIDE_PORT, guest };
+                let ports = Ports {
+                    host: FIRST_HOST_SIDE_PORT + self.host_connection_count % FIRST_HOST_SIDE_PORT,
+                    guest: guest_port,
+                };
                 self.connections.insert(ports, Connection::connecting(client));
                 self.pending_packets.push_back((ports, Operation::Request, 0));
             }
@@ -140,8 +144,8 @@ impl Vsock {
         while let Some(&(ports, operation, flags)) = self.pending_packets.front()
             && let Some(mut chain) = pop_packet_buffers(queues)?
         {
-            let forwarded = self.connections.get_mut(&ports).map_or(0, Connection::report_forwarded);
-            chain.writable.write_all(&packet::header_for_guest(ports, operation, 0, flags, forwarded))?;
+            let forwarded_bytes = self.connections.get_mut(&ports).map_or(0, Connection::report_forwarded);
+            chain.writable.write_all(&packet::header_for_guest(ports, operation, 0, flags, forwarded_bytes))?;
             queues.finish(TO_GUEST_QUEUE, &chain)?;
             self.pending_packets.pop_front();
         }
@@ -151,8 +155,8 @@ impl Vsock {
     /// Sends what the host has written, round-robin, one packet per connection. Returns whether the guest has buffer
     /// space for more.
     fn send_data(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
-        let mut ready: VecDeque<_> = self.connections.iter_mut().collect();
-        while let Some((ports, connection)) = ready.pop_front() {
+        let mut ready_connections: VecDeque<_> = self.connections.iter_mut().collect();
+        while let Some((ports, connection)) = ready_connections.pop_front() {
             let Some(mut chain) = pop_packet_buffers(queues)? else { return Ok(false) };
             let max_bytes = (chain.writable.len() - HEADER_BYTES).min(MAX_PAYLOAD);
             match connection.read(&mut self.buffer[..max_bytes]) {
@@ -167,7 +171,7 @@ impl Vsock {
                     );
                     chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&self.buffer[..count]))?;
                     queues.finish(TO_GUEST_QUEUE, &chain)?;
-                    ready.push_back((ports, connection));
+                    ready_connections.push_back((ports, connection));
                 }
             }
         }
@@ -210,16 +214,16 @@ impl Device for Vsock {
         self.send_pending_packets(queues)?;
         // Send control packets first: data must not precede the response that opens its connection.
         let has_space = self.pending_packets.is_empty() && self.send_data(queues)?;
-        let waiting = &mut self.pending_packets;
+        let pending_packets = &mut self.pending_packets;
         self.connections.retain(|ports, connection| {
-            connection.flush_and_update(|operation, flags| waiting.push_back((*ports, operation, flags)))
+            connection.flush_and_update(|operation, flags| pending_packets.push_back((*ports, operation, flags)))
         });
         self.send_pending_packets(queues)?;
 
         let clients =
             self.handshaking_clients.iter().map(|(client, _)| client.as_raw_fd()).chain([self.listener.as_raw_fd()]);
         let connections = self.connections.values().filter_map(|connection| connection.poll_events(has_space));
-        Ok(Wait { poll_fds: clients.map(|file| (file, POLLIN)).chain(connections).collect(), ..Wait::default() })
+        Ok(Wait { poll_fds: clients.map(|fd| (fd, POLLIN)).chain(connections).collect(), ..Wait::default() })
     }
 
     fn save(&self) -> Result<Vec<u8>> {
@@ -228,8 +232,8 @@ impl Device for Vsock {
         Ok(rmp_serde::to_vec(&(self.host_connection_count, open_ports))?)
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        let (host_connection_count, open_ports): (u32, Vec<Ports>) = rmp_serde::from_slice(saved)?;
+    fn restore(&mut self, saved_state: &[u8]) -> Result<()> {
+        let (host_connection_count, open_ports): (u32, Vec<Ports>) = rmp_serde::from_slice(saved_state)?;
         self.host_connection_count = host_connection_count;
         self.pending_packets = open_ports.into_iter().map(|ports| (ports, Operation::Reset, 0)).collect();
         Ok(())

@@ -12,13 +12,15 @@ use seccompiler::{
 /// What a thread does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Takes requests, and loads, saves and moves the guest.
+    /// Serves the control socket, and loads, saves and migrates the guest.
     Control,
+    /// Runs a vCPU.
     Processor,
     Serial,
     Disk,
     Network,
     Vsock,
+    /// The 9P server.
     Share,
     /// A device that needs nothing of the host.
     SelfContained,
@@ -47,7 +49,7 @@ const COMMON_CALLS: &[c_long] = &[
 ];
 const SOCKET_CALLS: &[c_long] = &[SYS_accept4, SYS_recvfrom, SYS_sendto];
 const FILE_CALLS: &[c_long] = &[SYS_lseek, SYS_pread64, SYS_pwrite64, SYS_fdatasync, SYS_ftruncate];
-/// To interrupt the threads of processors, and to return from `main`.
+/// Calls for the control socket, for interrupting the vCPU threads, and for returning from `main`.
 const CONTROL_CALLS: &[c_long] = &[SYS_recvmsg, SYS_setsockopt, SYS_getpid, SYS_tgkill, SYS_sigaltstack];
 const DIRECTORY_CALLS: &[c_long] =
     &[SYS_openat, SYS_statx, SYS_newfstatat, SYS_fstat, SYS_getdents64, SYS_readlink, SYS_pread64];
@@ -109,7 +111,7 @@ fn build_filter(role: Role) -> Result<BpfProgram> {
     Ok(SeccompFilter::new(rules, SeccompAction::Trap, SeccompAction::Allow, TargetArch::x86_64)?.try_into()?)
 }
 
-/// Restricts the calling thread for good.
+/// Restricts the calling thread permanently.
 pub(crate) fn restrict_thread(role: Role) -> Result<()> {
     build_filter(role).and_then(|filter| Ok(seccompiler::apply_filter(&filter)?)).context("set up seccomp")
 }

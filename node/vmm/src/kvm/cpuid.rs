@@ -24,9 +24,9 @@ const BRANCH_TRACKING: u32 = 1 << 20;
 const AMX: u32 = 1 << 22 | 1 << 24 | 1 << 25;
 const AMX_FP16: u32 = 1 << 21;
 const AMX_STATE: u32 = 1 << 17 | 1 << 18;
-/// A model-specific register that continues CPUID: it says which defences against speculation a guest can leave out.
+/// A model-specific register that extends CPUID: it says which mitigations of speculative execution a guest can omit.
 pub(super) const ARCH_CAPABILITIES: u32 = 0x10a;
-/// Its bits RSBA and RRSBA, which say the opposite: that a defence is needed.
+/// The bits RSBA and RRSBA of that register, which have the opposite meaning: a mitigation is needed.
 const VULNERABILITY_BITS: u64 = 1 << 2 | 1 << 19;
 
 /// Registers with a bit for each feature: leaf, subleaf, and 0 to 3 for eax to edx.
@@ -92,34 +92,40 @@ fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) 
     entries
 }
 
-/// Returns the `common` entries with the APIC ID of one processor.
-pub(super) fn entries_for_vcpu(common: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
+/// Returns `common_entries` with the APIC ID of one processor.
+pub(super) fn entries_for_vcpu(common_entries: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
     let with_apic_id = |entry: &kvm_cpuid_entry2| match entry.function {
         1 => kvm_cpuid_entry2 { ebx: entry.ebx & 0xffff | 1 << 16 | id << 24, ..*entry },
         0xb | 0x1f => kvm_cpuid_entry2 { edx: id, ..*entry },
         _ => *entry,
     };
-    common.iter().map(with_apic_id).collect()
+    common_entries.iter().map(with_apic_id).collect()
 }
 
+/// Describes a processor as sets of feature bits, so that hosts can be compared.
 pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Processor {
-    let read = |leaf, subleaf| {
-        let matching = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
-        matching.map_or([0; 4], |entry| [entry.eax, entry.ebx, entry.ecx, entry.edx])
+    let read_leaf = |leaf, subleaf| {
+        let leaf_entry = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
+        leaf_entry.map_or([0; 4], |entry| [entry.eax, entry.ebx, entry.ecx, entry.edx])
     };
-    let [_, first, last, middle] = read(0, 0);
-    let vendor = String::from_utf8_lossy([first, middle, last].map(u32::to_le_bytes).as_flattened()).into_owned();
+    let [_, ebx, ecx, edx] = read_leaf(0, 0);
+    let vendor = String::from_utf8_lossy([ebx, edx, ecx].map(u32::to_le_bytes).as_flattened()).into_owned();
     let named_register = |(leaf, subleaf, register): (u32, u32, usize)| {
-        (format!("CPUID {leaf:x}.{subleaf}:{}", ["eax", "ebx", "ecx", "edx"][register]), read(leaf, subleaf)[register])
+        (
+            format!("CPUID {leaf:x}.{subleaf}:{}", ["eax", "ebx", "ecx", "edx"][register]),
+            read_leaf(leaf, subleaf)[register],
+        )
     };
-    // One bit for each physical address bit beyond 32: the guest may rely on all that it has seen.
-    let width = ("address bits".to_owned(), !(u32::MAX << (read(0x8000_0008, 0)[0] & 0xff).saturating_sub(32).min(31)));
+    // Encode the address width as one feature bit for each physical address bit beyond 32, because a guest cannot
+    // resume on a host with fewer.
+    let address_width =
+        ("address bits".to_owned(), !(u32::MAX << (read_leaf(0x8000_0008, 0)[0] & 0xff).saturating_sub(32).min(31)));
     let safety_bits = capabilities ^ VULNERABILITY_BITS;
     let halves = [("eax", safety_bits as u32), ("edx", (safety_bits >> 32) as u32)];
     let safety_bits = halves.map(|(half, bits)| (format!("IA32_ARCH_CAPABILITIES:{half}"), bits));
     Processor {
         vendor,
-        features: FEATURE_REGISTERS.map(named_register).into_iter().chain([width]).chain(safety_bits).collect(),
+        features: FEATURE_REGISTERS.map(named_register).into_iter().chain([address_width]).chain(safety_bits).collect(),
     }
 }
 

@@ -24,12 +24,12 @@ const LINT0_MASK_OFFSET: usize = 0x352;
 pub(super) fn msrs_to_save(kvm: &Kvm) -> Result<Vec<u32>> {
     // Skip the MSRs of VMX, Hyper-V, SVM and performance counters: the guest does not have these features.
     let is_used = |index: &u32| !matches!(index, 0x480..=0x491 | 0x4000_0000..=0x4000_01ff | 0xc000_0104 | 0xc001_0117 | 0x345 | 0x38d..=0x390);
-    let mut all: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
+    let mut indexes: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
     // KVM has MTRRs, but does not list them.
-    all.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT]));
+    indexes.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT]));
     // The deadline counts from the TSC, which has to be set first.
-    all.sort_by_key(|index| *index == TSC_DEADLINE);
-    Ok(all)
+    indexes.sort_by_key(|index| *index == TSC_DEADLINE);
+    Ok(indexes)
 }
 
 fn to_kvm_msrs(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
@@ -37,7 +37,8 @@ fn to_kvm_msrs(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
     Ok(Msrs::from_entries(&entries.collect::<Vec<_>>())?)
 }
 
-/// Reads those of the given registers that the processor has. KVM stops at each unsupported one.
+/// Reads those of the given registers that the processor has, as pairs of index and value. KVM stops at each
+/// unsupported one.
 fn read_msrs(vcpu: &VcpuFd, mut indexes: &[u32]) -> Result<Vec<(u32, u64)>> {
     let mut values = Vec::new();
     while !indexes.is_empty() {
@@ -63,12 +64,16 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
     Ok(())
 }
 
-/// Does what firmware would: turns on caches and fast string instructions, and cuts off the PICs, which ACPI does not list.
-/// The guest's `capabilities` replace those of this host: KVM refuses to change them once the processor has run.
+/// Does what firmware would: enables caches and fast string instructions, and masks the PICs, which ACPI does not list.
+/// The guest's `capabilities` (`IA32_ARCH_CAPABILITIES`) replace those of this host: KVM refuses to change them once
+/// the processor has run.
 pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Result<()> {
     let capability_msrs = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
-    let misc = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
-    write_msrs(vcpu, &misc.chain(capability_msrs).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>())?;
+    let misc_enable_msrs = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
+    write_msrs(
+        vcpu,
+        &misc_enable_msrs.chain(capability_msrs).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>(),
+    )?;
     let mut apic = vcpu.get_lapic()?;
     apic.regs[LINT0_MASK_OFFSET] |= 1;
     Ok(vcpu.set_lapic(&apic)?)
@@ -76,36 +81,42 @@ pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Resul
 
 /// Sets a processor up as the 64-bit boot protocol of Linux wants it (`Documentation/arch/x86/boot.rst`).
 pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
-    const WRITABLE: u64 = 0b11;
-    const LARGE: u64 = 1 << 7;
-    let write = |address: u64, entries: &mut dyn Iterator<Item = u64>| {
+    const PRESENT_AND_WRITABLE: u64 = 0b11;
+    const LARGE_PAGE: u64 = 1 << 7;
+    let write_entries = |address: u64, entries: &mut dyn Iterator<Item = u64>| {
         memory.write_slice(&entries.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), GuestAddress(address))
     };
     // The first 4 GiB are mapped to themselves, in pages of 2 MiB.
-    let table = |number: u64| PAGE_TABLES + number * PAGE_BYTES;
-    write(table(0), &mut (0..512).map(|index| if index == 0 { table(1) | WRITABLE } else { 0 }))?;
-    write(table(1), &mut (0..512).map(|index| if index < 4 { table(2 + index) | WRITABLE } else { 0 }))?;
-    write(table(2), &mut (0..2048).map(|index| index << 21 | LARGE | WRITABLE))?;
-    write(GDT, &mut [0, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].into_iter())?;
+    let table_address = |number: u64| PAGE_TABLES + number * PAGE_BYTES;
+    write_entries(
+        table_address(0),
+        &mut (0..512).map(|index| if index == 0 { table_address(1) | PRESENT_AND_WRITABLE } else { 0 }),
+    )?;
+    write_entries(
+        table_address(1),
+        &mut (0..512).map(|index| if index < 4 { table_address(2 + index) | PRESENT_AND_WRITABLE } else { 0 }),
+    )?;
+    write_entries(table_address(2), &mut (0..2048).map(|index| index << 21 | LARGE_PAGE | PRESENT_AND_WRITABLE))?;
+    write_entries(GDT, &mut [0, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].into_iter())?;
 
-    let flat = kvm_segment { limit: u32::MAX, present: 1, s: 1, g: 1, ..kvm_segment::default() };
-    let data = kvm_segment { selector: 0x18, type_: 0x3, db: 1, ..flat };
-    let mut special = vcpu.get_sregs()?;
-    special.cs = kvm_segment { selector: 0x10, type_: 0xb, l: 1, ..flat };
-    special.ds = data;
-    special.es = data;
-    special.fs = data;
-    special.gs = data;
-    special.ss = data;
-    special.gdt.base = GDT;
-    special.gdt.limit = 31;
-    special.idt.limit = 0;
+    let flat_segment = kvm_segment { limit: u32::MAX, present: 1, s: 1, g: 1, ..kvm_segment::default() };
+    let data_segment = kvm_segment { selector: 0x18, type_: 0x3, db: 1, ..flat_segment };
+    let mut special_registers = vcpu.get_sregs()?;
+    special_registers.cs = kvm_segment { selector: 0x10, type_: 0xb, l: 1, ..flat_segment };
+    special_registers.ds = data_segment;
+    special_registers.es = data_segment;
+    special_registers.fs = data_segment;
+    special_registers.gs = data_segment;
+    special_registers.ss = data_segment;
+    special_registers.gdt.base = GDT;
+    special_registers.gdt.limit = 31;
+    special_registers.idt.limit = 0;
     // CR0: protected mode and paging. CR4: physical address extension. EFER: long mode.
-    special.cr0 = 0x8000_0011;
-    special.cr3 = table(0);
-    special.cr4 = 0x20;
-    special.efer = 0x500;
-    vcpu.set_sregs(&special)?;
+    special_registers.cr0 = 0x8000_0011;
+    special_registers.cr3 = table_address(0);
+    special_registers.cr4 = 0x20;
+    special_registers.efer = 0x500;
+    vcpu.set_sregs(&special_registers)?;
     Ok(vcpu.set_regs(&kvm_regs {
         rip: entry,
         rsp: BOOT_STACK,
@@ -125,6 +136,7 @@ pub(super) struct Registers {
     extended_control: kvm_xcrs,
     debug: kvm_debugregs,
     apic: kvm_lapic_state,
+    /// The index and value of each model-specific register.
     msrs: Vec<(u32, u64)>,
     events: kvm_vcpu_events,
 }

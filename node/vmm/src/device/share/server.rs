@@ -1,4 +1,5 @@
-//! As much of 9P2000.L as it takes to read a directory. A fid is only a path, so it means the same on another host.
+//! A read-only 9P2000.L server for one directory. A fid (the client's handle of a file) is stored only as a path, so it
+//! stays valid after a migration.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -37,7 +38,7 @@ fn os_error(code: i32) -> io::Error {
     io::Error::from_raw_os_error(code)
 }
 
-/// The rest of a request.
+/// The unparsed fields of a request.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -67,9 +68,9 @@ fn encode_with_length(size: usize, bytes: &[u8]) -> Vec<u8> {
 
 /// Encodes the 9P identifier of a file. Its number is a hash (FNV-1a) of its path.
 fn encode_qid(path: &[String], metadata: &Metadata) -> Vec<u8> {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let kind = if metadata.is_dir() { 0x80 } else { u64::from(metadata.is_symlink()) << 1 };
-    encode_numbers(&[(kind, 1), (0, 4), (path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, step) >> 1, 8)])
+    let hash_byte = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let file_type = if metadata.is_dir() { 0x80 } else { u64::from(metadata.is_symlink()) << 1 };
+    encode_numbers(&[(file_type, 1), (0, 4), (path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, hash_byte) >> 1, 8)])
 }
 
 pub(super) struct Server {
@@ -84,9 +85,9 @@ impl Server {
     }
 
     /// Returns the type and the fields of the answer to a request.
-    pub(super) fn respond(&mut self, kind: u8, fields: &[u8]) -> (u8, Vec<u8>) {
-        match self.execute(kind, &mut Fields(fields)) {
-            Ok(fields) => (kind + 1, fields),
+    pub(super) fn respond(&mut self, message_type: u8, fields: &[u8]) -> (u8, Vec<u8>) {
+        match self.execute(message_type, &mut Fields(fields)) {
+            Ok(fields) => (message_type + 1, fields),
             Err(error) => (ERROR + 1, error.raw_os_error().unwrap_or(EIO).to_le_bytes().to_vec()),
         }
     }
@@ -99,7 +100,7 @@ impl Server {
         self.host_path(path).symlink_metadata()
     }
 
-    /// Reads a fid. Returns its path, and what is there.
+    /// Reads a fid from the request. Returns its path and metadata.
     fn resolve_fid(&self, fields: &mut Fields<'_>) -> io::Result<(Vec<String>, Metadata)> {
         let path = self.fids.get(&(fields.take_number(4)? as u32)).ok_or_else(|| os_error(EBADF))?;
         Ok((path.clone(), self.stat(path)?))
@@ -113,8 +114,8 @@ impl Server {
         Ok(())
     }
 
-    fn execute(&mut self, kind: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        Ok(match kind {
+    fn execute(&mut self, message_type: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+        Ok(match message_type {
             // Unlike in the specification, this keeps existing fids, because each mount begins with this request.
             VERSION => {
                 let size = fields.take_number(4)?.min(MAX_MESSAGE_BYTES);
@@ -140,14 +141,15 @@ impl Server {
             GETATTR => {
                 let (path, metadata) = self.resolve_fid(fields)?;
                 // All files appear to belong to root.
-                let owner = encode_numbers(&[(metadata.mode().into(), 4), (0, 4), (0, 4)]);
+                let mode_and_owner = encode_numbers(&[(metadata.mode().into(), 4), (0, 4), (0, 4)]);
                 let time = metadata.mtime().cast_unsigned();
-                let rest = [1, 0, metadata.len(), 4096, metadata.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
+                let other_attributes =
+                    [1, 0, metadata.len(), 4096, metadata.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
                 [
                     encode_numbers(&[(BASIC_ATTRIBUTES, 8)]),
                     encode_qid(&path, &metadata),
-                    owner,
-                    encode_numbers(&rest.map(|value| (value, 8))),
+                    mode_and_owner,
+                    encode_numbers(&other_attributes.map(|value| (value, 8))),
                 ]
                 .concat()
             }
@@ -197,7 +199,7 @@ impl Server {
 
     fn list(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
         let (path, metadata) = self.resolve_fid(fields)?;
-        let skipped = fields.take_number(8)?;
+        let start_offset = fields.take_number(8)?;
         let max_bytes = fields.take_number(4)?;
         if !metadata.is_dir() {
             return Err(os_error(ENOTDIR));
@@ -205,20 +207,20 @@ impl Server {
         let entries = self.host_path(&path).read_dir()?.flatten();
         let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort();
-        let mut listed = Vec::new();
-        for (next_offset, name) in (1..).zip(names).skip(skipped as usize) {
+        let mut encoded_entries = Vec::new();
+        for (next_offset, name) in (1..).zip(names).skip(start_offset as usize) {
             let entry_path = [&path[..], std::slice::from_ref(&name)].concat();
             let Ok(metadata) = self.stat(&entry_path) else { continue };
             // The type of a directory entry is that of its mode.
             let offset_and_type = encode_numbers(&[(next_offset, 8), (u64::from(metadata.mode()) >> 12, 1)]);
             let entry =
                 [encode_qid(&entry_path, &metadata), offset_and_type, encode_with_length(2, name.as_bytes())].concat();
-            if (listed.len() + entry.len()) as u64 > max_bytes.min(MAX_MESSAGE_BYTES) {
+            if (encoded_entries.len() + entry.len()) as u64 > max_bytes.min(MAX_MESSAGE_BYTES) {
                 break;
             }
-            listed.extend(entry);
+            encoded_entries.extend(entry);
         }
-        Ok(encode_with_length(4, &listed))
+        Ok(encode_with_length(4, &encoded_entries))
     }
 }
 

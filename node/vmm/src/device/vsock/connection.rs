@@ -23,7 +23,7 @@ enum InputState {
     Connecting,
     Open,
     Ended,
-    /// The guest knows that it has ended.
+    /// The end was reported to the guest.
     EndReported,
 }
 
@@ -73,7 +73,7 @@ impl Connection {
                 let line = format!("OK {}\n", header.ports.host);
                 return self.stream.write_all(line.as_bytes()).err().map(|_| Operation::Reset);
             }
-            // The host still gets what came before.
+            // Data that the guest sent before the reset still reaches the host.
             (Operation::Reset, _) => self.shutdown_flags = BOTH_DIRECTIONS,
             (Operation::Shutdown, false) => self.shutdown_flags |= header.flags & BOTH_DIRECTIONS,
             (Operation::Data, false) if has_space => self.output.extend(payload),
@@ -84,7 +84,7 @@ impl Connection {
         None
     }
 
-    /// The count of forwarded bytes, for a packet that is sent now.
+    /// Returns the number of forwarded bytes for the header of a packet, and records it as reported.
     pub(super) fn report_forwarded(&mut self) -> u32 {
         self.reported_forwarded_bytes = self.forwarded_bytes;
         self.reported_forwarded_bytes
@@ -92,18 +92,18 @@ impl Connection {
 
     /// How many bytes the guest can receive now.
     fn available_credit(&self) -> usize {
-        let (size, consumed) = self.credit;
+        let (buffer_bytes, consumed_bytes) = self.credit;
         let is_open = self.input == InputState::Open && self.shutdown_flags & RECEIVES_NO_MORE == 0;
-        if is_open { size.saturating_sub(self.sent_bytes.wrapping_sub(consumed)) as usize } else { 0 }
+        if is_open { buffer_bytes.saturating_sub(self.sent_bytes.wrapping_sub(consumed_bytes)) as usize } else { 0 }
     }
 
     /// Reads the data to send to the guest now. Returns the number of bytes.
-    pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
-        let max_bytes = into.len().min(self.available_credit());
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let max_bytes = buffer.len().min(self.available_credit());
         if max_bytes == 0 {
             return 0;
         }
-        match self.stream.read(&mut into[..max_bytes]) {
+        match self.stream.read(&mut buffer[..max_bytes]) {
             Ok(count @ 1..) => {
                 self.sent_bytes = self.sent_bytes.wrapping_add(count as u32);
                 return count;
@@ -119,7 +119,8 @@ impl Connection {
         sys::poll(&[(self.stream.as_raw_fd(), 0)], Some(Duration::ZERO))
     }
 
-    /// Passes output to the host, and has the guest notified of the result. Returns whether the connection stays open.
+    /// Passes output to the host, and calls `notify` with the operation and flags of each control packet for the guest.
+    /// Returns whether the connection stays open.
     pub(super) fn flush_and_update(&mut self, mut notify: impl FnMut(Operation, u32)) -> bool {
         while !self.output.is_empty() {
             let count = match self.stream.write(self.output.as_slices().0) {

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::virtio::little_endian_number;
 
-/// In bytes.
 pub(super) const HEADER_BYTES: usize = 44;
 /// Bytes of each connection that are kept here until the host reads them.
 pub(super) const WINDOW_BYTES: u32 = 256 << 10;
@@ -39,7 +38,7 @@ pub(super) enum Operation {
 pub(super) struct Header {
     pub(super) ports: Ports,
     pub(super) length: u32,
-    /// `None` if it is unknown, or not for a stream to the host.
+    /// `None` if the operation is unknown, or the packet is not for a stream to the host.
     pub(super) operation: Option<Operation>,
     pub(super) flags: u32,
     /// The size of the guest's receive buffer, and the bytes that it has consumed (`buf_alloc` and `fwd_cnt`).
@@ -49,19 +48,26 @@ pub(super) struct Header {
 impl Header {
     pub(super) fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
         use Operation::*;
-        let word = |at: usize| little_endian_number(&bytes[at..at + 4]) as u32;
+        let read_word = |offset: usize| little_endian_number(&bytes[offset..offset + 4]) as u32;
         let is_stream_to_host =
             little_endian_number(&bytes[8..16]) == HOST_CID && little_endian_number(&bytes[28..30]) == TYPE_STREAM;
-        let all = [Request, Response, Reset, Shutdown, Data, CreditUpdate, CreditRequest];
-        let operation =
-            all.into_iter().find(|known| is_stream_to_host && *known as u64 == little_endian_number(&bytes[30..32]));
-        let ports = Ports { guest: word(16), host: word(20) };
-        Header { ports, length: word(24), operation, flags: word(32), credit: (word(36), word(40)) }
+        let operations = [Request, Response, Reset, Shutdown, Data, CreditUpdate, CreditRequest];
+        let operation = operations
+            .into_iter()
+            .find(|candidate| is_stream_to_host && *candidate as u64 == little_endian_number(&bytes[30..32]));
+        let ports = Ports { guest: read_word(16), host: read_word(20) };
+        Header { ports, length: read_word(24), operation, flags: read_word(32), credit: (read_word(36), read_word(40)) }
     }
 }
 
-/// The header of a packet for the guest. The host has read `forwarded` bytes of the connection.
-pub(super) fn header_for_guest(ports: Ports, operation: Operation, length: u32, flags: u32, forwarded: u32) -> Vec<u8> {
+/// The header of a packet for the guest. The host has read `forwarded_bytes` bytes of the connection.
+pub(super) fn header_for_guest(
+    ports: Ports,
+    operation: Operation,
+    length: u32,
+    flags: u32,
+    forwarded_bytes: u32,
+) -> Vec<u8> {
     let words = [
         ports.host,
         ports.guest,
@@ -69,7 +75,7 @@ pub(super) fn header_for_guest(ports: Ports, operation: Operation, length: u32, 
         TYPE_STREAM as u32 | (operation as u32) << 16,
         flags,
         WINDOW_BYTES,
-        forwarded,
+        forwarded_bytes,
     ];
     [HOST_CID, GUEST_CID]
         .into_iter()
