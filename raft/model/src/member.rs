@@ -101,7 +101,8 @@ pub enum Health {
     },
 }
 
-/// The destination of each instance in a confirmed plan. Another member is chosen only if it cannot take the instance.
+/// The destination of each instance in an evacuation or failover plan that the operator has confirmed. Another member
+/// is chosen only if the destination cannot take the instance.
 pub type PlannedMembers = BTreeMap<InstanceId, NodeId>;
 
 /// One member.
@@ -118,7 +119,7 @@ pub struct Member {
     /// Hash of the redeemed token's secret, so that a joining member whose reply was lost can ask again.
     #[serde(default)]
     pub redeemed: Option<Fingerprint>,
-    /// Admitted, but not heard from yet: the member may have died before it learned of its admission.
+    /// Whether the member was admitted but has not responded yet. It may have died before it learned of its admission.
     #[serde(default)]
     pub awaited: bool,
     pub duty: Duty,
@@ -137,30 +138,32 @@ pub struct Member {
     pub roles: BTreeSet<Role>,
     /// Keys of this member, as in [`crate::keys::member`].
     pub config: BTreeMap<String, String>,
+    /// The member's latest description of its host.
     pub announced: Announcement,
 }
 
 impl Member {
     /// Returns the announced API and cluster addresses. The host may have more addresses.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        let announced = [&self.announced.api_address, &self.announced.cluster_address];
-        announced.into_iter().filter_map(|address| address.parse().ok())
+        let addresses = [&self.announced.api_address, &self.announced.cluster_address];
+        addresses.into_iter().filter_map(|address| address.parse().ok())
     }
 
-    /// Returns the cause of the warning that the leader cannot call this member, although its heartbeats arrive.
+    /// Returns the cause of the warning that the leader cannot connect to this member, although its heartbeats arrive.
     pub fn unreachable_warning_cause(&self) -> Cause {
         let entity = format!("/1.0/cluster/members/{}", self.name);
         Cause { kind: Kind::HostLacks, project: None, entity, node: None }
     }
 }
 
-/// Whether a warning is about a member that the leader cannot call. Members below feature level 9 know no separate kind
-/// for that, so it is a `HostLacks` warning without a node. Those that a member raises itself have a node.
+/// Whether a warning is about a member that the leader cannot connect to. Members below feature level 9 know no
+/// separate kind for that, so it is a `HostLacks` warning without a node. The `HostLacks` warnings that a member raises
+/// itself have a node.
 pub fn is_unreachable(cause: &Cause) -> bool {
     cause.kind == Kind::HostLacks && cause.node.is_none()
 }
 
-/// The group that members join by default, as in a stock cluster. Until its first change, it is not stored and contains
+/// The group that members join by default, as in LXD and Incus. Until its first change, it is not stored and contains
 /// every member.
 pub const DEFAULT_GROUP: &str = "default";
 

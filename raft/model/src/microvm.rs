@@ -1,5 +1,5 @@
-//! The features that a microVM does not support. They change with releases, so apply must not check them. The API does
-//! before it proposes a command, and the agent before it starts a guest.
+//! Checks for the features that a microVM does not support. These change with releases, so apply must not check them.
+//! The API checks them before it proposes a command, and the agent before it starts a guest.
 
 use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
 use crate::instance::{Config, Devices, Engine, Kind, Spec};
@@ -21,7 +21,7 @@ pub const MAX_INTERFACES: usize = 16;
 /// Maximum length of the kernel command line, in bytes.
 pub const MAX_COMMAND_LINE: usize = 2047;
 
-/// A field, and what is wrong with it.
+/// A validation error: the path of the field, and the message.
 pub type Fault = (String, String);
 
 /// Whether a virtual machine with this expanded configuration is a microVM.
@@ -39,26 +39,29 @@ pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     if spec.kind != Kind::VirtualMachine {
         return Vec::new();
     }
-    let in_config = |(key, why): Fault| (format!("config.{key}"), why);
+    let prefix_with_config = |(key, why): Fault| (format!("config.{key}"), why);
     if !is_microvm(config) {
         // Only the instance's own keys are refused: a profile may set them for the microVMs that use it.
-        let set = [VM_KERNEL, VM_INITRD, VM_CMDLINE].into_iter().filter(|key| key.of(&spec.config).is_some());
+        let microvm_keys = [VM_KERNEL, VM_INITRD, VM_CMDLINE].into_iter().filter(|key| key.of(&spec.config).is_some());
         let why = format!("is only for microVMs: unset it, or set {VM_ENGINE}=micro");
-        return set.map(|key| in_config((key.to_string(), why.clone()))).collect();
+        return microvm_keys.map(|key| prefix_with_config((key.to_string(), why.clone()))).collect();
     }
-    let unsupported_fault = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
-    let keys =
-        unsupported_keys(config).into_iter().map(unsupported_fault).chain(boot_file_faults(config)).map(in_config);
-    let missing = devices.iter().filter_map(|(name, properties)| {
-        let (key, what) = unsupported_device(properties, spec.devices.contains_key(name))?;
-        Some(unsupported_fault((format!("devices.{name}.{key}"), what)))
+    let unsupported_fault = |(field, feature): (String, &str)| (field, format!("a microVM has no {feature}: {REMEDY}"));
+    let key_faults = unsupported_keys(config)
+        .into_iter()
+        .map(unsupported_fault)
+        .chain(boot_file_faults(config))
+        .map(prefix_with_config);
+    let device_faults = devices.iter().filter_map(|(name, device_config)| {
+        let (key, feature) = unsupported_device(device_config, spec.devices.contains_key(name))?;
+        Some(unsupported_fault((format!("devices.{name}.{key}"), feature)))
     });
-    keys.chain(missing).chain(limit_faults(config, devices)).collect()
+    key_faults.chain(device_faults).chain(limit_faults(config, devices)).collect()
 }
 
 /// Returns a fault for each excess device, so that they can be removed from a VM one by one.
 fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
-    let at_most = |most, what| format!("a microVM has at most {most} {what}");
+    let describe_limit = |limit, noun| format!("a microVM has at most {limit} {noun}");
     let mut faults = Vec::new();
     let processors = match LIMITS_CPU.of(config) {
         Some(Cpu::Count(count)) => count as usize,
@@ -66,18 +69,22 @@ fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
         None => 1,
     };
     if processors > MAX_PROCESSORS {
-        faults.push((format!("config.{LIMITS_CPU}"), format!("{}: {REMEDY}", at_most(MAX_PROCESSORS, "CPUs"))));
+        faults.push((format!("config.{LIMITS_CPU}"), format!("{}: {REMEDY}", describe_limit(MAX_PROCESSORS, "CPUs"))));
     }
     if VM_CMDLINE.of(config).is_some_and(|text| text.len() > MAX_COMMAND_LINE) {
-        faults.push((format!("config.{VM_CMDLINE}"), at_most(MAX_COMMAND_LINE, "bytes in its command line")));
+        faults.push((format!("config.{VM_CMDLINE}"), describe_limit(MAX_COMMAND_LINE, "bytes in its command line")));
     }
-    let parsed: Vec<Device> = devices.values().filter_map(|properties| device::parse(properties).ok()).collect();
-    let disks = parsed.iter().filter(|device| matches!(device, Device::Root(_) | Device::Drive(_) | Device::Volume(_)));
-    let interfaces = parsed.iter().filter_map(Device::nic);
-    for (count, most, what) in [(disks.count(), MAX_DISKS, "disks"), (interfaces.count(), MAX_INTERFACES, "interfaces")]
+    let parsed_devices: Vec<Device> =
+        devices.values().filter_map(|device_config| device::parse(device_config).ok()).collect();
+    let disks =
+        parsed_devices.iter().filter(|device| matches!(device, Device::Root(_) | Device::Drive(_) | Device::Volume(_)));
+    let interfaces = parsed_devices.iter().filter_map(Device::nic);
+    for (count, limit, noun) in
+        [(disks.count(), MAX_DISKS, "disks"), (interfaces.count(), MAX_INTERFACES, "interfaces")]
     {
-        let why = |number| format!("{}, and this is number {number}: {REMEDY}", at_most(most, what));
-        faults.extend((most + 1..=count).map(|number| ("devices".to_owned(), why(number))));
+        let describe_excess =
+            |number| format!("{}, and this is number {number}: {REMEDY}", describe_limit(limit, noun));
+        faults.extend((limit + 1..=count).map(|number| ("devices".to_owned(), describe_excess(number))));
     }
     faults
 }
@@ -86,7 +93,7 @@ fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
 fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
     // Only an explicit setting counts. The key is true by default, and a microVM then boots without secure boot.
     let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
-    let all = [
+    let features = [
         (IMAGE.key_for("os"), is_windows(config), "firmware, which Windows needs"),
         (SECURITY_SECUREBOOT.to_string(), wants_secure_boot, "secure boot"),
         (HARDWARE_NESTED.to_string(), HARDWARE_NESTED.of(config), "nested virtualisation"),
@@ -97,8 +104,9 @@ fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
         (LIMITS_MEMORY_MERGE.to_string(), LIMITS_MEMORY_MERGE.of(config), "merged memory"),
         (RAW_QEMU.to_string(), RAW_QEMU.of(config).is_some(), "QEMU"),
     ];
-    let asked = all.into_iter().filter(|(_, is_asked, _)| *is_asked).map(|(key, _, what)| (key, what));
-    asked.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.key_for(name), "SMBIOS"))).collect()
+    let requested_features =
+        features.into_iter().filter(|(_, is_requested, _)| *is_requested).map(|(key, _, feature)| (key, feature));
+    requested_features.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.key_for(name), "SMBIOS"))).collect()
 }
 
 fn boot_file_faults(config: &Config) -> Vec<Fault> {
@@ -114,19 +122,20 @@ fn boot_file_faults(config: &Config) -> Vec<Fault> {
     faults
 }
 
-/// Returns the device key that requests a feature that microVMs do not support, and that feature.
-fn unsupported_device(properties: &Config, is_own: bool) -> Option<(&'static str, &'static str)> {
-    let is_virtio = matches!(DiskIo::of(properties).bus, DiskBus::VirtioScsi | DiskBus::VirtioBlk);
-    if !is_virtio || NicBus::of(properties) != NicBus::Virtio {
+/// Returns the device key that requests a feature that microVMs do not support, and that feature. `is_instance_device`
+/// is false for a device that comes from a profile.
+fn unsupported_device(device_config: &Config, is_instance_device: bool) -> Option<(&'static str, &'static str)> {
+    let is_virtio = matches!(DiskIo::of(device_config).bus, DiskBus::VirtioScsi | DiskBus::VirtioBlk);
+    if !is_virtio || NicBus::of(device_config) != NicBus::Virtio {
         return Some((IO_BUS.name(), "other buses than virtio-blk for disks and virtio for network cards"));
     }
-    let directory = (PATH.name(), "shared directories");
-    match device::parse(properties).ok()? {
+    let shared_directory_fault = (PATH.name(), "shared directories");
+    match device::parse(device_config).ok()? {
         Device::Tpm => Some((TYPE.name(), "TPM")),
         Device::Passthrough(_) => Some((TYPE.name(), "PCI or USB devices of its member")),
         // Mounts from profiles are meant for containers, and are not refused.
-        Device::Mount(_) => is_own.then_some(directory),
-        Device::Volume(volume) => volume.path.is_some().then_some(directory),
+        Device::Mount(_) => is_instance_device.then_some(shared_directory_fault),
+        Device::Volume(volume) => volume.path.is_some().then_some(shared_directory_fault),
         Device::Root(_) | Device::Drive(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,
     }
 }

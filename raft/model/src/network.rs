@@ -123,9 +123,9 @@ pub struct Network {
     /// Keys of [`NetworkKind::keys`]; `ipv4.address` is the bridge's or router's own address with its prefix length.
     pub config: BTreeMap<String, String>,
     pub generation: Generation,
-    /// Number in the names of northbound rows, assigned by apply and never reused. 0 for a bridge created before
-    /// networks were numbered.
-    #[serde(default, skip_serializing_if = "zero")]
+    /// Number in the names of the network's rows in the OVN northbound database, assigned by apply and never reused. 0
+    /// for a bridge that was created at feature level 1.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub number: u32,
     /// Addresses of the router on the uplink, once chosen.
     #[serde(default, skip_serializing_if = "RouterAddress::is_none")]
@@ -143,7 +143,7 @@ pub struct Network {
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde wants it so")]
-fn zero(number: &u32) -> bool {
+fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
@@ -182,7 +182,7 @@ impl Network {
         InProject { project: self.project.clone(), name }
     }
 
-    /// Whether both are the same network.
+    /// Whether both records describe the same network.
     pub fn is_same_network(&self, other: &Network) -> bool {
         self.name == other.name && self.project == other.project
     }
@@ -216,8 +216,8 @@ impl Network {
     }
 
     /// Whether outgoing traffic of one family is translated to the gateway's address.
-    pub fn has_nat(&self, v4: bool) -> bool {
-        self.config_value(nat_key(v4)).is_some_and(is_true)
+    pub fn has_nat(&self, is_ipv4: bool) -> bool {
+        self.config_value(nat_key(is_ipv4)).is_some_and(is_true)
     }
 
     /// Returns the gateway's IPv4 address with prefix length: the router's own on a bridge or logical network, the next
@@ -233,13 +233,13 @@ impl Network {
 
     /// Returns the subnets that are set.
     pub fn subnets(&self) -> impl Iterator<Item = ipnet::IpNet> + use<> {
-        let v4 = self.subnet4().map(|net| ipnet::IpNet::V4(net.trunc()));
-        v4.into_iter().chain(self.subnet6().map(|net| ipnet::IpNet::V6(net.trunc())))
+        let ipv4_subnet = self.subnet4().map(|net| ipnet::IpNet::V4(net.trunc()));
+        ipv4_subnet.into_iter().chain(self.subnet6().map(|net| ipnet::IpNet::V6(net.trunc())))
     }
 
     /// Returns the key that holds the subnet.
-    pub fn gateway_key(&self, v4: bool) -> &'static str {
-        match (self.kind, v4) {
+    pub fn gateway_key(&self, is_ipv4: bool) -> &'static str {
+        match (self.kind, is_ipv4) {
             (NetworkKind::Bridge | NetworkKind::Ovn, true) => bridge::IPV4_ADDRESS.name(),
             (NetworkKind::Bridge | NetworkKind::Ovn, false) => bridge::IPV6_ADDRESS.name(),
             (NetworkKind::Physical, true) => uplink::IPV4_GATEWAY.name(),
@@ -271,17 +271,18 @@ impl Network {
     /// Returns the subnets outside the uplink's own that are routed to it. Listen addresses and external routes may be
     /// within them.
     pub fn routes(&self) -> Vec<ipnet::IpNet> {
-        let of = |key: &OptionalKey<Vec<ipnet::IpNet>>| key.read(self.config_value(key.name())).unwrap_or_default();
-        [of(&uplink::IPV4_ROUTES), of(&uplink::IPV6_ROUTES)].concat()
+        let read_routes =
+            |key: &OptionalKey<Vec<ipnet::IpNet>>| key.read(self.config_value(key.name())).unwrap_or_default();
+        [read_routes(&uplink::IPV4_ROUTES), read_routes(&uplink::IPV6_ROUTES)].concat()
     }
 }
 
 /// Returns the key that enables NAT for one family.
-pub fn nat_key(v4: bool) -> &'static str {
-    if v4 { bridge::IPV4_NAT.name() } else { bridge::IPV6_NAT.name() }
+pub fn nat_key(is_ipv4: bool) -> &'static str {
+    if is_ipv4 { bridge::IPV4_NAT.name() } else { bridge::IPV6_NAT.name() }
 }
 
-/// Returns the prefix of the northbound names of the network with this number.
+/// Returns the prefix of the names that the network with this number has in the OVN northbound database.
 pub fn northbound_prefix(number: u32) -> String {
     format!("basalt-net{number}")
 }

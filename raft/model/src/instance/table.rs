@@ -1,9 +1,9 @@
 //! The instances of a cluster, indexed by member, by whether a controller may have to act on them, and by the addresses
 //! that are fixed for their interfaces.
 //!
-//! After every commit, each member looks up its own instances, and each controller those that wait for it; apply looks up
-//! who has an address. The indexes keep the cost of that independent of the size of the cluster. They exist in memory
-//! only: the stored state contains just the rows.
+//! After every commit, each member looks up its own instances, and each controller the instances that it must act on;
+//! apply looks up which instance has an address. The indexes keep the cost of these lookups independent of the size of
+//! the cluster. They exist in memory only: the stored state contains just the rows.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,6 +29,7 @@ pub struct Instances {
 struct Index {
     /// Instances by owner, and by the member that they are moving to.
     by_member: Table<(NodeId, InstanceId), ()>,
+    /// Instances that have no owner, are moving, or are part of an evacuation.
     unsettled: Table<InstanceId, ()>,
     by_address: Table<(Address, InstanceId), ()>,
 }
@@ -46,8 +47,8 @@ impl Entries {
     fn of(instance: &Instance) -> Self {
         let owner = instance.placement.owner().map(|(node, _)| node);
         let target = instance.placement.moving().and_then(|m| m.to).filter(|to| Some(*to) != owner);
-        let at_owner = matches!(instance.placement, Placement::On { .. });
-        let unsettled = !at_owner || instance.pending.evacuation.is_some();
+        let is_placed = matches!(instance.placement, Placement::On { .. });
+        let unsettled = !is_placed || instance.pending.evacuation.is_some();
         Entries { owner, target, unsettled, addresses: in_spec(&instance.spec) }
     }
 
@@ -93,7 +94,7 @@ impl Instances {
     pub fn get_mut(&mut self, id: &InstanceId) -> Option<InstanceMut<'_>> {
         let instance = self.rows.get_mut(id)?;
         self.changes.add(*id);
-        Some(InstanceMut { before: Entries::of(instance), instance, index: &mut self.index })
+        Some(InstanceMut { old_entries: Entries::of(instance), instance, index: &mut self.index })
     }
 
     /// Adds an instance, replacing one with the same id.
@@ -125,8 +126,8 @@ impl Instances {
 
     /// Returns the instances owned by `node` and those moving there, ordered by id.
     pub fn concerning(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
-        let all = (node, InstanceId(Uuid::nil()))..=(node, InstanceId(Uuid::max()));
-        self.index.by_member.range(all).filter_map(|((_, id), ())| self.rows.get(id))
+        let key_range = (node, InstanceId(Uuid::nil()))..=(node, InstanceId(Uuid::max()));
+        self.index.by_member.range(key_range).filter_map(|((_, id), ())| self.rows.get(id))
     }
 
     /// Returns the instances that a controller may have to act on: without an owner, moving, or being evacuated.
@@ -141,8 +142,8 @@ impl Instances {
 
     /// Returns the instances in whose own spec the address is fixed, on whichever network.
     pub(crate) fn with_address(&self, address: Address) -> impl Iterator<Item = &Instance> {
-        let all = (address, InstanceId(Uuid::nil()))..=(address, InstanceId(Uuid::max()));
-        self.index.by_address.range(all).filter_map(|((_, id), ())| self.rows.get(id))
+        let key_range = (address, InstanceId(Uuid::nil()))..=(address, InstanceId(Uuid::max()));
+        self.index.by_address.range(key_range).filter_map(|((_, id), ())| self.rows.get(id))
     }
 }
 
@@ -164,7 +165,7 @@ impl Deref for Instances {
 pub struct InstanceMut<'a> {
     instance: &'a mut Instance,
     index: &'a mut Index,
-    before: Entries,
+    old_entries: Entries,
 }
 
 impl Deref for InstanceMut<'_> {
@@ -182,10 +183,10 @@ impl DerefMut for InstanceMut<'_> {
 
 impl Drop for InstanceMut<'_> {
     fn drop(&mut self) {
-        let now = Entries::of(self.instance);
-        if now != self.before {
-            self.index.remove(self.instance.id, &self.before);
-            self.index.add(self.instance.id, &now);
+        let new_entries = Entries::of(self.instance);
+        if new_entries != self.old_entries {
+            self.index.remove(self.instance.id, &self.old_entries);
+            self.index.add(self.instance.id, &new_entries);
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Decides which members vote in the Raft group, and plans the membership changes that lead there.
 //!
-//! `cluster.max_voters` members vote, or the largest odd number that the members allow. So two members have one voter:
-//! with two voters, the loss of either would stop both, and with one, only the loss of that one does.
+//! `cluster.max_voters` members vote, or the largest odd number that the cluster's size allows. A cluster of two
+//! members therefore has one voter: with two voters, the loss of either member would stop the cluster; with one, only
+//! the loss of the voter does.
 //!
-//! Healthy members are preferred as voters over silent ones, then a spread over many failure domains, then the current
-//! voters. The leader stays a voter. A silent voter is replaced as soon as a healthy learner can take its place; a
-//! silent learner is never promoted. Members to which the operator gave the role `database-client` vote only if there
-//! is no other.
+//! The criteria for voters are, in this order: health, a spread over many failure domains, and being a voter already.
+//! The leader stays a voter. An unresponsive voter is replaced as soon as a healthy learner can take its place; an
+//! unresponsive learner is never promoted. Members to which the operator gave the role `database-client` vote only if
+//! no other member can.
 //!
 //! Up to [`MAX_LEARNERS`] healthy members are learners. From level 10, the others are spare members: they are outside
 //! the group and get the log from a learner, which bounds the leader's work per commit. A member that may be unable to
@@ -33,10 +34,10 @@ pub fn max_voters(state: &ClusterState) -> usize {
 
 /// Whether at least three members may vote, so that a majority remains after the loss of any one.
 pub fn has_three_voters(state: &ClusterState) -> bool {
-    let joined = || state.members.values().filter(|member| !member.awaited);
-    match joined().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
-        0 => joined().count() >= 3,
-        eligible => eligible == 3,
+    let joined_members = || state.members.values().filter(|member| !member.awaited);
+    match joined_members().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
+        0 => joined_members().count() >= 3,
+        eligible_count => eligible_count == 3,
     }
 }
 
@@ -71,108 +72,113 @@ pub enum Change {
     TransferLeadership(u64),
 }
 
-/// Returns the next change that brings `group` closer to the wanted membership, if any. `me` is the leader.
-pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64) -> bool) -> Option<Change> {
+/// Returns the next change that brings `group` closer to the desired membership, if any. `is_caught_up` tells whether a
+/// member's log is up to date.
+pub fn plan(state: &ClusterState, group: &Group, leader: u64, is_caught_up: impl Fn(u64) -> bool) -> Option<Change> {
     if let Some(voters) = &group.joint_target {
         return Some(Change::SetVoters(voters.clone()));
     }
     if !state.is_initialised() {
         return None;
     }
-    let wanted = wanted_voters(state, group, me);
-    let spare = spare_members(state, group, &wanted, me);
-    let missing = state.members.values().filter(|m| !group.contains(m.id.0) && !spare.contains(&m.id.0));
-    let missing: BTreeMap<u64, String> = missing.map(|m| (m.id.0, m.announced.cluster_address.clone())).collect();
-    if !missing.is_empty() {
-        return Some(Change::AddLearners(missing));
+    let desired_voters = wanted_voters(state, group, leader);
+    let spare_ids = spare_members(state, group, &desired_voters, leader);
+    let absent_members = state.members.values().filter(|m| !group.contains(m.id.0) && !spare_ids.contains(&m.id.0));
+    let new_learners: BTreeMap<u64, String> =
+        absent_members.map(|m| (m.id.0, m.announced.cluster_address.clone())).collect();
+    if !new_learners.is_empty() {
+        return Some(Change::AddLearners(new_learners));
     }
-    let leader_keeps_vote = wanted.contains(&me);
-    let can_lead = |id: &&u64| group.voters.contains(id) && is_healthy(state, **id, me) && caught_up(**id);
-    if !leader_keeps_vote && let Some(target) = wanted.iter().find(can_lead) {
+    let leader_keeps_vote = desired_voters.contains(&leader);
+    let can_lead = |id: &&u64| group.voters.contains(id) && is_healthy(state, **id, leader) && is_caught_up(**id);
+    if !leader_keeps_vote && let Some(target) = desired_voters.iter().find(can_lead) {
         return Some(Change::TransferLeadership(*target));
     }
-    if wanted != group.voters && !wanted.is_empty() {
-        // The state learns late that a member has just died, and a change that finds no quorum cannot be undone.
-        let quorum = wanted.iter().filter(|id| caught_up(**id)).count() * 2 > wanted.len();
-        let ready = quorum && wanted.difference(&group.voters).all(|id| caught_up(*id));
-        return ready.then_some(Change::SetVoters(wanted));
+    if desired_voters != group.voters && !desired_voters.is_empty() {
+        // The state records the failure of a member only after a delay, and a change that finds no quorum cannot be
+        // undone.
+        let has_quorum = desired_voters.iter().filter(|id| is_caught_up(**id)).count() * 2 > desired_voters.len();
+        let is_ready = has_quorum && desired_voters.difference(&group.voters).all(|id| is_caught_up(*id));
+        return is_ready.then_some(Change::SetVoters(desired_voters));
     }
-    let is_former = |id: &u64| !state.members.contains_key(&NodeId(*id)) && !group.removing.contains(id);
-    let leaves = |id: &u64| is_former(id) || spare.contains(id) && caught_up(*id);
-    let leaving: BTreeSet<u64> = group.learners.iter().copied().filter(leaves).collect();
-    (!leaving.is_empty()).then_some(Change::RemoveLearners(leaving))
+    let is_former_member = |id: &u64| !state.members.contains_key(&NodeId(*id)) && !group.removing.contains(id);
+    let should_leave = |id: &u64| is_former_member(id) || spare_ids.contains(id) && is_caught_up(*id);
+    let leaving_learners: BTreeSet<u64> = group.learners.iter().copied().filter(should_leave).collect();
+    (!leaving_learners.is_empty()).then_some(Change::RemoveLearners(leaving_learners))
 }
 
 /// Returns the members that can stay outside a group with these `voters`. Learners are chosen by the criteria for
 /// voters, because they may be promoted.
-fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, me: u64) -> BTreeSet<u64> {
+fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, leader: u64) -> BTreeSet<u64> {
     if state.feature_level < LEVEL_10 {
         return BTreeSet::new();
     }
-    let mut spare: Vec<&Member> = state
+    let mut candidates: Vec<&Member> = state
         .members
         .values()
-        .filter(|m| !voters.contains(&m.id.0) && (m.id.0 == me || is_confirmed_online(m)))
+        .filter(|m| !voters.contains(&m.id.0) && (m.id.0 == leader || is_confirmed_online(m)))
         .collect();
     let mut learners_per_domain: BTreeMap<&str, usize> = BTreeMap::new();
     for _ in 0..MAX_LEARNERS {
         let cost = |m: &Member| {
-            let neighbours = learners_per_domain.get(m.failure_domain.as_str()).copied().unwrap_or(0);
-            (m.roles.contains(&Role::DatabaseClient), neighbours, !group.contains(m.id.0), m.id)
+            let learners_in_domain = learners_per_domain.get(m.failure_domain.as_str()).copied().unwrap_or(0);
+            (m.roles.contains(&Role::DatabaseClient), learners_in_domain, !group.contains(m.id.0), m.id)
         };
-        let Some(best) = (0..spare.len()).min_by_key(|at| cost(spare[*at])) else { break };
-        *learners_per_domain.entry(&spare.swap_remove(best).failure_domain).or_default() += 1;
+        let Some(best_index) = (0..candidates.len()).min_by_key(|index| cost(candidates[*index])) else { break };
+        *learners_per_domain.entry(&candidates.swap_remove(best_index).failure_domain).or_default() += 1;
     }
-    spare.iter().map(|m| m.id.0).filter(|id| !group.lagging.contains(id)).collect()
+    candidates.iter().map(|m| m.id.0).filter(|id| !group.lagging.contains(id)).collect()
 }
 
-fn wanted_voters(state: &ClusterState, group: &Group, me: u64) -> BTreeSet<u64> {
-    let stays = |m: &&Member| !group.removing.contains(&m.id.0);
-    let eligible = |m: &&Member| !m.roles.contains(&Role::DatabaseClient);
+fn wanted_voters(state: &ClusterState, group: &Group, leader: u64) -> BTreeSet<u64> {
+    let is_staying = |m: &&Member| !group.removing.contains(&m.id.0);
+    let is_eligible = |m: &&Member| !m.roles.contains(&Role::DatabaseClient);
     let members = || state.members.values();
     // If no eligible member remains, an ineligible voter is better than no quorum.
-    let best = choose_voters(state, members().filter(stays).filter(eligible), group, me);
-    let best = if best.is_empty() { choose_voters(state, members().filter(stays), group, me) } else { best };
-    if best.is_empty() { choose_voters(state, members(), group, me) } else { best }
+    let voters = choose_voters(state, members().filter(is_staying).filter(is_eligible), group, leader);
+    let voters =
+        if voters.is_empty() { choose_voters(state, members().filter(is_staying), group, leader) } else { voters };
+    if voters.is_empty() { choose_voters(state, members(), group, leader) } else { voters }
 }
 
-fn is_healthy(state: &ClusterState, id: u64, me: u64) -> bool {
-    id == me || state.members.get(&NodeId(id)).is_some_and(is_confirmed_online)
+fn is_healthy(state: &ClusterState, id: u64, leader: u64) -> bool {
+    id == leader || state.members.get(&NodeId(id)).is_some_and(is_confirmed_online)
 }
 
-/// Whether a member is online. One that was admitted but never heard from may not exist, and must not count for a
-/// quorum.
+/// Whether a member is online. A member that was admitted but has never responded may not exist, and must not count for
+/// a quorum.
 pub fn is_confirmed_online(member: &Member) -> bool {
     member.health == Health::Online && !member.awaited
 }
 
 fn choose_voters<'a>(
     state: &ClusterState,
-    among: impl Iterator<Item = &'a Member>,
+    members: impl Iterator<Item = &'a Member>,
     group: &Group,
-    me: u64,
+    leader: u64,
 ) -> BTreeSet<u64> {
     let limit = max_voters(state);
-    let mut candidates: Vec<(u64, &str, bool)> = among
-        .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == me || is_confirmed_online(m)))
-        .filter(|(id, _, healthy)| group.voters.contains(id) || *healthy)
+    // The id and failure domain of each candidate, and whether it is healthy.
+    let mut candidates: Vec<(u64, &str, bool)> = members
+        .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == leader || is_confirmed_online(m)))
+        .filter(|(id, _, is_healthy)| group.voters.contains(id) || *is_healthy)
         .collect();
     // A majority of the voters must be online, so fewer members online mean fewer voters.
-    let online = candidates.iter().filter(|(.., healthy)| *healthy).count();
-    let size = largest_odd(candidates.len().min(limit)).min((online * 2).saturating_sub(1));
+    let online_count = candidates.iter().filter(|(.., is_healthy)| *is_healthy).count();
+    let voter_count = largest_odd(candidates.len().min(limit)).min((online_count * 2).saturating_sub(1));
     let mut voters_per_domain: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut chosen = BTreeSet::new();
-    while chosen.len() < size {
-        let cost = |(id, domain, healthy): &(u64, &str, bool)| {
-            let neighbours = voters_per_domain.get(domain).copied().unwrap_or(0);
-            (*id != me, !healthy, neighbours, !group.voters.contains(id), !group.contains(*id), *id)
+    let mut voters = BTreeSet::new();
+    while voters.len() < voter_count {
+        let cost = |(id, domain, is_healthy): &(u64, &str, bool)| {
+            let voters_in_domain = voters_per_domain.get(domain).copied().unwrap_or(0);
+            (*id != leader, !is_healthy, voters_in_domain, !group.voters.contains(id), !group.contains(*id), *id)
         };
-        let Some(best) = candidates.iter().copied().min_by_key(cost) else { break };
-        candidates.retain(|(id, ..)| *id != best.0);
-        *voters_per_domain.entry(best.1).or_default() += 1;
-        chosen.insert(best.0);
+        let Some((best_id, best_domain, _)) = candidates.iter().copied().min_by_key(cost) else { break };
+        candidates.retain(|(id, ..)| *id != best_id);
+        *voters_per_domain.entry(best_domain).or_default() += 1;
+        voters.insert(best_id);
     }
-    chosen
+    voters
 }
 
 fn largest_odd(n: usize) -> usize {

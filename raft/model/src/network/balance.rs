@@ -1,4 +1,5 @@
-//! Forwards and load balancers, which listen on an uplink's addresses for targets inside. Both belong to their network.
+//! Network forwards and load balancers, which pass traffic for an uplink's address to targets inside a network. Both
+//! are stored in the record of their network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -97,11 +98,13 @@ pub type PortMapping = (Transport, u16, Vec<(IpAddr, u16)>);
 /// Health check settings for backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HealthCheck {
-    /// Seconds between checks; `timeout` is the number of seconds until a check counts as failed.
+    /// Seconds between checks.
     pub interval: u32,
+    /// Seconds until a check counts as failed.
     pub timeout: u32,
-    /// Number of consecutive successes (`failure_count`: failures) that change the state of a backend.
+    /// Number of consecutive successes after which a backend counts as healthy.
     pub success_count: u32,
+    /// Number of consecutive failures after which a backend counts as unhealthy.
     pub failure_count: u32,
 }
 
@@ -113,72 +116,83 @@ impl Forward {
 
     /// Returns the position of the first port entry whose target is the default one.
     pub(crate) fn port_to_default_target(&self) -> Option<usize> {
-        let default = self.default_target()?;
-        self.ports.iter().position(|port| port.target_address == default)
+        let default_target = self.default_target()?;
+        self.ports.iter().position(|port| port.target_address == default_target)
     }
 
     /// Returns transport, listen port, target address and target port of each mapping.
     pub fn port_mappings(&self) -> Vec<(Transport, u16, IpAddr, u16)> {
-        let each = |port: &ForwardPort| {
+        let mappings_of = |port: &ForwardPort| {
             let pairs = port_pairs(&port.listen_port, &port.target_port).unwrap_or_default();
             let protocol = port.protocol;
             let target = port.target_address;
-            pairs.into_iter().map(move |(listen, to)| (protocol, listen, target, to))
+            pairs.into_iter().map(move |(listen_port, target_port)| (protocol, listen_port, target, target_port))
         };
-        self.ports.iter().flat_map(each).collect()
+        self.ports.iter().flat_map(mappings_of).collect()
     }
 }
 
 impl Balancer {
     /// Returns all targets of each transport and listen port.
     pub fn port_mappings(&self) -> Vec<PortMapping> {
-        let mut all: BTreeMap<(Transport, u16), Vec<(IpAddr, u16)>> = BTreeMap::new();
+        let mut targets_by_port: BTreeMap<(Transport, u16), Vec<(IpAddr, u16)>> = BTreeMap::new();
         for port in &self.ports {
             for backend in self.backends.iter().filter(|b| port.target_backend.contains(&b.name)) {
-                for (listen, to) in port_pairs(&port.listen_port, &backend.target_port).unwrap_or_default() {
-                    all.entry((port.protocol, listen)).or_default().push((backend.target_address, to));
+                for (listen_port, target_port) in
+                    port_pairs(&port.listen_port, &backend.target_port).unwrap_or_default()
+                {
+                    targets_by_port
+                        .entry((port.protocol, listen_port))
+                        .or_default()
+                        .push((backend.target_address, target_port));
                 }
             }
         }
-        all.into_iter().map(|((protocol, listen), targets)| (protocol, listen, targets)).collect()
+        targets_by_port.into_iter().map(|((protocol, listen_port), targets)| (protocol, listen_port, targets)).collect()
     }
 
     /// Returns the ports on which a backend is reached, in order.
     pub fn backend_ports(&self, backend: &Backend) -> BTreeSet<(Transport, u16)> {
         let ports = self.ports.iter().filter(|port| port.target_backend.contains(&backend.name));
-        let each = |port: &BalancerPort| {
+        let target_ports_of = |port: &BalancerPort| {
             let pairs = port_pairs(&port.listen_port, &backend.target_port).unwrap_or_default();
             let protocol = port.protocol;
-            pairs.into_iter().map(move |(_, to)| (protocol, to))
+            pairs.into_iter().map(move |(_, target_port)| (protocol, target_port))
         };
-        ports.flat_map(each).collect()
+        ports.flat_map(target_ports_of).collect()
     }
 
     /// Returns the health check settings, or `None` if health checks are off.
     pub fn health_check(&self) -> Option<HealthCheck> {
-        let number = |key: &Key<u64>| u32::try_from(key.of(&self.config)).unwrap_or(u32::MAX);
+        let read_u32 = |key: &Key<u64>| u32::try_from(key.of(&self.config)).unwrap_or(u32::MAX);
         balancer::HEALTHCHECK.of(&self.config).then(|| HealthCheck {
-            interval: number(&balancer::HEALTHCHECK_INTERVAL),
-            timeout: number(&balancer::HEALTHCHECK_TIMEOUT),
-            success_count: number(&balancer::HEALTHCHECK_SUCCESS_COUNT),
-            failure_count: number(&balancer::HEALTHCHECK_FAILURE_COUNT),
+            interval: read_u32(&balancer::HEALTHCHECK_INTERVAL),
+            timeout: read_u32(&balancer::HEALTHCHECK_TIMEOUT),
+            success_count: read_u32(&balancer::HEALTHCHECK_SUCCESS_COUNT),
+            failure_count: read_u32(&balancer::HEALTHCHECK_FAILURE_COUNT),
         })
     }
 }
 
 /// Pairs each listen port with its target port.
 fn port_pairs(listen: &str, target: &str) -> Result<Vec<(u16, u16)>, String> {
-    let flat = |ranges: Vec<(u16, u16)>| ranges.into_iter().flat_map(|(a, b)| a..=b).collect::<Vec<u16>>();
-    let from = flat(parse_ports(listen)?);
+    let expand = |ranges: Vec<(u16, u16)>| ranges.into_iter().flat_map(|(a, b)| a..=b).collect::<Vec<u16>>();
+    let listen_ports = expand(parse_ports(listen)?);
     if target.is_empty() {
-        return Ok(from.iter().map(|port| (*port, *port)).collect());
+        return Ok(listen_ports.iter().map(|port| (*port, *port)).collect());
     }
-    match flat(parse_ports(target)?) {
-        to if to.len() == 1 => Ok(from.iter().map(|port| (*port, to[0])).collect()),
-        to if to.len() == from.len() => Ok(from.into_iter().zip(to).collect()),
-        to => {
-            Err(format!("{} ports for the {} that are listened on: give as many, one, or none", to.len(), from.len()))
+    match expand(parse_ports(target)?) {
+        target_ports if target_ports.len() == 1 => {
+            Ok(listen_ports.iter().map(|port| (*port, target_ports[0])).collect())
         }
+        target_ports if target_ports.len() == listen_ports.len() => {
+            Ok(listen_ports.into_iter().zip(target_ports).collect())
+        }
+        target_ports => Err(format!(
+            "{} ports for the {} that are listened on: give as many, one, or none",
+            target_ports.len(),
+            listen_ports.len()
+        )),
     }
 }
 
@@ -187,11 +201,11 @@ fn field_error(key: impl Into<String>, why: impl Into<String>) -> InvalidKey {
 }
 
 fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Result<(), InvalidKey> {
-    let within = match target {
+    let is_in_subnet = match target {
         IpAddr::V4(ip) => network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, ip)),
         IpAddr::V6(ip) => network.subnet6().is_some_and(|net| subnet::is_usable6(net, ip)),
     };
-    match (listen.is_ipv4() == target.is_ipv4(), within) {
+    match (listen.is_ipv4() == target.is_ipv4(), is_in_subnet) {
         (false, _) => Err(field_error(key, format!("{target} is of another family than {listen}"))),
         (true, false) => {
             // This error also refuses a change of the subnet, so it must name the listen address.
@@ -204,25 +218,27 @@ fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: 
 
 /// Validates a forward for the network, apart from its listen address. An error names the invalid field.
 pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result<(), InvalidKey> {
-    keys::validate(keys::forward::TABLE, &forward.config, level).map_err(|wrong| {
-        wrong
+    keys::validate(keys::forward::TABLE, &forward.config, level).map_err(|errors| {
+        errors
             .into_iter()
             .next()
-            .map_or_else(|| field_error("config", ""), |w| field_error(format!("config.{}", w.key), w.why))
+            .map_or_else(|| field_error("config", ""), |e| field_error(format!("config.{}", e.key), e.why))
     })?;
     if let Some(text) = forward.config.get(keys::forward::TARGET_ADDRESS.name()) {
         let key = "config.target_address";
         let target = text.parse().map_err(|_| field_error(key, format!("{text:?} is not an address")))?;
         check_target_address(network, forward.listen, target, key)?;
     }
-    let mut taken = BTreeSet::new();
-    for (at, port) in forward.ports.iter().enumerate() {
-        let field = |name: &str| format!("ports[{at}].{name}");
-        check_target_address(network, forward.listen, port.target_address, &field("target_address"))?;
-        let pairs = port_pairs(&port.listen_port, "").map_err(|why| field_error(field("listen_port"), why))?;
-        port_pairs(&port.listen_port, &port.target_port).map_err(|why| field_error(field("target_port"), why))?;
-        if let Some((twice, _)) = pairs.into_iter().find(|(listen, _)| !taken.insert((port.protocol, *listen))) {
-            return Err(field_error(field("listen_port"), format!("{twice} is listened on twice")));
+    let mut used_ports = BTreeSet::new();
+    for (index, port) in forward.ports.iter().enumerate() {
+        let field_path = |name: &str| format!("ports[{index}].{name}");
+        check_target_address(network, forward.listen, port.target_address, &field_path("target_address"))?;
+        let pairs = port_pairs(&port.listen_port, "").map_err(|why| field_error(field_path("listen_port"), why))?;
+        port_pairs(&port.listen_port, &port.target_port).map_err(|why| field_error(field_path("target_port"), why))?;
+        if let Some((duplicate_port, _)) =
+            pairs.into_iter().find(|(listen, _)| !used_ports.insert((port.protocol, *listen)))
+        {
+            return Err(field_error(field_path("listen_port"), format!("{duplicate_port} is listened on twice")));
         }
     }
     Ok(())
@@ -230,39 +246,42 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
 
 /// Validates a load balancer for the network, apart from its listen address. An error names the invalid field.
 pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Result<(), InvalidKey> {
-    keys::validate(balancer::TABLE, &balancer.config, level).map_err(|wrong| {
-        wrong
+    keys::validate(balancer::TABLE, &balancer.config, level).map_err(|errors| {
+        errors
             .into_iter()
             .next()
-            .map_or_else(|| field_error("config", ""), |w| field_error(format!("config.{}", w.key), w.why))
+            .map_or_else(|| field_error("config", ""), |e| field_error(format!("config.{}", e.key), e.why))
     })?;
     let mut names = BTreeSet::new();
-    for (at, backend) in balancer.backends.iter().enumerate() {
-        let field = |name: &str| format!("backends[{at}].{name}");
+    for (index, backend) in balancer.backends.iter().enumerate() {
+        let field_path = |name: &str| format!("backends[{index}].{name}");
         if backend.name.is_empty() || !names.insert(backend.name.as_str()) {
-            return Err(field_error(field("name"), format!("{:?} is empty, or there twice", backend.name)));
+            return Err(field_error(field_path("name"), format!("{:?} is empty, or there twice", backend.name)));
         }
-        check_target_address(network, balancer.listen, backend.target_address, &field("target_address"))?;
+        check_target_address(network, balancer.listen, backend.target_address, &field_path("target_address"))?;
         if !backend.target_port.is_empty() {
-            parse_ports(&backend.target_port).map_err(|why| field_error(field("target_port"), why))?;
+            parse_ports(&backend.target_port).map_err(|why| field_error(field_path("target_port"), why))?;
         }
     }
-    let mut taken = BTreeSet::new();
-    for (at, port) in balancer.ports.iter().enumerate() {
-        let field = |name: &str| format!("ports[{at}].{name}");
-        let listens = port_pairs(&port.listen_port, "").map_err(|why| field_error(field("listen_port"), why))?;
+    let mut used_ports = BTreeSet::new();
+    for (index, port) in balancer.ports.iter().enumerate() {
+        let field_path = |name: &str| format!("ports[{index}].{name}");
+        let listen_pairs =
+            port_pairs(&port.listen_port, "").map_err(|why| field_error(field_path("listen_port"), why))?;
         if port.target_backend.is_empty() {
-            return Err(field_error(field("target_backend"), "names nobody"));
+            return Err(field_error(field_path("target_backend"), "names nobody"));
         }
         for name in &port.target_backend {
             let backend = balancer.backends.iter().find(|b| b.name == *name);
-            let backend =
-                backend.ok_or_else(|| field_error(field("target_backend"), format!("there is no backend {name:?}")))?;
+            let backend = backend
+                .ok_or_else(|| field_error(field_path("target_backend"), format!("there is no backend {name:?}")))?;
             port_pairs(&port.listen_port, &backend.target_port)
-                .map_err(|why| field_error(field("listen_port"), format!("backend {name}: {why}")))?;
+                .map_err(|why| field_error(field_path("listen_port"), format!("backend {name}: {why}")))?;
         }
-        if let Some((twice, _)) = listens.into_iter().find(|(listen, _)| !taken.insert((port.protocol, *listen))) {
-            return Err(field_error(field("listen_port"), format!("{twice} is listened on twice")));
+        if let Some((duplicate_port, _)) =
+            listen_pairs.into_iter().find(|(listen, _)| !used_ports.insert((port.protocol, *listen)))
+        {
+            return Err(field_error(field_path("listen_port"), format!("{duplicate_port} is listened on twice")));
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Rules for networks and addresses. Pure functions: apply refuses what breaks them, and `decision::address` chooses
-//! addresses by them.
+//! Validation of networks and their addresses. These are pure functions: apply uses them to refuse invalid changes, and
+//! `decision::address` to choose addresses.
 
 mod overlap;
 mod routes;
@@ -31,11 +31,11 @@ pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network,
         |n: &&Network| n.router.ipv4.map(IpAddr::V4) == Some(ip) || n.router.ipv6.map(IpAddr::V6) == Some(ip);
     let id = uplink.id();
     let shares_uplink = |n: &&Network| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id);
-    let others: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
-    if let Some(other) = others.iter().copied().find(has_address) {
+    let other_networks: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
+    if let Some(other) = other_networks.iter().copied().find(has_address) {
         return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
     }
-    match others.into_iter().chain([network]).find(|n| listen::listens_on(n, ip)) {
+    match other_networks.into_iter().chain([network]).find(|n| listen::listens_on(n, ip)) {
         Some(other) => Err(format!("{ip} is listened on by {}", other.describe_for(network))),
         None => Ok(()),
     }
@@ -46,9 +46,9 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
     for (key, value) in network.config.iter().filter(|(_, value)| !value.is_empty()) {
         // Bridges are exempt: a rule that was added later must not invalidate existing ones.
         if network.kind != NetworkKind::Bridge
-            && let Some(known) = keys::find(network.kind.keys(), key)
+            && let Some(entry) = keys::find(network.kind.keys(), key)
         {
-            known.accepts(value, state.feature_level).map_err(|why| invalid(key, why))?;
+            entry.accepts(value, state.feature_level).map_err(|why| invalid(key, why))?;
         }
     }
     state.check_has_own_networks(&network.project, "networks")?;
@@ -65,15 +65,16 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
 /// Refuses overlapping subnets, unless [`overlap`] allows them, because members and uplinks must be able to route to
 /// them.
 fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
-    for v4 in [true, false] {
-        let key = network.gateway_key(v4);
-        let Some(own_subnet) = parse_subnet(network, v4)? else { continue };
-        let others = state.networks.values().filter(|o| !o.is_same_network(network));
+    for is_ipv4 in [true, false] {
+        let key = network.gateway_key(is_ipv4);
+        let Some(own_subnet) = parse_subnet(network, is_ipv4)? else { continue };
+        let other_networks = state.networks.values().filter(|o| !o.is_same_network(network));
         // Two uplinks may lead into the same subnet.
-        for other in others.filter(|o| (o.kind, network.kind) != (NetworkKind::Physical, NetworkKind::Physical)) {
-            if let Ok(Some(other_subnet)) = parse_subnet(other, v4)
+        for other in other_networks.filter(|o| (o.kind, network.kind) != (NetworkKind::Physical, NetworkKind::Physical))
+        {
+            if let Ok(Some(other_subnet)) = parse_subnet(other, is_ipv4)
                 && (other_subnet.contains(&own_subnet) || own_subnet.contains(&other_subnet))
-                && !overlap::is_allowed(state, network, other, v4)
+                && !overlap::is_allowed(state, network, other, is_ipv4)
             {
                 return Err(invalid(
                     key,
@@ -81,10 +82,10 @@ fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
                 ));
             }
         }
-        let listens = |n: &Network| {
+        let listen_address_in_subnet = |n: &Network| {
             n.listen_addresses().find(|ip| network.kind != NetworkKind::Physical && own_subnet.contains(ip))
         };
-        if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
+        if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listen_address_in_subnet(n)?))) {
             let other = other.describe_for(network);
             return Err(invalid(key, format!("{own_subnet} contains {ip}, on which {other} listens")));
         }
@@ -106,24 +107,24 @@ fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
         listen::check_bridge_address(network, *ip).map_err(|why| invalid("listen_address", why))?;
         balance::check_forward(network, forward, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
     }
-    let ovn = network.ranges(&bridge::IPV4_OVN_RANGES);
-    if ovn.is_empty() {
+    let ovn_ranges = network.ranges(&bridge::IPV4_OVN_RANGES);
+    if ovn_ranges.is_empty() {
         return Ok(());
     }
     let key = bridge::IPV4_OVN_RANGES.name();
     let Some(subnet) = network.subnet4() else { return Err(invalid(key, "the network has no ipv4.address")) };
-    check_ranges_within(key, &ovn, |ip| is_usable4(network, subnet, ip), subnet)?;
-    let dhcp = network.ranges(&bridge::IPV4_DHCP_RANGES);
+    check_ranges_within(key, &ovn_ranges, |ip| is_usable4(network, subnet, ip), subnet)?;
+    let dhcp_ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
     if !network.has_dhcp() {
         return Ok(());
     }
-    if dhcp.is_empty() {
+    if dhcp_ranges.is_empty() {
         return Err(invalid(
             bridge::IPV4_DHCP_RANGES.name(),
             "must be set beside ipv4.ovn.ranges, or DHCP would give out the same",
         ));
     }
-    match ovn.iter().find(|(first, last)| dhcp.iter().any(|(a, b)| first <= b && a <= last)) {
+    match ovn_ranges.iter().find(|(first, last)| dhcp_ranges.iter().any(|(a, b)| first <= b && a <= last)) {
         Some((first, last)) => Err(invalid(key, format!("{first}-{last} overlaps ipv4.dhcp.ranges"))),
         None => Ok(()),
     }
@@ -136,16 +137,16 @@ fn check_uplink(network: &Network) -> Outcome {
     }
     let key4 = keys::uplink::IPV4_OVN_RANGES;
     let key6 = keys::uplink::IPV6_OVN_RANGES;
-    let v4 = network.ranges(&key4);
-    let v6 = network.ranges(&key6);
+    let ranges4 = network.ranges(&key4);
+    let ranges6 = network.ranges(&key6);
     match network.subnet4() {
-        Some(subnet) => check_ranges_within(key4.name(), &v4, |ip| is_usable4(network, subnet, ip), subnet)?,
-        None if v4.is_empty() => {}
+        Some(subnet) => check_ranges_within(key4.name(), &ranges4, |ip| is_usable4(network, subnet, ip), subnet)?,
+        None if ranges4.is_empty() => {}
         None => return Err(invalid(key4.name(), "needs ipv4.gateway")),
     }
     match network.subnet6() {
-        Some(subnet) => check_ranges_within(key6.name(), &v6, |ip| is_usable6(subnet, ip), subnet),
-        None if v6.is_empty() => Ok(()),
+        Some(subnet) => check_ranges_within(key6.name(), &ranges6, |ip| is_usable6(subnet, ip), subnet),
+        None if ranges6.is_empty() => Ok(()),
         None => Err(invalid(key6.name(), "needs ipv6.gateway")),
     }
 }
@@ -154,10 +155,10 @@ fn check_uplink(network: &Network) -> Outcome {
 fn check_ranges_within<T: Copy + std::fmt::Display>(
     key: &str,
     ranges: &[(T, T)],
-    usable: impl Fn(T) -> bool,
+    is_usable: impl Fn(T) -> bool,
     subnet: impl std::fmt::Display,
 ) -> Outcome {
-    match ranges.iter().find(|(first, last)| !usable(*first) || !usable(*last)) {
+    match ranges.iter().find(|(first, last)| !is_usable(*first) || !is_usable(*last)) {
         Some((first, last)) => Err(invalid(key, format!("{first}-{last} is not a range of machines in {subnet}"))),
         None => Ok(()),
     }
@@ -201,8 +202,10 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
     }
     overlap::check_peers(state, network)?;
     let Some(id) = network.uplink() else {
-        return match [true, false].into_iter().find(|v4| network.has_nat(*v4)) {
-            Some(v4) => Err(invalid(nat_key(v4), "an isolated network (network=none) has nothing to be translated to")),
+        return match [true, false].into_iter().find(|is_ipv4| network.has_nat(*is_ipv4)) {
+            Some(is_ipv4) => {
+                Err(invalid(nat_key(is_ipv4), "an isolated network (network=none) has nothing to be translated to"))
+            }
             None => Ok(()),
         };
     };
@@ -216,24 +219,24 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
 fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
     let zone_project = state.zone_project(&network.project);
     let is_allowed = |zone: &&zone::Zone| network.project.is_default() || zone.project == zone_project;
-    let find = |key: &'static str, name: &str| {
+    let find_zone = |key: &'static str, name: &str| {
         let zone = ZoneName::new(name.trim()).ok().and_then(|name| state.zones.get(&name)).filter(is_allowed);
         zone.ok_or_else(|| invalid(key, format!("there is no network zone {:?}", name.trim())))
     };
-    let mut seen: Vec<&zone::Zone> = Vec::new();
+    let mut forward_zones: Vec<&zone::Zone> = Vec::new();
     for name in network.config_value(zone::FORWARD_KEY).into_iter().flat_map(|names| names.split(',')) {
-        let zone = find(zone::FORWARD_KEY, name)?;
-        if let Some(other) = seen.iter().find(|other| other.project == zone.project) {
+        let zone = find_zone(zone::FORWARD_KEY, name)?;
+        if let Some(other) = forward_zones.iter().find(|other| other.project == zone.project) {
             let why = format!("{} and {} are both zones of project {}", other.name, zone.name, zone.project);
             return Err(invalid(zone::FORWARD_KEY, why));
         }
-        seen.push(zone);
+        forward_zones.push(zone);
     }
-    for (key, top) in [(zone::REVERSE4_KEY, "in-addr.arpa"), (zone::REVERSE6_KEY, "ip6.arpa")] {
+    for (key, reverse_domain) in [(zone::REVERSE4_KEY, "in-addr.arpa"), (zone::REVERSE6_KEY, "ip6.arpa")] {
         let Some(name) = network.config_value(key) else { continue };
-        let zone = find(key, name)?;
-        if !zone.name.as_str().ends_with(top) {
-            return Err(invalid(key, format!("{} is not a zone under {top}", zone.name)));
+        let zone = find_zone(key, name)?;
+        if !zone.name.as_str().ends_with(reverse_domain) {
+            return Err(invalid(key, format!("{} is not a zone under {reverse_domain}", zone.name)));
         }
     }
     Ok(())
@@ -243,7 +246,7 @@ fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
 fn check_acls_exist(state: &ClusterState, network: &Network) -> Outcome {
     let (names, _) = acl::parse_assignment(&network.config).map_err(|e| invalid(&e.key, e.why))?;
     match names.into_iter().find(|name| !state.acls.contains_key(&network.in_same_project(name.clone()))) {
-        Some(missing) => Err(not_found("network ACL", missing)),
+        Some(missing_acl) => Err(not_found("network ACL", missing_acl)),
         None => Ok(()),
     }
 }
@@ -294,11 +297,11 @@ fn check_uplink_capacity(state: &ClusterState, network: &Network, uplink: &Netwo
         if ranges.is_empty() {
             return Err(invalid("network", format!("{name} has no ipv4.ovn.ranges to take the router's address from")));
         }
-        let space: u64 = ranges.iter().map(|(a, b)| u64::from(u32::from(*b) - u32::from(*a)) + 1).sum();
+        let address_count: u64 = ranges.iter().map(|(a, b)| u64::from(u32::from(*b) - u32::from(*a)) + 1).sum();
         let id = uplink.id();
-        let others =
+        let other_networks =
             state.networks.values().filter(|n| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id));
-        if others.count() as u64 >= space {
+        if other_networks.count() as u64 >= address_count {
             return Err(invalid("network", format!("all addresses in ipv4.ovn.ranges of {name} are taken")));
         }
     }

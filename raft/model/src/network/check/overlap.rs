@@ -7,25 +7,28 @@ use crate::rejected::{Outcome, invalid};
 
 /// Whether the subnets of two networks may overlap in one address family. They never may within one project, because
 /// its access control lists identify instances by address, across its networks.
-pub(super) fn is_allowed(state: &ClusterState, one: &Network, other: &Network, v4: bool) -> bool {
-    let is_hidden = |n: &Network| n.kind == NetworkKind::Ovn && (n.has_nat(v4) || n.uplink().is_none());
-    state.feature_level >= LEVEL_10 && one.project != other.project && is_hidden(one) && is_hidden(other)
+pub(super) fn is_allowed(state: &ClusterState, network: &Network, other: &Network, is_ipv4: bool) -> bool {
+    let has_private_subnet = |n: &Network| n.kind == NetworkKind::Ovn && (n.has_nat(is_ipv4) || n.uplink().is_none());
+    state.feature_level >= LEVEL_10
+        && network.project != other.project
+        && has_private_subnet(network)
+        && has_private_subnet(other)
 }
 
-/// Refuses overlaps among the subnets that one router reaches: its own, and those of its peers. The state may still have
-/// `network` as it was before a change.
+/// Refuses overlaps among the subnets that one router reaches: its own, and those of its peers. `state` may still
+/// contain the old version of `network`.
 pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
     for router in mutual_peers(state, network, network).chain([network]) {
-        let reached: Vec<&Network> = mutual_peers(state, network, router).chain([router]).collect();
-        for (at, one) in reached.iter().enumerate() {
-            for other in &reached[at + 1..] {
-                let Some(subnet) = one.subnets().find(|a| other.subnets().any(|b| a.contains(&b) || b.contains(a)))
+        let reachable_networks: Vec<&Network> = mutual_peers(state, network, router).chain([router]).collect();
+        for (index, first) in reachable_networks.iter().enumerate() {
+            for second in &reachable_networks[index + 1..] {
+                let Some(subnet) = first.subnets().find(|a| second.subnets().any(|b| a.contains(&b) || b.contains(a)))
                 else {
                     continue;
                 };
-                let one = one.describe_for(network);
-                let other = other.describe_for(network);
-                let why = format!("a peering cannot connect {one} and {other}, which overlap: use another subnet");
+                let first = first.describe_for(network);
+                let second = second.describe_for(network);
+                let why = format!("a peering cannot connect {first} and {second}, which overlap: use another subnet");
                 return Err(invalid(network.gateway_key(subnet.addr().is_ipv4()), why));
             }
         }
@@ -33,13 +36,15 @@ pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
     Ok(())
 }
 
-/// Returns the networks that are peered with `of` from both sides, with `changed` in place of its stored version.
+/// Returns the networks that are peered with `network` from both sides, with `changed_network` in place of its stored
+/// version.
 fn mutual_peers<'a>(
     state: &'a ClusterState,
-    changed: &'a Network,
-    of: &'a Network,
+    changed_network: &'a Network,
+    network: &'a Network,
 ) -> impl Iterator<Item = &'a Network> {
-    let targets = of.peers.values().map(|peer| &peer.target);
-    let others = targets.filter_map(move |id| if changed.has_id(id) { Some(changed) } else { state.networks.get(id) });
-    others.filter(move |other| other.peers.values().any(|back| of.has_id(&back.target)))
+    let targets = network.peers.values().map(|peer| &peer.target);
+    let peer_networks = targets
+        .filter_map(move |id| if changed_network.has_id(id) { Some(changed_network) } else { state.networks.get(id) });
+    peer_networks.filter(move |other| other.peers.values().any(|reverse_peer| network.has_id(&reverse_peer.target)))
 }

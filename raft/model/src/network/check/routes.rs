@@ -13,24 +13,24 @@ use crate::rejected::{Outcome, invalid};
 /// Refuses overlaps between the routes of this bridge and the subnets or routes of any bridge, and between its subnets
 /// and the routes of any bridge. Routes may overlap logical networks, which can be behind the bridge.
 pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
-    let overlap = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
+    let overlaps = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
     let routes = network.routes();
-    let others =
+    let other_bridges =
         state.networks.values().filter(|other| other.kind == NetworkKind::Bridge && !other.is_same_network(network));
-    for other in others.chain([network]) {
-        let theirs = other.routes();
-        let taken: Vec<IpNet> = if other.is_same_network(network) {
+    for other in other_bridges.chain([network]) {
+        let other_routes = other.routes();
+        let used_subnets: Vec<IpNet> = if other.is_same_network(network) {
             network.subnets().collect()
         } else {
-            other.subnets().chain(theirs.iter().copied()).collect()
+            other.subnets().chain(other_routes.iter().copied()).collect()
         };
-        let whose = || other.describe_for(network);
-        if let Some(net) = routes.iter().find(|net| taken.iter().any(|taken| overlap(net, taken))) {
-            return Err(invalid(routes_key(net), format!("{net} overlaps a subnet of {}", whose())));
+        let describe_other = || other.describe_for(network);
+        if let Some(net) = routes.iter().find(|net| used_subnets.iter().any(|subnet| overlaps(net, subnet))) {
+            return Err(invalid(routes_key(net), format!("{net} overlaps a subnet of {}", describe_other())));
         }
-        if let Some(net) = network.subnets().find(|net| theirs.iter().any(|routed| overlap(net, routed))) {
+        if let Some(net) = network.subnets().find(|net| other_routes.iter().any(|route| overlaps(net, route))) {
             let key = network.gateway_key(net.addr().is_ipv4());
-            return Err(invalid(key, format!("{net} overlaps a subnet that is routed to {}", whose())));
+            return Err(invalid(key, format!("{net} overlaps a subnet that is routed to {}", describe_other())));
         }
     }
     Ok(())
@@ -53,8 +53,8 @@ pub(super) fn check_no_member_address(state: &ClusterState, network: &Network) -
 /// Returns a member that is reached at an address in the subnet, and that address.
 pub(crate) fn find_member_in_subnet<'a>(state: &'a ClusterState, net: &IpNet) -> Option<(&'a Member, IpAddr)> {
     state.members.values().find_map(|member| {
-        let mut own = member.addresses().map(|address| address.ip());
-        Some((member, own.find(|ip| net.contains(ip))?))
+        let mut member_ips = member.addresses().map(|address| address.ip());
+        Some((member, member_ips.find(|ip| net.contains(ip))?))
     })
 }
 
