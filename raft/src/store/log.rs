@@ -37,6 +37,7 @@ pub(crate) struct Log(Arc<Shared>);
 struct Shared {
     content: Mutex<Content>,
     queue: Arc<Queue>,
+    /// The segment that is allocated in advance. It also tracks the free space and write failures.
     spare: Arc<SpareSegment>,
     metrics: Metrics,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -73,17 +74,18 @@ impl Log {
     /// Reads the log and starts its writer thread.
     pub(crate) fn open(dir: &Path, segment_bytes: u64, metrics: Metrics) -> Result<Self, Error> {
         block_in_place(|| {
-            let ReplayedLog { content, current, full_segments: old, next_sequence } = replay(dir)?;
+            let ReplayedLog { content, current, full_segments, next_sequence } = replay(dir)?;
             reserve::disable_copy_on_write(dir);
             reserve::warn_if_on_zfs(dir);
-            let (spare, maker) = SpareSegment::start(dir, segment_bytes, current.length.saturating_sub(current.offset))
-                .map_err(Error::io("start the writer of", dir))?;
+            let (spare, spare_thread) =
+                SpareSegment::start(dir, segment_bytes, current.length.saturating_sub(current.offset))
+                    .map_err(Error::io("start the writer of", dir))?;
             let queue = Arc::<Queue>::default();
-            let ops = Arc::clone(&queue);
+            let writer_queue = Arc::clone(&queue);
             let writer = Writer {
                 dir: dir.to_owned(),
                 current,
-                full_segments: old.into(),
+                full_segments: full_segments.into(),
                 next_sequence,
                 hard_state: content.hard_state.clone(),
                 spare: Arc::clone(&spare),
@@ -91,26 +93,27 @@ impl Log {
             };
             let writer = std::thread::Builder::new()
                 .name("raft-log".into())
-                .spawn(move || writer.run(&ops))
+                .spawn(move || writer.run(&writer_queue))
                 .map_err(Error::io("start the writer of", dir))?;
-            let threads = Mutex::new(vec![maker, writer]);
+            let threads = Mutex::new(vec![spare_thread, writer]);
             let log = Log(Arc::new(Shared { content: Mutex::new(content), queue, spare, metrics, threads }));
             log.update_entry_count();
             Ok(log)
         })
     }
 
-    /// Whether users' commands may enter the log; if not, why.
+    /// Checks whether there is space for users' commands in the log.
     pub(crate) fn check_space(&self) -> Result<(), String> {
         self.0.spare.check_space()
     }
 
-    /// Whether commands that free space, and a leader's entries, may enter the log; if not, why.
+    /// Checks whether there is space in the log's reserve, which only commands that free space and a leader's entries
+    /// may use.
     pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
         self.0.spare.check_reserved_space()
     }
 
-    /// Why the log can no longer be written, if so.
+    /// Returns the error of a failed write, after which the log cannot be written any more.
     pub(crate) fn write_failure(&self) -> Option<String> {
         self.0.spare.write_failure()
     }
@@ -120,7 +123,7 @@ impl Log {
         self.0.spare.is_out_of_space()
     }
 
-    /// Progress of the writer. Never waits for it.
+    /// Returns the progress of the writer thread, without waiting for that thread.
     pub(crate) fn write_progress(&self) -> WriteProgress {
         self.0.queue.write_progress()
     }
@@ -129,7 +132,7 @@ impl Log {
         self.0.content.lock().hard_state.purged
     }
 
-    /// Memory that the entries use; on disk they take about as much.
+    /// Bytes of memory that the entries use. They take about as much space on disk.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.content.lock().bytes()
     }
@@ -139,38 +142,38 @@ impl Log {
         self.0.content.lock().bytes_after(index)
     }
 
-    /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
-    pub(crate) fn purge_index_for_limit(&self, limit: u64) -> Option<u64> {
-        self.0.content.lock().purge_index_for_limit(limit)
+    /// The index of the last entry to purge so that at most `max_bytes` bytes remain; `None` if none has to be purged.
+    pub(crate) fn purge_index_for_limit(&self, max_bytes: u64) -> Option<u64> {
+        self.0.content.lock().purge_index_for_limit(max_bytes)
     }
 
-    /// The id of the entry at `index`, and the entries for one message that follow it, up to `last`. `None` if the next
-    /// entry was purged.
-    pub(crate) fn entries_after(&self, index: u64, last: u64) -> Option<(LogId, Vec<Entry>)> {
+    /// Returns the id of the entry at `index`, and as many of the following entries, up to `last_index`, as fit into
+    /// one message. Returns `None` if the next entry was purged.
+    pub(crate) fn entries_after(&self, index: u64, last_index: u64) -> Option<(LogId, Vec<Entry>)> {
         let content = self.0.content.lock();
-        let kept = content.range(&(index..=index)).pop().map(|entry| entry.log_id);
-        let previous = kept.or(content.hard_state.purged.filter(|purged| purged.index() == index))?;
-        Some((previous, content.entries_for_message(index + 1..last + 1)))
+        let stored_id = content.range(&(index..=index)).pop().map(|entry| entry.log_id);
+        let previous_id = stored_id.or(content.hard_state.purged.filter(|purged| purged.index() == index))?;
+        Some((previous_id, content.entries_for_message(index + 1..last_index + 1)))
     }
 
     /// Writes the queued operations and ends the threads, so that the directory can be opened again.
     pub(crate) async fn close(&self) -> io::Result<()> {
-        let closed = self.submit(Op::Stop).await;
+        let stop_result = self.submit(Op::Stop).await;
         self.0.spare.stop();
         let threads = std::mem::take(&mut *self.0.threads.lock());
-        let joined = basalt_runtime::spawn_blocking("raft-log-close", move || {
+        let join_task = basalt_runtime::spawn_blocking("raft-log-close", move || {
             threads.into_iter().all(|thread| thread.join().is_ok())
         });
-        match joined.await {
-            Ok(true) => closed,
+        match join_task.await {
+            Ok(true) => stop_result,
             Ok(false) | Err(_) => Err(io::Error::other("a log thread panicked")),
         }
     }
 
-    async fn submit(&self, op: impl FnOnce(Reply) -> Op) -> io::Result<()> {
-        let (reply, done) = oneshot::channel();
-        self.0.queue.push(op(reply))?;
-        done.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
+    async fn submit(&self, make_op: impl FnOnce(Reply) -> Op) -> io::Result<()> {
+        let (reply, reply_receiver) = oneshot::channel();
+        self.0.queue.push(make_op(reply))?;
+        reply_receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
     }
 
     fn update_entry_count(&self) {
@@ -187,7 +190,7 @@ impl RaftLogReader<TypeConfig> for Log {
         Ok(self.0.content.lock().range(&range))
     }
 
-    /// Entries for one message.
+    /// Returns as many entries as fit into one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         Ok(self.0.content.lock().entries_for_message(start..end))
     }
@@ -202,9 +205,9 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let content = self.0.content.lock();
-        let purged = content.hard_state.purged;
-        let last = content.entries().back().map(|e| e.log_id).or(purged);
-        Ok(LogState { last_purged_log_id: purged, last_log_id: last })
+        let purged_id = content.hard_state.purged;
+        let last_id = content.entries().back().map(|e| e.log_id).or(purged_id);
+        Ok(LogState { last_purged_log_id: purged_id, last_log_id: last_id })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -229,23 +232,23 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(self.0.content.lock().hard_state.committed)
     }
 
-    async fn append<I>(&mut self, entries: I, done: IoFlushed) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, on_flushed: IoFlushed) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut records = Vec::new();
-        let mut last = 0;
+        let mut last_index = 0;
         {
             let mut content = self.0.content.lock();
             for entry in entries {
                 segment::put_record(&mut records, Kind::Entry, &entry)?;
-                last = entry.log_id.index();
+                last_index = entry.log_id.index();
                 content.push(entry);
             }
         }
         self.update_entry_count();
-        self.0.queue.push(Op::Entries { records, last, done })
+        self.0.queue.push(Op::Entries { records, last: last_index, done: on_flushed })
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

@@ -1,7 +1,8 @@
 //! Finds this member's proposals in the log, for the case that the leader's answer is lost.
 //!
-//! A proposal can enter the log only under the leader that it was sent to, and that leader's entries precede those of all
-//! later ones. So once an entry of a later leader is applied, a proposal that has not been seen will never be.
+//! A proposal can enter the log only under the leader that it was sent to, and that leader's entries precede those of
+//! all later leaders. So once an entry of a later leader is applied, a proposal that has not appeared in the log never
+//! will.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use crate::types::{LeaderId, ProposalId};
 /// The outcome of a proposal, as found in the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ProposalOutcome {
-    /// It is in the log at this index, with the answer of apply.
+    /// The proposal's log index, and the result of applying it.
     Applied(u64, Result<(), Rejected>),
-    /// It is not in the log, and cannot enter it any more.
+    /// The proposal is not in the log, and cannot enter it any more.
     Lost,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct Search<'a> {
 }
 
 impl Proposals {
-    /// Begins to look for a proposal. Must be called before it is sent to `leader`.
+    /// Begins to look for a proposal. Must be called before the proposal is sent to `leader`.
     pub(crate) fn begin_search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(id, Waiter { leader, outcome: sender });

@@ -1,8 +1,8 @@
 //! The queue from the log to its writer.
 //!
-//! The committed index changes with every commit and is not worth waking the writer. It waits here for the next
-//! operation, or until the writer finds it on its timer. It never overtakes an operation, so the log on disk has every
-//! entry that it calls committed.
+//! The committed index changes with every commit, which is not worth waking the writer for. It stays in the queue until
+//! the next operation, or until the writer's timer fires. It is never written before an earlier operation, so the log
+//! on disk has every entry that it marks as committed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +19,7 @@ const COMMITTED_DELAY: Duration = Duration::from_millis(200);
 
 /// One change of the log.
 pub(crate) enum Op {
-    /// Encoded records; `last` is the greatest index among them.
+    /// Encoded records. `last` is the greatest index among them, and `done` is called when they are on disk.
     Entries {
         records: Vec<u8>,
         last: u64,
@@ -34,12 +34,12 @@ pub(crate) enum Op {
 
 pub(crate) type Reply = oneshot::Sender<io::Result<()>>;
 
-/// Unbounded: a queued entry is in memory anyway, and all other operations wait for their reply.
+/// The queue is unbounded: a queued entry is in memory anyway, and all other operations wait for their reply.
 #[derive(Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,
     wake: Condvar,
-    /// Counts the beginning and the end of each write, so it is odd during one.
+    /// Counts the beginning and the end of each write, so the value is odd during a write.
     write_events: AtomicU64,
 }
 
@@ -77,9 +77,9 @@ impl Queue {
     /// Runs `write`, and reports it as in progress through [`Queue::write_progress`].
     pub(crate) fn track_write<T>(&self, write: impl FnOnce() -> T) -> T {
         self.write_events.fetch_add(1, Ordering::Relaxed);
-        let written = write();
+        let result = write();
         self.write_events.fetch_add(1, Ordering::Relaxed);
-        written
+        result
     }
 
     pub(crate) fn write_progress(&self) -> WriteProgress {
@@ -112,9 +112,9 @@ impl Queue {
         loop {
             let is_idle = |state: &mut State| state.ops.is_empty() && !state.is_closed;
             self.wake.wait_while_for(&mut state, is_idle, COMMITTED_DELAY);
-            let next = state.ops.pop_front().or_else(|| state.committed.take().map(Op::Committed));
-            if next.is_some() || state.is_closed {
-                return next;
+            let next_op = state.ops.pop_front().or_else(|| state.committed.take().map(Op::Committed));
+            if next_op.is_some() || state.is_closed {
+                return next_op;
             }
             state.is_writer_asleep = true;
             let has_no_work = |state: &mut State| is_idle(state) && state.committed.is_none();

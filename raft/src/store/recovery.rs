@@ -4,7 +4,7 @@
 //!   log-1   log-2 [good | damage ... ]   log-3        before
 //!   log-1   log-2 [good | vote ]                      after; damaged-1/ holds log-2 and log-3 as they were
 //! ```
-//! The dropped entries were acknowledged once, so this only happens on request, and never if the group had other
+//! The dropped entries were once acknowledged, so recovery only runs on request. It is refused if the group had other
 //! members: they have a copy, and may have acted on entries that would be dropped here.
 
 use std::collections::BTreeSet;
@@ -30,9 +30,9 @@ use crate::{Error, Options};
 /// Result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// The log ends with this entry now.
+    /// Index of the last entry of the recovered log.
     pub last_index: u64,
-    /// The greatest entry that was still readable behind the damage.
+    /// Index of the last entry that was still readable after the damage.
     pub last_lost_index: Option<u64>,
     /// Directory with a copy of the damaged part.
     pub backup: PathBuf,
@@ -42,7 +42,7 @@ impl fmt::Display for Recovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "The log now ends with entry {}. ", self.last_index)?;
         match self.last_lost_index {
-            Some(lost) => write!(f, "Entries {} to {lost} are lost", self.last_index + 1)?,
+            Some(last_lost_index) => write!(f, "Entries {} to {last_lost_index} are lost", self.last_index + 1)?,
             None => write!(f, "All later entries are lost")?,
         }
         write!(f, ": check the most recent changes. A copy of the damaged part is in {}.", self.backup.display())
@@ -60,49 +60,50 @@ struct Damage {
     last_good: Option<LogId>,
     vote: Option<Vote>,
     last_lost_index: Option<u64>,
-    /// The latest known members of the group, from entries behind the damage as well.
+    /// The latest known members of the group, including changes in entries after the damage.
     group: BTreeSet<u64>,
 }
 
 impl Damage {
-    /// Whether `me` is known to be the only member. If the membership is unknown, there may be others.
-    fn is_only_member(&self, me: NodeId) -> bool {
-        self.group == BTreeSet::from([me.0])
+    /// Whether `local_id` is known to be the only member. If the membership is unknown, there may be others.
+    fn is_only_member(&self, local_id: NodeId) -> bool {
+        self.group == BTreeSet::from([local_id.0])
     }
 }
 
 /// Truncates the log after its last good entry. The caller holds the directory's lock.
-pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error> {
-    let refused = |why: &str| Err(Error::NotRecovered(why.into()));
+pub(crate) fn recover(options: &Options, local_id: NodeId) -> Result<Recovered, Error> {
+    let refuse = |reason: &str| Err(Error::NotRecovered(reason.into()));
     let dir = &options.raft_dir;
-    let Some(damage) = find_damage(dir)? else { return refused("it is not damaged") };
-    if !damage.is_only_member(me) {
-        return refused(
+    let Some(damage) = find_damage(dir)? else { return refuse("it is not damaged") };
+    if !damage.is_only_member(local_id) {
+        return refuse(
             "other members may have a copy of it. To rejoin: on another member run `basalt cluster remove --force \
              NAME`, here delete only `raft` and `identity` in the state directory, then join again with a new token",
         );
     }
-    let Some(last) = damage.last_good else { return refused("it has no valid entry, and there is no snapshot") };
+    let Some(last_good) = damage.last_good else { return refuse("it has no valid entry, and there is no snapshot") };
     let backup = back_up(dir, &damage)?;
-    let vote = Vote::new(last.committed_leader_id().term, me.0);
-    let vote = damage.vote.filter(|held| *held >= vote).unwrap_or(vote);
+    let vote = Vote::new(last_good.committed_leader_id().term, local_id.0);
+    let vote = damage.vote.filter(|stored_vote| *stored_vote >= vote).unwrap_or(vote);
     truncate(dir, &damage, vote, options.segment_bytes)?;
     Ok(Recovered {
-        last_index: last.index(),
-        last_lost_index: damage.last_lost_index.filter(|lost| *lost > last.index()),
+        last_index: last_good.index(),
+        last_lost_index: damage.last_lost_index.filter(|lost_index| *lost_index > last_good.index()),
         backup,
     })
 }
 
-/// Replaces the advice of a damaged log for the only member, which cannot rejoin through another one.
-pub(crate) fn with_recovery_advice(error: Error, dir: &Path, me: NodeId) -> Error {
+/// Replaces the advice in the error about a damaged log if this is the only member, which cannot rejoin through another
+/// one.
+pub(crate) fn with_recovery_advice(error: Error, dir: &Path, local_id: NodeId) -> Error {
     let Error::Damaged { .. } = error else { return error };
     match find_damage(dir) {
-        Ok(Some(damage)) if damage.is_only_member(me) => {
-            let Damage { path, description: what, last_good: last, .. } = damage;
-            match last {
-                Some(last) => Error::DamagedOnlyMember { path, what, last: last.index() },
-                None => Error::DamagedFromStart { path, what },
+        Ok(Some(damage)) if damage.is_only_member(local_id) => {
+            let Damage { path, description, last_good, .. } = damage;
+            match last_good {
+                Some(last_good) => Error::DamagedOnlyMember { path, what: description, last: last_good.index() },
+                None => Error::DamagedFromStart { path, what: description },
             }
         }
         Ok(_) | Err(_) => error,
@@ -118,30 +119,30 @@ fn find_damage(dir: &Path) -> Result<Option<Damage>, Error> {
         scan.group = meta.last_membership.nodes().map(|(id, _)| *id).collect();
     }
     let numbers = segment_numbers(dir)?;
-    let Some(first) = numbers.first() else {
+    let Some(first_number) = numbers.first() else {
         return scan.into_damage(dir, 1, 0, "the log is missing".into()).map(Some);
     };
-    for (number, next) in numbers.iter().zip(*first..) {
+    for (number, expected_number) in numbers.iter().zip(*first_number..) {
         let path = segment_path(dir, *number);
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
-        let damage_found = if *number == next {
+        let damage = if *number == expected_number {
             scan.add_segment(&path, &bytes, numbers.last() == Some(number))?
         } else {
             Some((0, "a segment of the log is missing before this one".into()))
         };
-        if let Some((offset, what)) = damage_found {
-            return scan.into_damage(dir, *number, offset, what).map(Some);
+        if let Some((offset, description)) = damage {
+            return scan.into_damage(dir, *number, offset, description).map(Some);
         }
     }
-    let begin = scan.content.hard_state.purged.map_or(0, |purged| purged.index() + 1);
-    if scan.content.entries().front().is_some_and(|entry| entry.log_id.index() != begin) {
+    let first_index = scan.content.hard_state.purged.map_or(0, |purged| purged.index() + 1);
+    if scan.content.entries().front().is_some_and(|entry| entry.log_id.index() != first_index) {
         // Entries after a gap cannot be applied.
         scan.content.clear();
-        return scan.into_damage(dir, *first, 0, "the beginning of the log is missing".into()).map(Some);
+        return scan.into_damage(dir, *first_number, 0, "the beginning of the log is missing".into()).map(Some);
     }
     match (scan.snapshot_last, scan.content.hard_state.vote) {
         // An interrupted recovery has just created the log again.
-        (Some(_), None) => scan.into_damage(dir, *first, 0, "the vote is missing".into()).map(Some),
+        (Some(_), None) => scan.into_damage(dir, *first_number, 0, "the vote is missing".into()).map(Some),
         (Some(_) | None, _) => Ok(None),
     }
 }
@@ -152,6 +153,7 @@ struct Scan {
     next_sequence: Option<u64>,
     /// The last entry in the snapshot.
     snapshot_last: Option<LogId>,
+    /// The latest known members of the Raft group.
     group: BTreeSet<u64>,
 }
 
@@ -159,27 +161,27 @@ impl Scan {
     /// Adds a segment; returns the offset and description of its first damage. An intact segment that cannot be read
     /// was written by a newer version: that is an error, not damage.
     fn add_segment(&mut self, path: &Path, bytes: &[u8], is_last: bool) -> Result<Option<(usize, String)>, Error> {
-        if is_last && self.next_sequence.is_some_and(|next| segment::is_unused(bytes, next)) {
+        if is_last && self.next_sequence.is_some_and(|next_sequence| segment::is_unused(bytes, next_sequence)) {
             return Ok(None);
         }
-        let (found, damage_found) = match segment::read(bytes, is_last) {
-            Ok(read) => read,
-            Err(newer @ HeadError::Newer) => return Err(Error::damaged(path, newer.to_string())),
-            Err(HeadError::Damaged(what)) => return Ok(Some((0, what.into()))),
+        let (scanned_segment, damage) = match segment::read(bytes, is_last) {
+            Ok(result) => result,
+            Err(error @ HeadError::Newer) => return Err(Error::damaged(path, error.to_string())),
+            Err(HeadError::Damaged(description)) => return Ok(Some((0, description.into()))),
         };
-        if self.next_sequence.is_some_and(|next| next != found.head.first_sequence) {
+        if self.next_sequence.is_some_and(|next_sequence| next_sequence != scanned_segment.head.first_sequence) {
             return Ok(Some((0, "a segment of the log is cut off before this one".into())));
         }
-        for payload in &found.payloads {
+        for payload in &scanned_segment.payloads {
             apply_records(path, payload, &mut self.content)?;
             entries(payload).for_each(|entry| self.update_group(&entry));
         }
-        self.next_sequence = Some(found.next_sequence);
-        Ok(damage_found.map(|what| (found.end, what)))
+        self.next_sequence = Some(scanned_segment.next_sequence);
+        Ok(damage.map(|description| (scanned_segment.end, description)))
     }
 
     fn update_group(&mut self, entry: &Entry) {
-        // An older membership is outdated by the snapshot.
+        // A membership from before the snapshot is outdated.
         if let EntryPayload::Membership(membership) = &entry.payload
             && Some(entry.log_id) >= self.snapshot_last
         {
@@ -195,34 +197,25 @@ impl Scan {
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
-        let initialised = self.snapshot_last.is_some() || self.content.entries().iter().any(is_init);
-        let last = self.snapshot_last.max(self.content.entries().back().map(|entry| entry.log_id));
-        if initialised { last } else { None }
+        let is_initialised = self.snapshot_last.is_some() || self.content.entries().iter().any(is_init);
+        let last_id = self.snapshot_last.max(self.content.entries().back().map(|entry| entry.log_id));
+        if is_initialised { last_id } else { None }
     }
 
-    fn into_damage(mut self, dir: &Path, segment: u64, offset: usize, what: String) -> Result<Damage, Error> {
-        let last = self.last_good_entry();
+    fn into_damage(mut self, dir: &Path, segment: u64, offset: usize, description: String) -> Result<Damage, Error> {
+        let last_good = self.last_good_entry();
         let vote = self.content.hard_state.vote;
-        let mut lost = None;
+        let mut last_lost_index = None;
         for number in segment_numbers(dir)?.into_iter().filter(|number| *number >= segment) {
             let path = segment_path(dir, number);
             let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
             for entry in segment::salvage(&bytes, if number == segment { offset } else { 0 }).flat_map(entries) {
                 self.update_group(&entry);
-                lost = lost.max(Some(entry.log_id.index()));
+                last_lost_index = last_lost_index.max(Some(entry.log_id.index()));
             }
         }
         let path = segment_path(dir, segment);
-        Ok(Damage {
-            segment,
-            offset,
-            path,
-            description: what,
-            last_good: last,
-            vote,
-            last_lost_index: lost,
-            group: self.group,
-        })
+        Ok(Damage { segment, offset, path, description, last_good, vote, last_lost_index, group: self.group })
     }
 }
 
@@ -253,7 +246,7 @@ fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
 /// Truncates the log before the damage, and appends a vote: the previous vote may be in the lost part, and the next
 /// term must be above that of the last entry. The vote is written while the rest is still damaged, so that an
 /// interrupted recovery can be repeated.
-fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), Error> {
+fn truncate(dir: &Path, damage: &Damage, vote: Vote, segment_bytes: u64) -> Result<(), Error> {
     let numbers = segment_numbers(dir)?;
     // Newest first: an interruption at any point loses no good part.
     for number in numbers.iter().rev().filter(|number| **number > damage.segment) {
@@ -266,27 +259,27 @@ fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), 
         let size = file.metadata().map_err(Error::io("read", path))?.len();
         return erase(&file, end, usize::try_from(size).unwrap_or(usize::MAX)).map_err(Error::io("write", path));
     }
-    let Some(before) = numbers.iter().rev().find(|number| **number < damage.segment) else {
-        Log::create(dir, length)?;
+    let Some(previous_number) = numbers.iter().rev().find(|number| **number < damage.segment) else {
+        Log::create(dir, segment_bytes)?;
         return append_vote(&segment_path(dir, 1), vote).map(drop);
     };
-    append_vote(&segment_path(dir, *before), vote)?;
+    append_vote(&segment_path(dir, *previous_number), vote)?;
     if path.exists() {
         fs::remove_file(path).map_err(Error::io("remove", path))?;
     }
     sync_dir(dir)
 }
 
-/// Appends a vote to the good part of a segment; returns the new end.
+/// Appends a vote to the intact part of a segment. Returns the open file and the offset after the vote.
 pub(super) fn append_vote(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
-    let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what.to_string()))?;
+    let (intact_part, _) = segment::read(&bytes, true).map_err(|error| Error::damaged(path, error.to_string()))?;
     let mut payload = Vec::new();
     let mut frame = Vec::new();
     segment::put_record(&mut payload, Kind::Vote, &vote).map_err(Error::io("write", path))?;
-    segment::put_frame(&mut frame, &payload, good.next_sequence, good.head.salt);
+    segment::put_frame(&mut frame, &payload, intact_part.next_sequence, intact_part.head.salt);
     let file = open_segment(path).map_err(Error::io("open", path))?;
-    let written = file.write_all_at(&frame, good.end as u64).and_then(|()| file.sync_all());
-    written.map_err(Error::io("write", path))?;
-    Ok((file, good.end + frame.len()))
+    let result = file.write_all_at(&frame, intact_part.end as u64).and_then(|()| file.sync_all());
+    result.map_err(Error::io("write", path))?;
+    Ok((file, intact_part.end + frame.len()))
 }

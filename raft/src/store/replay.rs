@@ -17,14 +17,14 @@ use crate::types::{Entry, LogId};
 
 /// Numbers of the segments in `dir`, in order.
 pub(super) fn segment_numbers(dir: &Path) -> Result<Vec<u64>, Error> {
-    let listed = match fs::read_dir(dir) {
-        Ok(listed) => listed,
+    let entries = match fs::read_dir(dir) {
+        Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(e) => return Err(Error::io("list", dir)(e)),
     };
     let mut numbers = Vec::new();
-    for item in listed {
-        let name = item.map_err(Error::io("list", dir))?.file_name();
+    for entry in entries {
+        let name = entry.map_err(Error::io("list", dir))?.file_name();
         numbers.extend(name.to_str().and_then(|n| n.strip_prefix("log-")?.parse::<u64>().ok()));
     }
     numbers.sort_unstable();
@@ -41,13 +41,16 @@ pub(super) struct ReplayedLog {
 
 /// Reads the log, and removes what a crash has left unfinished at its end.
 pub(super) fn replay(dir: &Path) -> Result<ReplayedLog, Error> {
-    let Segments { content, full, active, unused } = read(dir)?;
+    let Segments { content, full: replayed_segments, active, unused } = read(dir)?;
     if let Some(path) = unused {
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
     }
     let next_sequence = active.next_sequence;
-    let old = full.into_iter().map(|t| FullSegment { path: t.path, last_index: t.greatest_index }).collect();
-    Ok(ReplayedLog { content, current: active.open()?, full_segments: old, next_sequence })
+    let full_segments = replayed_segments
+        .into_iter()
+        .map(|segment| FullSegment { path: segment.path, last_index: segment.greatest_index })
+        .collect();
+    Ok(ReplayedLog { content, current: active.open()?, full_segments, next_sequence })
 }
 
 /// Reads the log, and changes nothing.
@@ -69,42 +72,42 @@ fn read(dir: &Path) -> Result<Segments, Error> {
     let mut content = Content::default();
     let mut segments: Vec<ReplayedSegment> = Vec::new();
     let mut unused = None;
-    for (at, number) in numbers.iter().enumerate() {
+    for (position, number) in numbers.iter().enumerate() {
         let path = segment_path(dir, *number);
-        let is_last = at + 1 == numbers.len();
+        let is_last = position + 1 == numbers.len();
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
-        let expected = segments.last().map(|t| t.next_sequence);
-        if let (true, Some(expected)) = (is_last, expected)
-            && segment::is_unused(&bytes, expected)
+        let expected_sequence = segments.last().map(|t| t.next_sequence);
+        if let (true, Some(expected_sequence)) = (is_last, expected_sequence)
+            && segment::is_unused(&bytes, expected_sequence)
         {
-            // A crash came between the rename of a spare segment and the end of the first write to it.
+            // A crash happened after a preallocated segment was renamed, and before the first write to it ended.
             unused = Some(path);
             break;
         }
-        let found = segment::scan(&path, &bytes, is_last)?;
-        let in_order = found.head.number == *number && numbers[0] + at as u64 == *number;
-        if !in_order || expected.is_some_and(|e| e != found.head.first_sequence) {
+        let scanned_segment = segment::scan(&path, &bytes, is_last)?;
+        let is_in_order = scanned_segment.head.number == *number && numbers[0] + position as u64 == *number;
+        if !is_in_order || expected_sequence.is_some_and(|e| e != scanned_segment.head.first_sequence) {
             return Err(Error::damaged(&path, "a segment of the log is missing or truncated before this one"));
         }
-        let mut greatest = None;
-        for payload in &found.payloads {
-            greatest = greatest.max(apply_records(&path, payload, &mut content)?);
+        let mut greatest_index = None;
+        for payload in &scanned_segment.payloads {
+            greatest_index = greatest_index.max(apply_records(&path, payload, &mut content)?);
         }
         segments.push(ReplayedSegment {
-            head: found.head,
-            next_sequence: found.next_sequence,
-            end: found.end.min(bytes.len()),
-            is_torn: found.is_torn,
+            head: scanned_segment.head,
+            next_sequence: scanned_segment.next_sequence,
+            end: scanned_segment.end.min(bytes.len()),
+            is_torn: scanned_segment.is_torn,
             length: bytes.len(),
-            greatest_index: greatest,
+            greatest_index,
             path,
         });
     }
     let Some(active) = segments.pop() else { return Err(Error::damaged(dir, "the log is missing")) };
-    let first = content.entries().front().map(|e| e.log_id.index());
-    let expected = content.hard_state.purged.as_ref().map_or(0, |p| p.index() + 1);
-    if first.is_some_and(|first| first != expected) {
-        return Err(Error::damaged(dir, format!("the log begins at {first:?} instead of {expected}")));
+    let first_index = content.entries().front().map(|e| e.log_id.index());
+    let expected_index = content.hard_state.purged.as_ref().map_or(0, |p| p.index() + 1);
+    if first_index.is_some_and(|first_index| first_index != expected_index) {
+        return Err(Error::damaged(dir, format!("the log begins at {first_index:?} instead of {expected_index}")));
     }
     Ok(Segments { content, full: segments, active, unused })
 }
@@ -114,7 +117,9 @@ struct ReplayedSegment {
     path: PathBuf,
     head: Head,
     next_sequence: u64,
+    /// Offset after the last intact frame.
     end: usize,
+    /// Whether a crash left an incomplete frame at `end`.
     is_torn: bool,
     length: usize,
     greatest_index: Option<u64>,
@@ -131,14 +136,15 @@ impl ReplayedSegment {
             );
             erase(&file, self.end, self.length).map_err(Error::io("repair", &self.path))?;
         }
-        let ReplayedSegment { path, head, end, length, greatest_index: greatest, .. } = self;
-        Ok(ActiveSegment { file, path, head, offset: end as u64, length: length as u64, last_index: greatest })
+        let ReplayedSegment { path, head, end, length, greatest_index, .. } = self;
+        Ok(ActiveSegment { file, path, head, offset: end as u64, length: length as u64, last_index: greatest_index })
     }
 }
 
-pub(super) fn erase(file: &File, from: usize, length: usize) -> io::Result<()> {
-    let zeros = vec![0; length.saturating_sub(from)];
-    file.write_all_at(&zeros, from as u64)?;
+/// Overwrites a file of `file_length` bytes with zeros, from `offset` to its end.
+pub(super) fn erase(file: &File, offset: usize, file_length: usize) -> io::Result<()> {
+    let zeros = vec![0; file_length.saturating_sub(offset)];
+    file.write_all_at(&zeros, offset as u64)?;
     file.sync_all()
 }
 
@@ -147,28 +153,28 @@ pub(super) fn apply_records(path: &Path, payload: &[u8], content: &mut Content) 
     fn decode<T: serde::de::DeserializeOwned>(path: &Path, body: &[u8]) -> Result<T, Error> {
         codec::decode(body).map_err(|e| Error::damaged(path, format!("a record cannot be read: {e}")))
     }
-    let mut greatest = None;
+    let mut greatest_index = None;
     for record in segment::records(payload) {
-        let (kind, body) = record.map_err(|what| Error::damaged(path, what))?;
+        let (kind, body) = record.map_err(|description| Error::damaged(path, description))?;
         match kind {
             Kind::Vote => content.hard_state.vote = Some(decode(path, body)?),
             Kind::Committed => content.hard_state.committed = Some(decode(path, body)?),
             Kind::Purge => content.purge(decode(path, body)?),
             Kind::Truncate => {
-                let after: Option<LogId> = decode(path, body)?;
-                content.truncate_after(after.map(|id| id.index()));
+                let last_kept: Option<LogId> = decode(path, body)?;
+                content.truncate_after(last_kept.map(|id| id.index()));
             }
             Kind::Entry => {
                 let entry: Entry = decode(path, body)?;
                 let index = entry.log_id.index();
                 // The first entry may follow entries of a deleted segment; `replay` checks that those were purged.
-                if content.entries().back().is_some_and(|last| last.log_id.index() + 1 != index) {
+                if content.entries().back().is_some_and(|last_entry| last_entry.log_id.index() + 1 != index) {
                     return Err(Error::damaged(path, format!("entry {index} does not follow the previous entry")));
                 }
                 content.push(entry);
-                greatest = greatest.max(Some(index));
+                greatest_index = greatest_index.max(Some(index));
             }
         }
     }
-    Ok(greatest)
+    Ok(greatest_index)
 }

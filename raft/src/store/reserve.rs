@@ -1,5 +1,6 @@
-//! Whether the log's zero-filled segments reserve space. They do where a write replaces the blocks of a file. On file
-//! systems that copy on write it needs new blocks, so a full disk would stop even votes.
+//! Deals with file systems on which the log's zero-filled segments do not reserve space. Such a segment reserves space
+//! only if a write replaces the file's blocks in place. On a copy-on-write file system a write needs new blocks, so a
+//! full disk would stop even votes.
 
 use std::fs::File;
 use std::io;
@@ -13,19 +14,19 @@ const ZFS_MAGIC: i64 = 0x2FC1_2FC1;
 
 /// On btrfs, disables copy-on-write for the files that are created in `dir` from now on.
 pub(super) fn disable_copy_on_write(dir: &Path) {
-    let set = || -> io::Result<()> {
+    let set_nocow = || -> io::Result<()> {
         let dir = File::open(dir)?;
         Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?)
     };
     if is_on_file_system(dir, BTRFS_MAGIC)
-        && let Err(error) = set()
+        && let Err(error) = set_nocow()
     {
         warn!(%error, dir = %dir.display(), "btrfs reserves no space for the replicated log: a full disk prevents voting");
     }
 }
 
-/// On ZFS, only its administrator can reserve space: this logs how. A reservation includes what the dataset already
-/// holds, so the log needs a dataset of its own.
+/// Logs how to reserve space on ZFS, where only the administrator can do so. A reservation includes what the dataset
+/// already holds, so the log needs a dataset of its own.
 pub(super) fn warn_if_on_zfs(dir: &Path) {
     if is_on_file_system(dir, ZFS_MAGIC) {
         warn!(
@@ -36,8 +37,8 @@ pub(super) fn warn_if_on_zfs(dir: &Path) {
     }
 }
 
-fn is_on_file_system(dir: &Path, kind: i64) -> bool {
-    statfs(dir).is_ok_and(|found| found.f_type == kind)
+fn is_on_file_system(dir: &Path, magic: i64) -> bool {
+    statfs(dir).is_ok_and(|stats| stats.f_type == magic)
 }
 
 #[cfg(test)]

@@ -6,14 +6,15 @@
 //!              padded with zeros to a multiple of 64
 //!   payload  = (kind: 1 byte, length: 4 bytes, body)*
 //! ```
-//! One frame is one group commit: what was synced together is valid together or not at all. Segments are filled with
-//! zeros when they are created, so that a commit overwrites allocated blocks and cannot fail on a full disk.
+//! One frame is one group commit: records that were synced together are either all valid or all invalid. Segments are
+//! filled with zeros when they are created, so that a commit overwrites allocated blocks and cannot fail on a full
+//! disk.
 //!
-//! **Bad frames.** A frame is only written once the one before it is on disk. So a bad frame with a good one after it
-//! was acknowledged once: damage. The last frame may have been torn by a crash: then the file ends inside it, or a
-//! whole 512-byte sector of it was never written and still holds zeros. A torn frame was never acknowledged and is
-//! dropped. A last frame that is wrong in any other way was not torn but changed: damage. A frame's header is in one
-//! sector.
+//! **Bad frames.** A frame is only written once the previous frame is on disk. So a bad frame that is followed by a
+//! good one was once acknowledged, and counts as damage. The last frame may have been torn by a crash: then the file
+//! ends inside it, or a whole 512-byte sector of it was never written and still holds zeros. A torn frame was never
+//! acknowledged and is dropped. A last frame that is wrong in any other way was changed after it was written, and
+//! counts as damage. A frame's header never spans two sectors.
 
 use crate::Error;
 use std::path::Path;
@@ -22,7 +23,7 @@ pub(crate) const HEAD_BYTES: usize = 64;
 const FRAME_HEADER_BYTES: usize = 32;
 const ALIGN: usize = 64;
 const SECTOR: usize = 512;
-/// Never zero, so that a sector at the end of a frame is never zero either.
+/// The end of a frame. It is not zero, so that a written sector at the end of a frame is never all zeros.
 const TRAILER: [u8; 4] = [0xB5; 4];
 const SEGMENT_MAGIC: &[u8; 8] = b"BASALTLG";
 const FRAME_MAGIC: u32 = 0x4652_4D31;
@@ -68,11 +69,11 @@ impl Kind {
 /// Appends a record to a payload.
 pub(crate) fn put_record(payload: &mut Vec<u8>, kind: Kind, value: &impl serde::Serialize) -> std::io::Result<()> {
     payload.push(kind.code());
-    let at = payload.len();
+    let length_offset = payload.len();
     payload.extend([0; 4]);
     rmp_serde::encode::write_named(payload, value).map_err(std::io::Error::other)?;
-    let length = u32::try_from(payload.len() - at - 4).map_err(std::io::Error::other)?;
-    payload[at..at + 4].copy_from_slice(&length.to_le_bytes());
+    let length = u32::try_from(payload.len() - length_offset - 4).map_err(std::io::Error::other)?;
+    payload[length_offset..length_offset + 4].copy_from_slice(&length.to_le_bytes());
     Ok(())
 }
 
@@ -80,7 +81,9 @@ pub(crate) fn put_record(payload: &mut Vec<u8>, kind: Kind, value: &impl serde::
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) number: u64,
+    /// A random value that each frame of the segment repeats, to show that it belongs to this segment.
     pub(crate) salt: u64,
+    /// Sequence number of the first frame.
     pub(crate) first_sequence: u64,
 }
 
@@ -113,23 +116,23 @@ impl Head {
 }
 
 /// Size in bytes of a frame with this payload.
-pub(crate) fn frame_size(payload: usize) -> usize {
-    (FRAME_HEADER_BYTES + payload + TRAILER.len()).next_multiple_of(ALIGN)
+pub(crate) fn frame_size(payload_bytes: usize) -> usize {
+    (FRAME_HEADER_BYTES + payload_bytes + TRAILER.len()).next_multiple_of(ALIGN)
 }
 
 /// Appends a frame to `out`.
 pub(crate) fn put_frame(out: &mut Vec<u8>, payload: &[u8], sequence: u64, salt: u64) {
-    let at = out.len();
+    let frame_offset = out.len();
     out.extend(FRAME_MAGIC.to_le_bytes());
     out.extend(u32::try_from(payload.len()).expect("a frame is far smaller than 4 GiB").to_le_bytes());
     out.extend(sequence.to_le_bytes());
     out.extend(salt.to_le_bytes());
     out.extend(crc32fast::hash(payload).to_le_bytes());
-    let crc = crc32fast::hash(&out[at..]);
+    let crc = crc32fast::hash(&out[frame_offset..]);
     out.extend(crc.to_le_bytes());
     out.extend_from_slice(payload);
     out.extend(TRAILER);
-    out.resize(at + frame_size(payload.len()), 0);
+    out.resize(frame_offset + frame_size(payload.len()), 0);
 }
 
 /// Content of a segment.
@@ -140,23 +143,23 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) next_sequence: u64,
     /// Offset of the next frame.
     pub(crate) end: usize,
-    /// Whether a crash left an incomplete frame behind `end`; it was never acknowledged.
+    /// Whether a crash left an incomplete frame at `end`. That frame was never acknowledged.
     pub(crate) is_torn: bool,
 }
 
 /// Reads a segment. Only the last one may end in a torn frame.
 pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], is_last: bool) -> Result<ScannedSegment<'a>, Error> {
-    match read(bytes, is_last).map_err(|what| Error::damaged(path, what.to_string()))? {
-        (found, None) => Ok(found),
-        (_, Some(what)) => Err(Error::damaged(path, what)),
+    match read(bytes, is_last).map_err(|description| Error::damaged(path, description.to_string()))? {
+        (segment, None) => Ok(segment),
+        (_, Some(description)) => Err(Error::damaged(path, description)),
     }
 }
 
-/// Reads a segment up to its end or to the first damage, which is described. An error means that not even the segment's
-/// head is good.
+/// Reads a segment up to its end or to the first damage. Returns the intact part, and a description of the damage if
+/// there is any. An error means that the segment's head is unreadable.
 pub(crate) fn read(bytes: &[u8], is_last: bool) -> Result<(ScannedSegment<'_>, Option<String>), HeadError> {
     let head = Head::decode(bytes)?;
-    let mut found = ScannedSegment {
+    let mut segment = ScannedSegment {
         head,
         payloads: Vec::new(),
         next_sequence: head.first_sequence,
@@ -164,41 +167,42 @@ pub(crate) fn read(bytes: &[u8], is_last: bool) -> Result<(ScannedSegment<'_>, O
         is_torn: false,
     };
     loop {
-        let rest = &bytes[found.end.min(bytes.len())..];
-        let wrong = match next_frame(rest, found.end, &head, found.next_sequence) {
+        let rest = &bytes[segment.end.min(bytes.len())..];
+        let problem = match next_frame(rest, segment.end, &head, segment.next_sequence) {
             NextFrame::Frame { payload, size } => {
-                found.payloads.push(payload);
-                found.next_sequence += 1;
-                found.end += size;
+                segment.payloads.push(payload);
+                segment.next_sequence += 1;
+                segment.end += size;
                 continue;
             }
             NextFrame::End => break,
-            NextFrame::Damaged(what) => what,
+            NextFrame::Damaged(description) => description,
             NextFrame::Torn if is_last => {
-                found.is_torn = true;
+                segment.is_torn = true;
                 break;
             }
             NextFrame::Torn => "a record is incomplete",
         };
-        let what = format!("{wrong} at offset {}", found.end);
-        return Ok((found, Some(what)));
+        let description = format!("{problem} at offset {}", segment.end);
+        return Ok((segment, Some(description)));
     }
-    // After a clean end as after a torn frame, no good frame may follow.
-    let later = find_later_frame(bytes, found.end, &head, found.next_sequence);
-    let what =
-        later.map(|at| format!("a record is missing or corrupt at offset {}, before the one at {at}", found.end));
-    Ok((found, what))
+    // No good frame may follow a clean end or a torn frame.
+    let later_offset = find_later_frame(bytes, segment.end, &head, segment.next_sequence);
+    let description = later_offset
+        .map(|offset| format!("a record is missing or corrupt at offset {}, before the one at {offset}", segment.end));
+    Ok((segment, description))
 }
 
-/// Payloads of all intact frames from an offset on, whatever lies between them: to report what is lost, not to use it.
-pub(crate) fn salvage(bytes: &[u8], from: usize) -> impl Iterator<Item = &[u8]> {
-    (from.next_multiple_of(ALIGN)..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(
-        move |at| {
-            let header = &bytes[at..at + FRAME_HEADER_BYTES];
+/// Returns the payloads of all intact frames from `start_offset` on, skipping any damage. They serve only to report
+/// what is lost.
+pub(crate) fn salvage(bytes: &[u8], start_offset: usize) -> impl Iterator<Item = &[u8]> {
+    (start_offset.next_multiple_of(ALIGN)..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(
+        move |offset| {
+            let header = &bytes[offset..offset + FRAME_HEADER_BYTES];
             // The segment's head may be lost, and its salt with it: each frame repeats the salt.
             let (_, length) =
                 parse_frame_header(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 })?;
-            let payload = bytes.get(at + FRAME_HEADER_BYTES..at + FRAME_HEADER_BYTES + length)?;
+            let payload = bytes.get(offset + FRAME_HEADER_BYTES..offset + FRAME_HEADER_BYTES + length)?;
             (u32_at(header, 24) == crc32fast::hash(payload)).then_some(payload)
         },
     )
@@ -223,10 +227,10 @@ fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> 
         // The first sector of a torn frame may be missing while later ones are there.
         return if is_zero(rest) { NextFrame::End } else { NextFrame::Torn };
     }
-    let Some((found, length)) = parse_frame_header(header, head) else {
+    let Some((frame_sequence, length)) = parse_frame_header(header, head) else {
         return NextFrame::Damaged("a record has a bad header");
     };
-    if found != sequence {
+    if frame_sequence != sequence {
         return NextFrame::Damaged("a record is out of sequence");
     }
     let Some(payload) = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length + TRAILER.len()) else {
@@ -237,33 +241,35 @@ fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> 
         return NextFrame::Frame { payload, size: frame_size(length) };
     }
     let end = offset + FRAME_HEADER_BYTES + length + TRAILER.len();
-    let first = (offset + 1).next_multiple_of(SECTOR);
-    let unwritten = (first..end).step_by(SECTOR).any(|s| is_zero(&rest[s - offset..(s + SECTOR).min(end) - offset]));
-    if unwritten { NextFrame::Torn } else { NextFrame::Damaged("a record checksum does not match") }
+    let first_sector = (offset + 1).next_multiple_of(SECTOR);
+    let has_unwritten_sector =
+        (first_sector..end).step_by(SECTOR).any(|s| is_zero(&rest[s - offset..(s + SECTOR).min(end) - offset]));
+    if has_unwritten_sector { NextFrame::Torn } else { NextFrame::Damaged("a record checksum does not match") }
 }
 
 /// Sequence and payload length in a frame header, if it belongs to this segment.
 fn parse_frame_header(header: &[u8], head: &Head) -> Option<(u64, usize)> {
-    let good = u32_at(header, 0) == FRAME_MAGIC
+    let is_valid = u32_at(header, 0) == FRAME_MAGIC
         && u64_at(header, 16) == head.salt
         && u32_at(header, 28) == crc32fast::hash(&header[..28]);
-    good.then(|| (u64_at(header, 8), u32_at(header, 4) as usize))
+    is_valid.then(|| (u64_at(header, 8), u32_at(header, 4) as usize))
 }
 
-fn find_later_frame(bytes: &[u8], from: usize, head: &Head, sequence: u64) -> Option<usize> {
-    let candidates = (from + ALIGN..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN);
-    candidates.into_iter().find(|at| {
-        let header = &bytes[*at..*at + FRAME_HEADER_BYTES];
-        header[0] != 0 && parse_frame_header(header, head).is_some_and(|(found, _)| found > sequence)
+/// Returns the offset of a frame after `start_offset` whose sequence number is above `sequence`.
+fn find_later_frame(bytes: &[u8], start_offset: usize, head: &Head, sequence: u64) -> Option<usize> {
+    let candidates = (start_offset + ALIGN..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN);
+    candidates.into_iter().find(|offset| {
+        let header = &bytes[*offset..*offset + FRAME_HEADER_BYTES];
+        header[0] != 0 && parse_frame_header(header, head).is_some_and(|(frame_sequence, _)| frame_sequence > sequence)
     })
 }
 
-/// Whether a segment was created but its first write, the head with two frames, never ended: the head is still zeros,
-/// and no frame belongs to a later write.
+/// Whether a segment was created but its first write, which consists of the head and two frames, never completed: the
+/// head is still zeros, and no frame belongs to a later write.
 pub(crate) fn is_unused(bytes: &[u8], first_sequence: u64) -> bool {
     let head = &bytes[..HEAD_BYTES.min(bytes.len())];
-    let frames = (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(|at| {
-        let header = &bytes[at..at + FRAME_HEADER_BYTES];
+    let frames = (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(|offset| {
+        let header = &bytes[offset..offset + FRAME_HEADER_BYTES];
         (header[0] != 0)
             .then(|| parse_frame_header(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 }))?
     });
@@ -286,20 +292,20 @@ pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8
                 rest = tail;
                 Ok(record)
             }
-            Err(what) => {
+            Err(description) => {
                 rest = &[];
-                Err(what)
+                Err(description)
             }
         })
     })
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! ```text
 //!   head (64 bytes: magic, version, lengths, CRCs)  metadata  state         (both named MessagePack)
 //! ```
-//! It is written to a temporary file and renamed, so a crash leaves the old one or the new one. A reader holds the file
-//! open: it may be replaced while it is being sent.
+//! The snapshot is written to a temporary file and renamed, so a crash leaves either the old or the new one. A reader
+//! keeps the file open, because the snapshot may be replaced while it is being sent.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek, Write};
@@ -43,7 +43,7 @@ struct TemporaryFile(PathBuf);
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // After an installation the file has another name.
+        // If the snapshot was installed, the file has been renamed and this removal fails harmlessly.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -54,10 +54,10 @@ fn snapshot_path(dir: &Path) -> PathBuf {
 
 /// Removes unfinished snapshots that a crash has left.
 pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), Error> {
-    for item in fs::read_dir(dir).map_err(Error::io("list", dir))? {
-        let path = item.map_err(Error::io("list", dir))?.path();
-        let unfinished = path.file_name().and_then(|n| n.to_str()).is_some_and(|n| n.starts_with("snapshot."));
-        if unfinished {
+    for entry in fs::read_dir(dir).map_err(Error::io("list", dir))? {
+        let path = entry.map_err(Error::io("list", dir))?.path();
+        let is_unfinished = path.file_name().and_then(|n| n.to_str()).is_some_and(|n| n.starts_with("snapshot."));
+        if is_unfinished {
             fs::remove_file(&path).map_err(Error::io("remove", &path))?;
         }
     }
@@ -78,7 +78,7 @@ pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
 pub(crate) fn load(dir: &Path) -> Result<Option<(SnapshotMeta, ClusterState)>, Error> {
     let path = snapshot_path(dir);
     match fs::read(&path) {
-        Ok(bytes) => decode(&bytes).map(Some).map_err(|what| Error::damaged(&path, what)),
+        Ok(bytes) => decode(&bytes).map(Some).map_err(|description| Error::damaged(&path, description)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(Error::io("read", &path)(e)),
     }
@@ -97,14 +97,14 @@ pub(crate) fn open(dir: &Path) -> io::Result<Option<(SnapshotMeta, SnapshotFile)
 
 /// Replaces the snapshot; the new one is on disk when this returns.
 pub(crate) fn write(dir: &Path, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<SnapshotFile> {
-    let temporary = dir.join("snapshot.new");
-    let file = create_private_file(&temporary)?;
-    let written = encode(&file, meta, state).and_then(|()| file.sync_all());
-    if written.is_err() {
-        let _ = fs::remove_file(&temporary);
+    let temporary_path = dir.join("snapshot.new");
+    let file = create_private_file(&temporary_path)?;
+    let result = encode(&file, meta, state).and_then(|()| file.sync_all());
+    if result.is_err() {
+        let _ = fs::remove_file(&temporary_path);
     }
-    written?;
-    fs::rename(&temporary, snapshot_path(dir))?;
+    result?;
+    fs::rename(&temporary_path, snapshot_path(dir))?;
     sync_dir(dir).map_err(io::Error::other)?;
     SnapshotFile::new(file, None)
 }
@@ -117,8 +117,8 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    pub(crate) fn begin(dir: &Path, name: u64) -> io::Result<Self> {
-        let path = dir.join(format!("snapshot.received-{name}"));
+    pub(crate) fn begin(dir: &Path, unique_id: u64) -> io::Result<Self> {
+        let path = dir.join(format!("snapshot.received-{unique_id}"));
         Ok(Receiver { file: create_private_file(&path)?, path: TemporaryFile(path) })
     }
 
@@ -130,20 +130,20 @@ impl Receiver {
     pub(crate) fn finish(self) -> io::Result<SnapshotFile> {
         self.file.sync_all()?;
         let file = SnapshotFile::new(self.file, Some(Arc::new(self.path)))?;
-        decode(&file.read_all()?).map_err(|what| io::Error::new(io::ErrorKind::InvalidData, what))?;
+        decode(&file.read_all()?).map_err(|description| io::Error::new(io::ErrorKind::InvalidData, description))?;
         Ok(file)
     }
 }
 
-/// Makes `file` the snapshot of `dir` if it is intact and the one that was `announced`; returns its state.
-pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced: &SnapshotMeta) -> io::Result<ClusterState> {
-    let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-    let (meta, state) = decode(&file.read_all()?).map_err(invalid)?;
-    if meta != *announced {
-        return Err(invalid("the snapshot is not the one that was announced".into()));
+/// Makes `file` the snapshot of `dir` if it is intact and matches `announced_meta`. Returns its state.
+pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced_meta: &SnapshotMeta) -> io::Result<ClusterState> {
+    let invalid_data = |description: String| io::Error::new(io::ErrorKind::InvalidData, description);
+    let (meta, state) = decode(&file.read_all()?).map_err(invalid_data)?;
+    if meta != *announced_meta {
+        return Err(invalid_data("the snapshot is not the one that was announced".into()));
     }
     match &file.received {
-        Some(received) => fs::rename(&received.0, snapshot_path(dir))?,
+        Some(received_file) => fs::rename(&received_file.0, snapshot_path(dir))?,
         None => drop(write(dir, &meta, &state)?),
     }
     sync_dir(dir).map_err(io::Error::other)?;
@@ -158,8 +158,8 @@ impl SnapshotFile {
 
     /// Reads a chunk; empty at the end.
     pub(crate) fn read_chunk(&self, offset: u64, size: usize) -> io::Result<Vec<u8>> {
-        let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut chunk = vec![0; size.min(left)];
+        let remaining_bytes = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; size.min(remaining_bytes)];
         self.file.read_exact_at(&mut chunk, offset)?;
         Ok(chunk)
     }
@@ -169,11 +169,11 @@ impl SnapshotFile {
     }
 
     fn read_meta(&self) -> io::Result<SnapshotMeta> {
-        let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
+        let invalid_data = |description: String| io::Error::new(io::ErrorKind::InvalidData, description);
         let head = self.read_chunk(0, HEAD_BYTES)?;
-        let (length, _) = parse_lengths(&head).map_err(invalid)?;
+        let (length, _) = parse_lengths(&head).map_err(invalid_data)?;
         let meta = self.read_chunk(HEAD_BYTES as u64, length)?;
-        codec::decode(&meta).map_err(|e| invalid(e.to_string()))
+        codec::decode(&meta).map_err(|e| invalid_data(e.to_string()))
     }
 }
 
@@ -196,8 +196,8 @@ impl Write for Checksummed<'_> {
 
 fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<()> {
     let meta = rmp_serde::to_vec_named(meta).map_err(io::Error::other)?;
-    let mut bytes = [0; HEAD_BYTES];
-    file.write_all(&bytes)?;
+    let mut head_bytes = [0; HEAD_BYTES];
+    file.write_all(&head_bytes)?;
     let mut body = BufWriter::with_capacity(WRITE_BUFFER_BYTES, Checksummed(file, crc32fast::Hasher::new()));
     body.write_all(&meta)?;
     rmp_serde::encode::write_named(&mut body, state).map_err(|error| match error {
@@ -205,50 +205,50 @@ fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Res
         rmp_serde::encode::Error::InvalidValueWrite(cause) => cause.into(),
         other => io::Error::other(other),
     })?;
-    let body = body.into_inner().map_err(io::IntoInnerError::into_error)?.1.finalize();
+    let body_crc = body.into_inner().map_err(io::IntoInnerError::into_error)?.1.finalize();
     let length = file.stream_position()?;
-    bytes[..8].copy_from_slice(MAGIC);
-    bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    bytes[12..20].copy_from_slice(&(meta.len() as u64).to_le_bytes());
-    bytes[20..28].copy_from_slice(&length.to_le_bytes());
-    bytes[28..32].copy_from_slice(&body.to_le_bytes());
-    let head = crc32fast::hash(&bytes[..32]);
-    bytes[32..36].copy_from_slice(&head.to_le_bytes());
-    file.write_all_at(&bytes, 0)
+    head_bytes[..8].copy_from_slice(MAGIC);
+    head_bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    head_bytes[12..20].copy_from_slice(&(meta.len() as u64).to_le_bytes());
+    head_bytes[20..28].copy_from_slice(&length.to_le_bytes());
+    head_bytes[28..32].copy_from_slice(&body_crc.to_le_bytes());
+    let head_crc = crc32fast::hash(&head_bytes[..32]);
+    head_bytes[32..36].copy_from_slice(&head_crc.to_le_bytes());
+    file.write_all_at(&head_bytes, 0)
 }
 
 /// Length of the metadata and of the whole file.
 fn parse_lengths(head: &[u8]) -> Result<(usize, usize), String> {
-    let field = |at: usize, n: usize| {
+    let read_field = |offset: usize, width: usize| {
         let mut value = [0; 8];
-        value[..n].copy_from_slice(&head[at..at + n]);
+        value[..width].copy_from_slice(&head[offset..offset + width]);
         u64::from_le_bytes(value)
     };
     if head.len() < HEAD_BYTES || &head[..8] != MAGIC {
         return Err("it is not a snapshot".into());
     }
-    if field(32, 4) != u64::from(crc32fast::hash(&head[..32])) {
+    if read_field(32, 4) != u64::from(crc32fast::hash(&head[..32])) {
         return Err("its header checksum does not match".into());
     }
-    if field(8, 4) != u64::from(VERSION) {
+    if read_field(8, 4) != u64::from(VERSION) {
         return Err("it was written by a newer version".into());
     }
-    let size = |at| usize::try_from(field(at, 8)).map_err(|e| e.to_string());
-    Ok((size(12)?, size(20)?))
+    let read_size = |offset| usize::try_from(read_field(offset, 8)).map_err(|e| e.to_string());
+    Ok((read_size(12)?, read_size(20)?))
 }
 
 fn decode(bytes: &[u8]) -> Result<(SnapshotMeta, ClusterState), String> {
-    let (meta, whole) = parse_lengths(bytes)?;
-    if bytes.len() != whole {
-        return Err(format!("it has {} bytes instead of {whole}", bytes.len()));
+    let (meta_length, file_length) = parse_lengths(bytes)?;
+    if bytes.len() != file_length {
+        return Err(format!("it has {} bytes instead of {file_length}", bytes.len()));
     }
     let crc = u32::from_le_bytes(bytes[28..32].try_into().expect("four bytes"));
     if crc != crc32fast::hash(&bytes[HEAD_BYTES..]) {
         return Err("its checksum does not match".into());
     }
-    let (meta, state) = bytes[HEAD_BYTES..].split_at_checked(meta).ok_or("its metadata is cut off")?;
-    let read = |e: codec::DecodeError| format!("it cannot be read: {e}");
-    Ok((codec::decode(meta).map_err(read)?, ClusterState::decode(state).map_err(read)?))
+    let (meta, state) = bytes[HEAD_BYTES..].split_at_checked(meta_length).ok_or("its metadata is cut off")?;
+    let describe_error = |e: codec::DecodeError| format!("it cannot be read: {e}");
+    Ok((codec::decode(meta).map_err(describe_error)?, ClusterState::decode(state).map_err(describe_error)?))
 }
 
 #[cfg(test)]

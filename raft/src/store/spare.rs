@@ -1,9 +1,10 @@
-//! The spare segment, allocated ahead of need, and the space that is left in the log.
+//! The spare segment, which is the next segment of the log and is allocated in advance, and the space that is left in
+//! the log.
 //!
 //! A thread fills the spare with zeros and syncs it, so that using it takes only a rename, and writing to it cannot
-//! fail on a full disk. While it cannot be created, commands are refused (`check_space`) long before the current segment is
-//! full: the rest is reserved, first for commands that free space, then for votes, for the entries that a new leader
-//! must write, and for entries already in flight.
+//! fail on a full disk. While the spare cannot be created, commands are refused (`check_space`) long before the current
+//! segment is full. The rest of that segment is reserved: first for commands that free space, then for votes, for the
+//! entries that a new leader must write, and for entries already in flight.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -27,6 +28,7 @@ const ZERO_BLOCK_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 enum State {
     Creating,
+    /// The spare exists, with this length in bytes.
     Ready(u64),
     /// There is no space; users see this text.
     Failed(io::ErrorKind, String),
@@ -36,9 +38,11 @@ enum State {
 #[derive(Debug)]
 pub(crate) struct SpareSegment {
     dir: PathBuf,
+    /// Length of each spare, in bytes.
     length: u64,
     state: Mutex<State>,
     changed: Condvar,
+    /// Bytes that are left in the current segment.
     free_bytes: AtomicU64,
     /// Set permanently when a write fails: whether the disk was full, and the error.
     write_failure: Mutex<Option<(bool, String)>>,
@@ -46,29 +50,29 @@ pub(crate) struct SpareSegment {
 
 impl SpareSegment {
     /// Starts the thread that creates spares.
-    pub(crate) fn start(dir: &Path, length: u64, space: u64) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+    pub(crate) fn start(dir: &Path, length: u64, free_bytes: u64) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let spare = Arc::new(SpareSegment {
             dir: dir.to_owned(),
             length,
             state: Mutex::new(State::Creating),
             changed: Condvar::new(),
-            free_bytes: AtomicU64::new(space),
+            free_bytes: AtomicU64::new(free_bytes),
             write_failure: Mutex::new(None),
         });
-        let maker = Arc::clone(&spare);
-        let thread = std::thread::Builder::new().name("raft-spare".into()).spawn(move || maker.create_spares());
+        let creator = Arc::clone(&spare);
+        let thread = std::thread::Builder::new().name("raft-spare".into()).spawn(move || creator.create_spares());
         Ok((spare, thread?))
     }
 
     fn create_spares(&self) {
         let path = self.dir.join("spare");
         loop {
-            let created = create_zeroed_file(&self.dir, &path, self.length);
+            let result = create_zeroed_file(&self.dir, &path, self.length);
             let mut state = self.state.lock();
             if matches!(*state, State::Stopped) {
                 return;
             }
-            let wait = match created {
+            let retry_delay = match result {
                 Ok(()) => {
                     if matches!(*state, State::Failed(..)) {
                         info!("space is available for the replicated log again");
@@ -85,7 +89,7 @@ impl SpareSegment {
                 }
             };
             self.changed.notify_all();
-            match wait {
+            match retry_delay {
                 Some(delay) => {
                     self.changed.wait_for(&mut state, delay);
                 }
@@ -101,14 +105,14 @@ impl SpareSegment {
         }
     }
 
-    /// Turns the spare into the segment at `path`, of at least `needed` bytes; returns its length.
-    pub(crate) fn take(&self, path: &Path, needed: u64) -> io::Result<u64> {
+    /// Turns the spare into the segment at `path`, of at least `needed_bytes` bytes; returns its length.
+    pub(crate) fn take(&self, path: &Path, needed_bytes: u64) -> io::Result<u64> {
         let mut state = self.state.lock();
         while matches!(*state, State::Creating) {
             self.changed.wait(&mut state);
         }
         match &*state {
-            State::Ready(length) if *length >= needed => {
+            State::Ready(length) if *length >= needed_bytes => {
                 let length = *length;
                 // Each proposal takes this lock, and must not block its thread while the disk hangs.
                 drop(state);
@@ -124,49 +128,49 @@ impl SpareSegment {
             // A commit larger than a segment is rare, and its segment is created on the spot.
             State::Ready(_) => {
                 drop(state);
-                create_zeroed_file(&self.dir, path, needed)?;
-                Ok(needed)
+                create_zeroed_file(&self.dir, path, needed_bytes)?;
+                Ok(needed_bytes)
             }
-            State::Failed(kind, why) => Err(io::Error::new(*kind, why.clone())),
+            State::Failed(kind, reason) => Err(io::Error::new(*kind, reason.clone())),
             State::Stopped | State::Creating => Err(io::Error::other("the log is closed")),
         }
     }
 
-    pub(crate) fn set_free_bytes(&self, space: u64) {
-        self.free_bytes.store(space, Ordering::Relaxed);
+    pub(crate) fn set_free_bytes(&self, free_bytes: u64) {
+        self.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn record_write_failure(&self, error: &io::Error) {
         *self.write_failure.lock() = Some((Error::is_full(error), error.to_string()));
     }
 
-    /// Why the log can no longer be written, if so.
+    /// Returns the error of a failed write, after which the log cannot be written any more.
     pub(crate) fn write_failure(&self) -> Option<String> {
-        self.write_failure.lock().as_ref().map(|(_, why)| why.clone())
+        self.write_failure.lock().as_ref().map(|(_, reason)| reason.clone())
     }
 
     /// Whether the log can no longer be written because the disk is full.
     pub(crate) fn is_out_of_space(&self) -> bool {
-        self.write_failure.lock().as_ref().is_some_and(|(full, _)| *full)
+        self.write_failure.lock().as_ref().is_some_and(|(is_disk_full, _)| *is_disk_full)
     }
 
-    /// Whether users' commands may still enter the log; if not, why.
+    /// Checks whether there is space for users' commands in the log.
     pub(crate) fn check_space(&self) -> Result<(), String> {
         self.check_free_bytes(self.length / 2)
     }
 
-    /// Whether entries that may use part of the reserve can still enter the log: commands that free space, and
-    /// whatever a leader sends.
+    /// Checks whether there is space for entries that may use part of the reserve: commands that free space, and all
+    /// entries that a leader sends.
     pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
         self.check_free_bytes(self.length / 4)
     }
 
-    fn check_free_bytes(&self, reserve: u64) -> Result<(), String> {
-        if let Some(why) = self.write_failure() {
-            return Err(why);
+    fn check_free_bytes(&self, reserved_bytes: u64) -> Result<(), String> {
+        if let Some(reason) = self.write_failure() {
+            return Err(reason);
         }
         match &*self.state.lock() {
-            State::Failed(_, why) if self.free_bytes.load(Ordering::Relaxed) < reserve => Err(why.clone()),
+            State::Failed(_, reason) if self.free_bytes.load(Ordering::Relaxed) < reserved_bytes => Err(reason.clone()),
             State::Failed(..) | State::Creating | State::Ready(_) => Ok(()),
             State::Stopped => Err("the log is closed".into()),
         }
@@ -186,25 +190,25 @@ fn into_io(error: Error) -> io::Error {
     }
 }
 
-/// Creates a file of zeros that is completely on disk, or none.
+/// Creates a file of zeros atomically and syncs it.
 pub(crate) fn create_zeroed_file(dir: &Path, path: &Path, length: u64) -> io::Result<()> {
-    let temporary = dir.join("spare.new");
-    let created = (|| {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let temporary_path = dir.join("spare.new");
+    let result = (|| {
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
         let zeros = vec![0; ZERO_BLOCK_BYTES];
-        let mut left = length;
-        while left > 0 {
-            let part = left.min(ZERO_BLOCK_BYTES as u64);
-            file.write_all(&zeros[..usize::try_from(part).expect("a block is small")])?;
-            left -= part;
+        let mut remaining_bytes = length;
+        while remaining_bytes > 0 {
+            let block_bytes = remaining_bytes.min(ZERO_BLOCK_BYTES as u64);
+            file.write_all(&zeros[..usize::try_from(block_bytes).expect("a block is small")])?;
+            remaining_bytes -= block_bytes;
         }
         file.sync_all()?;
-        fs::rename(&temporary, path)?;
+        fs::rename(&temporary_path, path)?;
         sync_dir(dir).map_err(into_io)
     })();
-    if created.is_err() {
+    if result.is_err() {
         // A partial file would waste space on a disk that is already full.
-        let _ = fs::remove_file(&temporary);
+        let _ = fs::remove_file(&temporary_path);
     }
-    created
+    result
 }

@@ -1,4 +1,4 @@
-//! The state machine: applies committed commands and publishes one snapshot of the state per batch.
+//! The state machine: applies committed commands and publishes one view of the state per batch.
 //!
 //! Applying never waits for I/O. [`Snapshots::prepare`] writes snapshots from a clone that shares structure with the
 //! live state, and openraft is notified only once the file exists.
@@ -46,7 +46,7 @@ pub(crate) struct Shared {
     latest: Mutex<AppliedState>,
     /// Index of the last entry in the snapshot on disk.
     saved_index: Mutex<u64>,
-    /// Whether the snapshot on disk is the one that the engine will ask for next.
+    /// Whether the snapshot on disk is the one that the consensus engine will ask for next.
     is_prepared: AtomicBool,
     /// Serialises writers of the snapshot file.
     write_lock: tokio::sync::Mutex<()>,
@@ -59,10 +59,10 @@ pub(crate) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: ClusterState,
-    /// Last entry that was not about a single instance.
+    /// The last entry that was not a command for a single instance.
     settings_version: Version,
     /// Whether the batch so far has only changed configurations of instances.
-    has_only_edits: bool,
+    has_only_spec_updates: bool,
     /// Index of the last entry that has raised the feature level since the start of this program, or 0.
     level_raised_at: u64,
     watchers: Watchers,
@@ -77,12 +77,12 @@ impl StateMachine {
     pub(crate) fn open(dir: PathBuf, channels: Channels, metrics: Metrics) -> Result<Self, Error> {
         snapshot::remove_unfinished(&dir)?;
         let (meta, state) = snapshot::load(&dir)?.unwrap_or_default();
-        let saved = meta.last_log_id.as_ref().map_or(0, |id| id.index());
+        let saved_index = meta.last_log_id.as_ref().map_or(0, |id| id.index());
         let shared = Shared {
             dir,
             metrics,
             latest: Mutex::default(),
-            saved_index: Mutex::new(saved),
+            saved_index: Mutex::new(saved_index),
             is_prepared: AtomicBool::new(false),
             write_lock: tokio::sync::Mutex::default(),
         };
@@ -91,8 +91,8 @@ impl StateMachine {
             applied: meta.last_log_id,
             membership: meta.last_membership,
             state,
-            settings_version: Version(saved),
-            has_only_edits: false,
+            settings_version: Version(saved_index),
+            has_only_spec_updates: false,
             level_raised_at: 0,
             watchers: Watchers::new(channels),
         };
@@ -119,22 +119,22 @@ impl StateMachine {
                 None
             }
         };
-        self.has_only_edits &= answer.is_some();
+        self.has_only_spec_updates &= answer.is_some();
         self.applied = Some(entry.log_id);
         Ok(Outcome(answer))
     }
 
     fn apply_request(&mut self, request: &Request, index: u64) -> io::Result<Result<Applied, basalt_model::Rejected>> {
-        // Skipping an unreadable command would make replicas diverge: better to stop.
+        // Skipping an unreadable command would make replicas diverge, so the member stops instead.
         let command = request.decode().map_err(io::Error::other)?;
         if !matches!(command, Command::Instance(_)) {
             self.settings_version = Version(index);
         }
-        self.has_only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
-        let level = self.state.feature_level;
+        self.has_only_spec_updates &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
+        let previous_level = self.state.feature_level;
         let was_initialised = self.state.is_initialised();
         let answer = self.state.apply(&command).map(|()| Applied { version: Version(index) });
-        if was_initialised && self.state.feature_level > level {
+        if was_initialised && self.state.feature_level > previous_level {
             self.level_raised_at = index;
         }
         if let Some(id) = request.id() {
@@ -148,16 +148,16 @@ impl StateMachine {
         self.watchers.wake(self.settings_version, false);
     }
 
-    /// Makes the state visible to readers without waking those who wait for it.
+    /// Makes the state visible to readers without waking the tasks that wait for a change.
     fn store_view(&self) {
         let index = self.applied.as_ref().map_or(0, |id| id.index());
         let state = Arc::new(self.state.clone());
         if cfg!(debug_assertions) {
-            let broken = invariant::check(&state);
-            if !broken.is_empty() {
-                error!(index, ?broken, "THE REPLICATED STATE VIOLATES ITS INVARIANTS");
+            let violations = invariant::check(&state);
+            if !violations.is_empty() {
+                error!(index, broken = ?violations, "THE REPLICATED STATE VIOLATES ITS INVARIANTS");
                 if cfg!(test) {
-                    panic!("invariants violated at {index}: {broken:?}");
+                    panic!("invariants violated at {index}: {violations:?}");
                 }
             }
         }
@@ -178,24 +178,24 @@ impl StateMachine {
     }
 }
 
-/// Whether everything is the same that is watched with [`Cluster::settings_changed_since`].
+/// Whether two states agree in everything that is watched with [`Cluster::settings_changed_since`].
 ///
 /// [`Cluster::settings_changed_since`]: basalt_model::Cluster::settings_changed_since
-fn has_same_settings(a: &ClusterState, b: &ClusterState) -> bool {
+fn has_same_settings(old_state: &ClusterState, new_state: &ClusterState) -> bool {
     // Only the holders of images are compared: each start from an image changes its time of last use.
     let image_holders =
         |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
-    let held_before: Vec<_> = image_holders(a);
-    let held_now: Vec<_> = image_holders(b);
-    a.secrets == b.secrets
-        && a.feature_level == b.feature_level
-        && a.config == b.config
-        && a.members == b.members
-        && a.certificates == b.certificates
-        && a.access == b.access
-        && a.projects == b.projects
-        && held_before == held_now
-        && a.zones == b.zones
+    let old_holders: Vec<_> = image_holders(old_state);
+    let new_holders: Vec<_> = image_holders(new_state);
+    old_state.secrets == new_state.secrets
+        && old_state.feature_level == new_state.feature_level
+        && old_state.config == new_state.config
+        && old_state.members == new_state.members
+        && old_state.certificates == new_state.certificates
+        && old_state.access == new_state.access
+        && old_state.projects == new_state.projects
+        && old_holders == new_holders
+        && old_state.zones == new_state.zones
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -211,16 +211,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut answers = Vec::new();
-        self.has_only_edits = true;
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+        self.has_only_spec_updates = true;
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
             let outcome = self.apply_entry(entry)?;
             answers.extend(responder.map(|r| (r, outcome)));
             // A long batch must not hold up heartbeats, which share this thread.
             tokio::task::consume_budget().await;
         }
-        // A caller that has its answer must find the change in the view. Watchers come last: a dozen tasks would otherwise
-        // run before the one that a client waits for.
+        // Store the view first, because a caller that has its answer must find the change there. Wake the watchers
+        // last, because a dozen tasks would otherwise run before the one that a client waits for.
         self.store_view();
         for (responder, outcome) in answers {
             responder.send(outcome);
@@ -228,7 +228,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(applied) = &self.applied {
             self.watchers.channels.proposals.record_leader_reached(*applied.committed_leader_id());
         }
-        self.watchers.wake(self.settings_version, self.has_only_edits);
+        self.watchers.wake(self.settings_version, self.has_only_spec_updates);
         Ok(())
     }
 
@@ -241,10 +241,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Held until the state is published: a waiting writer would otherwise replace the snapshot by an older one.
         let _lock = shared.write_lock.lock().await;
         let dir = shared.dir.clone();
-        let announced = meta.clone();
-        let work =
-            basalt_runtime::spawn_blocking("raft-snapshot-install", move || snapshot::install(&dir, &file, &announced));
-        self.state = work.await.map_err(io::Error::other)??;
+        let announced_meta = meta.clone();
+        let install_task = basalt_runtime::spawn_blocking("raft-snapshot-install", move || {
+            snapshot::install(&dir, &file, &announced_meta)
+        });
+        self.state = install_task.await.map_err(io::Error::other)??;
         self.watchers.channels.proposals.abandon_all();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -259,22 +260,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Opens the snapshot on a blocking thread, because the engine's runtime has only one thread.
+/// Opens the snapshot on a blocking thread, because the consensus engine's runtime has only one thread.
 async fn open_snapshot(directory: &Path) -> io::Result<Option<Snapshot>> {
     let directory = directory.to_owned();
-    let opened = basalt_runtime::spawn_blocking("raft-snapshot-open", move || snapshot::open(&directory)).await;
-    let found = opened.map_err(io::Error::other)??;
-    Ok(found.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    let result = basalt_runtime::spawn_blocking("raft-snapshot-open", move || snapshot::open(&directory)).await;
+    let snapshot_file = result.map_err(io::Error::other)??;
+    Ok(snapshot_file.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        // The snapshot is normally prepared already. A full disk is harmless there, whereas a failure here stops the
-        // engine.
-        let prepared = self.0.is_prepared.swap(false, Ordering::AcqRel);
-        if !prepared || open_snapshot(&self.0.dir).await?.is_none() {
+        // The snapshot is normally written in advance by `prepare`. A full disk is harmless in `prepare`, whereas a
+        // failure here stops the consensus engine.
+        let was_prepared = self.0.is_prepared.swap(false, Ordering::AcqRel);
+        if !was_prepared || open_snapshot(&self.0.dir).await?.is_none() {
             self.write().await?;
         }
         open_snapshot(&self.0.dir).await?.ok_or_else(|| io::Error::other("the snapshot is gone"))
@@ -297,8 +298,8 @@ impl Snapshots {
         applied.saturating_sub(self.saved_index())
     }
 
-    /// Whether the snapshot on disk lacks a rise of the feature level, so that a restart would replay entries under the
-    /// rules of an earlier level.
+    /// Whether the snapshot on disk is older than the last increase of the feature level, so that a restart would
+    /// replay entries under the rules of an earlier level.
     pub(crate) fn predates_feature_level(&self) -> bool {
         self.latest().level_raised_at > self.saved_index()
     }
@@ -316,19 +317,19 @@ impl Snapshots {
         let latest = self.latest();
         let dir = self.0.dir.clone();
         let index = latest.applied.as_ref().map_or(0, |id| id.index());
-        let written = basalt_runtime::spawn_blocking("raft-snapshot", move || {
+        let write_task = basalt_runtime::spawn_blocking("raft-snapshot", move || {
             snapshot::write(&dir, &latest.meta(), &latest.state).map(drop)
         });
-        let written = written.await.map_err(io::Error::other).and_then(|written| written);
-        match &written {
+        let result = write_task.await.map_err(io::Error::other).and_then(|result| result);
+        match &result {
             Ok(()) => {
-                let mut saved = self.0.saved_index.lock();
-                *saved = index.max(*saved);
+                let mut saved_index = self.0.saved_index.lock();
+                *saved_index = index.max(*saved_index);
                 self.0.metrics.snapshots.inc();
             }
             Err(_) => self.0.metrics.snapshot_failures.inc(),
         }
-        written
+        result
     }
 }
 
