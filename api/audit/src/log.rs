@@ -1,4 +1,4 @@
-//! The queue of records, and the task that writes them.
+//! The in-memory queue of audit records, and the tasks that fill it from events and write it to disk.
 
 use std::io;
 use std::path::PathBuf;
@@ -26,13 +26,14 @@ use crate::warnings::{self, LogHealth};
 
 /// Longest time between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time over which refusals are summed.
+/// Period after which repeated refusals of requests are written as summary records.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
-/// Most records in the queue. The writer holds as many again.
+/// Maximum number of records in the queue. The writer can hold the same number again.
 const MAX_QUEUED_RECORDS: usize = 16_384;
-/// Number of records that start a write before it is due. A burst would otherwise fill the queue within one period.
+/// Number of queued records that triggers a write before `WRITE_INTERVAL` has passed. A burst would otherwise fill the
+/// queue between two writes.
 const BATCH_SIZE: usize = 1024;
-/// Most scans at a time, each of which occupies a thread.
+/// Maximum number of concurrent scans of the log files. Each scan occupies a thread.
 const MAX_READERS: usize = 2;
 
 #[derive(Debug, Default)]
@@ -83,11 +84,11 @@ impl Log {
             queue: Mutex::default(),
             batch_ready: Notify::new(),
         });
-        let (health, reported) = watch::channel(LogHealth::default());
+        let (health, health_receiver) = watch::channel(LogHealth::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
         tasks.spawner.spawn("audit events", record_events(log.clone(), tasks.events.subscribe(false)));
         tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.subscribe_to_traces()));
-        tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), reported));
+        tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), health_receiver));
         log
     }
 
@@ -100,12 +101,13 @@ impl Log {
     /// Attributes an operation to the request that started it, if it runs on this member.
     pub fn track_operation(&self, request: &Record) {
         if request.operation.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some()) {
-            let end = self.operations.lock().add_request(request.clone());
-            end.into_iter().for_each(|end| self.append(end));
+            let end_record = self.operations.lock().add_request(request.clone());
+            end_record.into_iter().for_each(|end_record| self.append(end_record));
         }
     }
 
-    /// Counts a request of a tenant, which is a project or an identity.
+    /// Counts a request against the rate limit of `tenant`, which is a project or an identity, and returns when the
+    /// request may run.
     pub fn admit(&self, tenant: &str) -> Admission {
         self.rate.lock().admit(tenant, std::time::Instant::now())
     }
@@ -126,7 +128,7 @@ impl Log {
     async fn run(self: Arc<Self>, health: watch::Sender<LogHealth>) {
         let mut ticks = tokio::time::interval_at(Instant::now() + WRITE_INTERVAL, WRITE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut last_summary = Instant::now();
+        let mut last_summary_at = Instant::now();
         let mut traffic = quota::TrafficTracker::default();
         loop {
             // All arms are cancel-safe.
@@ -138,15 +140,15 @@ impl Log {
             }
             let is_known = |id: &str| id.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some());
             let mut due_records = self.operations.lock().take_expired(std::time::Instant::now(), is_known);
-            if last_summary.elapsed() >= SUMMARY_INTERVAL {
-                last_summary = Instant::now();
+            if last_summary_at.elapsed() >= SUMMARY_INTERVAL {
+                last_summary_at = Instant::now();
                 due_records.extend(self.refusals.lock().take_summaries());
             }
-            let standing = self.tasks.cluster.raft_status();
-            if !standing.stale {
+            let raft_status = self.tasks.cluster.raft_status();
+            if !raft_status.stale {
                 // Every member tracks the traffic limits, so that a new leader does not record them again.
                 let quota_records = traffic.newly_exceeded(&self.tasks.view());
-                if standing.leader == Some(standing.me) {
+                if raft_status.leader == Some(raft_status.me) {
                     due_records.extend(quota_records);
                 }
             }
@@ -173,28 +175,30 @@ impl Log {
     async fn write_and_sync(self: &Arc<Self>, due_records: Vec<Record>) -> LogHealth {
         due_records.into_iter().for_each(|record| self.append(record));
         let log = self.clone();
-        let saved = tokio::task::spawn_blocking(move || {
-            let written = log.write();
+        let write_task = tokio::task::spawn_blocking(move || {
+            let write_result = log.write();
             let mut writer = log.writer.lock();
-            let failure = written.and(writer.sync()).err().map(|error| error.to_string());
+            let failure = write_result.and(writer.sync()).err().map(|error| error.to_string());
             LogHealth { failure, full_since: writer.full_since }
         });
-        saved.await.unwrap_or_else(|error| LogHealth { failure: Some(error.to_string()), full_since: None })
+        write_task.await.unwrap_or_else(|error| LogHealth { failure: Some(error.to_string()), full_since: None })
     }
 
-    /// Moves the queue into the files. Blocks.
+    /// Writes the queued records to the log files. This call blocks on disk I/O.
     pub(crate) fn write(&self) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        let standing = self.tasks.cluster.raft_status();
+        let raft_status = self.tasks.cluster.raft_status();
         let view = self.tasks.view();
-        let is_current = view.is_initialised() && !standing.stale && standing.applied.0 >= standing.last_log;
-        writer.set_size_limit(keys::cluster::AUDIT_SIZE.of(&view.config), is_current)?;
+        let is_state_current =
+            view.is_initialised() && !raft_status.stale && raft_status.applied.0 >= raft_status.last_log;
+        writer.set_size_limit(keys::cluster::AUDIT_SIZE.of(&view.config), is_state_current)?;
         writer.write()?;
-        let Queue { records, lost_count: lost } = std::mem::take(&mut *self.queue.lock());
+        let Queue { records, lost_count } = std::mem::take(&mut *self.queue.lock());
         writer.unwritten = records;
-        if lost > 0 {
-            let lost = Record { kind: Kind::Cluster, action: "records-lost".into(), count: lost, ..Record::default() };
-            writer.unwritten.push_back((standing.me, with_common_fields(lost, &view, standing.me)));
+        if lost_count > 0 {
+            let loss_record =
+                Record { kind: Kind::Cluster, action: "records-lost".into(), count: lost_count, ..Record::default() };
+            writer.unwritten.push_back((raft_status.me, with_common_fields(loss_record, &view, raft_status.me)));
         }
         writer.write()
     }
@@ -205,15 +209,15 @@ async fn record_events(log: Arc<Log>, mut receiver: Receiver<Arc<SerializedEvent
     loop {
         let event = match receiver.recv().await {
             Ok(event) => event,
-            Err(RecvError::Lagged(missed)) => {
-                tracing::warn!(missed, "the audit log has missed events");
+            Err(RecvError::Lagged(missed_count)) => {
+                tracing::warn!(missed = missed_count, "the audit log has missed events");
                 continue;
             }
             Err(RecvError::Closed) => return,
         };
         let record = match event.kind {
             event::Kind::Operation => events::operation_end_record(&event)
-                .and_then(|end| log.operations.lock().add_end(end, std::time::Instant::now())),
+                .and_then(|end_record| log.operations.lock().add_end(end_record, std::time::Instant::now())),
             event::Kind::Lifecycle => events::automatic_action_record(&event),
             event::Kind::Logging | event::Kind::NetworkAcl => None,
         };
@@ -226,7 +230,7 @@ async fn record_traces(log: Arc<Log>, mut receiver: Receiver<Arc<AuditTrace>>) {
     loop {
         match receiver.recv().await {
             Ok(trace) => log.append(events::side_effect_record(&trace, &log.tasks.view())),
-            Err(RecvError::Lagged(missed)) => log.queue.lock().lost_count += missed,
+            Err(RecvError::Lagged(missed_count)) => log.queue.lock().lost_count += missed_count,
             Err(RecvError::Closed) => return,
         }
     }

@@ -23,12 +23,12 @@ const SCAN_BUDGET: Duration = Duration::from_millis(1500);
 /// Time after which the disk counts as not responding.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A place in a member's log.
+/// A position in a member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct LogPosition {
-    /// A scan from here finds the records with lower sequence numbers.
+    /// A sequence number. A scan from this position finds the records with lower numbers.
     before: u64,
-    /// Time of the record there, in microseconds.
+    /// Time of the record at this position, in microseconds since 1970.
     time: u64,
 }
 
@@ -37,7 +37,7 @@ struct LogPosition {
 pub struct MemberPage {
     /// Newest first, each with the position from which a scan would find it again.
     records: Vec<(LogPosition, Record)>,
-    /// Where the scan stopped, unless that was the beginning of the log.
+    /// The position at which the scan stopped; `None` if it reached the beginning of the log.
     rest: Option<LogPosition>,
 }
 
@@ -47,7 +47,7 @@ impl Log {
         let log = self.clone();
         let deadline = Instant::now() + SCAN_BUDGET;
         let before_sequence = cursor.position_of(self.tasks.cluster.raft_status().me);
-        let scanned = async {
+        let scan_future = async {
             let permit = self.scan_permits.clone().acquire_owned().await;
             let scan = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
@@ -57,7 +57,9 @@ impl Log {
             });
             scan.await?
         };
-        let scanned = tokio::time::timeout(SCAN_TIMEOUT, scanned).await.unwrap_or_else(|late| Err(late.into()));
-        scanned.map_err(|error| Error::Unavailable(format!("its audit log cannot be read: {error}")))
+        let result = tokio::time::timeout(SCAN_TIMEOUT, scan_future)
+            .await
+            .unwrap_or_else(|timeout_error| Err(timeout_error.into()));
+        result.map_err(|error| Error::Unavailable(format!("its audit log cannot be read: {error}")))
     }
 }

@@ -1,5 +1,6 @@
-//! The files of the log. A segment is named after the sequence number of its first record, and each further record adds its
-//! offset in the file: a reader finds any record without searching.
+//! Writes and lists the files of the audit log, called segments. A segment is named after the sequence number of its
+//! first record. The number of each further record is that number plus the record's byte offset, so a reader finds any
+//! record without searching.
 //!
 //! A process appends only to segments that it has created. So a line that a crash has torn is always the last of its file,
 //! and needs no repair: readers skip it.
@@ -14,7 +15,7 @@ use basalt_model::{NodeId, Timestamp};
 use basalt_port::clock;
 use basalt_types::audit::Record;
 
-/// Size of the largest segment, in bytes. Logs with less than `MIN_SEGMENTS` of these have smaller ones.
+/// Maximum size of a segment. A log whose size limit is less than `MIN_SEGMENTS` times this size uses smaller segments.
 const MAX_SEGMENT_BYTES: u64 = 16 << 20;
 const MIN_SEGMENTS: u64 = 16;
 /// Size of the smallest log, in bytes.
@@ -38,13 +39,13 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = Vec::new();
     for entry in none_if_not_found(std::fs::read_dir(directory))?.into_iter().flatten() {
         let path = entry?.path();
-        let start = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
-        if let Some(start) = start
-            && let Some(file) = none_if_not_found(path.metadata())?
+        let first_sequence = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
+        if let Some(first_sequence) = first_sequence
+            && let Some(metadata) = none_if_not_found(path.metadata())?
         {
-            // File systems round times down, and their clock lags.
-            let newest = Timestamp(0).plus_secs(u64::try_from(file.mtime()).unwrap_or_default() + 2);
-            segments.push(Segment { first_sequence: start, path, len: file.len(), newest_time: newest });
+            // Two seconds are added because file systems round times down, and their clock lags.
+            let newest_time = Timestamp(0).plus_secs(u64::try_from(metadata.mtime()).unwrap_or_default() + 2);
+            segments.push(Segment { first_sequence, path, len: metadata.len(), newest_time });
         }
     }
     segments.sort_by_key(|segment| segment.first_sequence);
@@ -75,10 +76,11 @@ struct OpenSegment {
 pub(crate) struct Writer {
     directory: PathBuf,
     open_segment: Option<OpenSegment>,
-    /// Lowest start of the next segment, even if all files are gone.
+    /// Lower bound for the first sequence number of the next segment, which holds even if all files are deleted.
     min_next_sequence: u64,
     /// Limit on all segments, in bytes; 0 until it is known.
     size_limit: u64,
+    /// Whether old segments have been deleted since the last change of the size limit or of the open segment.
     is_pruned: bool,
     /// Time of the oldest record, if the log is full.
     pub(crate) full_since: Option<Timestamp>,
@@ -99,14 +101,15 @@ impl Writer {
         }
     }
 
-    /// Sets the size limit. A limit from a possibly outdated state, as after a restart, never causes a deletion.
-    pub(crate) fn set_size_limit(&mut self, configured: u64, is_current: bool) -> io::Result<()> {
-        let minimum = match self.size_limit {
+    /// Sets the size limit. Unless `is_current` is set, the limit comes from a state that may be outdated, as after a
+    /// restart, and is raised so that it causes no deletion.
+    pub(crate) fn set_size_limit(&mut self, configured_bytes: u64, is_current: bool) -> io::Result<()> {
+        let minimum_bytes = match self.size_limit {
             _ if is_current => 0,
             0 => list(&self.directory)?.iter().map(|segment| segment.len).sum::<u64>() + MAX_SEGMENT_BYTES,
-            known => known,
+            previous_limit => previous_limit,
         };
-        let size = configured.max(minimum).max(MIN_LOG_BYTES);
+        let size = configured_bytes.max(minimum_bytes).max(MIN_LOG_BYTES);
         self.is_pruned &= size == self.size_limit;
         self.size_limit = size;
         Ok(())
@@ -134,27 +137,27 @@ impl Writer {
     /// Appends as many records as fit into the open segment. Returns false if a new segment is needed.
     fn append(&mut self) -> io::Result<bool> {
         let limit = self.segment_size();
-        let Some(open) = &mut self.open_segment else { return Ok(false) };
-        if open.file.metadata()?.nlink() == 0 {
+        let Some(segment) = &mut self.open_segment else { return Ok(false) };
+        if segment.file.metadata()?.nlink() == 0 {
             self.open_segment = None;
             return Ok(false);
         }
         let mut lines = Vec::new();
         let mut count = 0;
         for (member, record) in &mut self.unwritten {
-            let before = lines.len();
-            let offset = open.len + lines.len() as u64;
-            record.id = format!("{}-{}", member.0, open.first_sequence + offset);
+            let previous_len = lines.len();
+            let offset = segment.len + lines.len() as u64;
+            record.id = format!("{}-{}", member.0, segment.first_sequence + offset);
             serde_json::to_writer(&mut lines, record)?;
             lines.push(b'\n');
-            if offset > 0 && open.len + lines.len() as u64 > limit {
-                lines.truncate(before);
+            if offset > 0 && segment.len + lines.len() as u64 > limit {
+                lines.truncate(previous_len);
                 break;
             }
             count += 1;
         }
-        open.file.write_all_at(&lines, open.len)?;
-        open.len += lines.len() as u64;
+        segment.file.write_all_at(&lines, segment.len)?;
+        segment.len += lines.len() as u64;
         self.unwritten.drain(..count);
         Ok(count > 0)
     }
@@ -165,27 +168,28 @@ impl Writer {
         }
         // Start beyond all sequence numbers that the last segment can have used, as a power failure may have truncated
         // it. The clock keeps the numbers unique if the whole directory was lost.
-        let after_last_segment =
-            list(&self.directory)?.last().map_or(0, |last| last.first_sequence.saturating_add(MAX_SEGMENT_BYTES));
-        let start = clock::now().0.max(after_last_segment).max(self.min_next_sequence);
-        let path = self.directory.join(format!("{start:020}.jsonl"));
+        let after_last_segment = list(&self.directory)?
+            .last()
+            .map_or(0, |last_segment| last_segment.first_sequence.saturating_add(MAX_SEGMENT_BYTES));
+        let first_sequence = clock::now().0.max(after_last_segment).max(self.min_next_sequence);
+        let path = self.directory.join(format!("{first_sequence:020}.jsonl"));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        self.open_segment = Some(OpenSegment { file, first_sequence: start, len: 0, synced_len: None });
-        self.min_next_sequence = start.saturating_add(MAX_SEGMENT_BYTES);
+        self.open_segment = Some(OpenSegment { file, first_sequence, len: 0, synced_len: None });
+        self.min_next_sequence = first_sequence.saturating_add(MAX_SEGMENT_BYTES);
         self.is_pruned = false;
         Ok(())
     }
 
     /// Makes what was written durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        let Some(open) = self.open_segment.as_mut().filter(|open| open.synced_len != Some(open.len)) else {
+        let Some(segment) = self.open_segment.as_mut().filter(|segment| segment.synced_len != Some(segment.len)) else {
             return Ok(());
         };
-        open.file.sync_data()?;
-        if open.synced_len.is_none() {
+        segment.file.sync_data()?;
+        if segment.synced_len.is_none() {
             none_if_not_found(File::open(&self.directory))?.map_or(Ok(()), |directory| directory.sync_all())?;
         }
-        open.synced_len = Some(open.len);
+        segment.synced_len = Some(segment.len);
         Ok(())
     }
 
@@ -194,21 +198,29 @@ impl Writer {
         if self.is_pruned {
             return Ok(());
         }
-        let mut closed = VecDeque::from(list(&self.directory)?);
+        let mut closed_segments = VecDeque::from(list(&self.directory)?);
         // Never delete the last segment: it is open, or it determines the start of the next one.
-        let last = closed.pop_back();
+        let last_segment = closed_segments.pop_back();
         let is_open = |segment: &Segment| {
-            self.open_segment.as_ref().is_some_and(|open| open.first_sequence == segment.first_sequence)
+            self.open_segment.as_ref().is_some_and(|open_segment| open_segment.first_sequence == segment.first_sequence)
         };
-        let mut used: u64 = closed.iter().chain(last.iter().filter(|last| !is_open(last))).map(|s| s.len).sum();
-        while used + self.segment_size() > self.size_limit
-            && let Some(oldest) = closed.pop_front()
+        let mut used_bytes: u64 = closed_segments
+            .iter()
+            .chain(last_segment.iter().filter(|last_segment| !is_open(last_segment)))
+            .map(|s| s.len)
+            .sum();
+        while used_bytes + self.segment_size() > self.size_limit
+            && let Some(oldest_segment) = closed_segments.pop_front()
         {
-            none_if_not_found(std::fs::remove_file(&oldest.path))?;
-            used -= oldest.len;
+            none_if_not_found(std::fs::remove_file(&oldest_segment.path))?;
+            used_bytes -= oldest_segment.len;
         }
-        let is_full = used + 2 * self.segment_size() > self.size_limit;
-        self.full_since = if is_full { closed.front().map(|oldest| Timestamp(oldest.first_sequence)) } else { None };
+        let is_full = used_bytes + 2 * self.segment_size() > self.size_limit;
+        self.full_since = if is_full {
+            closed_segments.front().map(|oldest_segment| Timestamp(oldest_segment.first_sequence))
+        } else {
+            None
+        };
         self.is_pruned = true;
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Warnings about this member's log. They have a task of their own, so that the writer never waits for a quorum.
+//! Raises and resolves the cluster warnings about this member's audit log. A separate task does this, so that the
+//! writer never waits for a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,15 +25,18 @@ pub(crate) struct LogHealth {
 pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<LogHealth>) {
     while health.changed().await.is_ok() {
         let view = tasks.view();
-        let me = tasks.cluster.raft_status().me;
+        let local_member = tasks.cluster.raft_status().me;
         let now = clock::now();
-        let Some(member) = view.members.get(&me) else { continue };
+        let Some(member) = view.members.get(&local_member) else { continue };
         let entity = format!("/1.0/cluster/members/{}", member.name);
-        let cause = |(kind, why)| (Cause { kind, project: None, entity: entity.clone(), node: Some(me) }, why);
+        let with_cause = |(kind, message)| {
+            (Cause { kind, project: None, entity: entity.clone(), node: Some(local_member) }, message)
+        };
         let current_warnings: BTreeMap<Cause, String> =
-            warnings_for(&health.borrow(), now).into_iter().map(cause).collect();
-        let is_own_warning =
-            |cause: &Cause| matches!(cause.kind, Kind::AuditFailure | Kind::AuditRetention) && cause.node == Some(me);
+            warnings_for(&health.borrow(), now).into_iter().map(with_cause).collect();
+        let is_own_warning = |cause: &Cause| {
+            matches!(cause.kind, Kind::AuditFailure | Kind::AuditRetention) && cause.node == Some(local_member)
+        };
         for command in
             warning::update_commands(&view, &current_warnings, is_own_warning, now, || WarningId(uuid::Uuid::new_v4()))
         {
@@ -49,13 +53,14 @@ fn warnings_for(health: &LogHealth, now: Timestamp) -> Vec<(Kind, String)> {
         let why = format!("The audit log cannot be written: {error}. Check the disk of the state directory");
         (Kind::AuditFailure, why)
     });
-    let retention = health.full_since.filter(|oldest| oldest.plus_secs(RETENTION_DAYS * 24 * 3600) > now).map(|_| {
-        let key = keys::cluster::AUDIT_SIZE.name();
-        (
-            Kind::AuditRetention,
-            format!("The audit log is full, and covers less than {RETENTION_DAYS} days: raise {key}"),
-        )
-    });
+    let retention =
+        health.full_since.filter(|oldest_time| oldest_time.plus_secs(RETENTION_DAYS * 24 * 3600) > now).map(|_| {
+            let key = keys::cluster::AUDIT_SIZE.name();
+            (
+                Kind::AuditRetention,
+                format!("The audit log is full, and covers less than {RETENTION_DAYS} days: raise {key}"),
+            )
+        });
     failure.into_iter().chain(retention).collect()
 }
 

@@ -1,5 +1,5 @@
-//! Merges the parts of all members by time. The cursor has a position for each member, so that records are neither
-//! repeated nor skipped, whatever their clocks say.
+//! Merges the records from all members into one page, ordered by time. The cursor has a position for each member, so
+//! that records are neither repeated nor skipped even if the members' clocks differ.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,38 +31,47 @@ impl FromStr for Cursor {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let position = |text: &str| {
-            let (member, before) = text.split_once('-')?;
-            Some((NodeId(member.parse().ok()?), before.parse().ok()?))
+        let parse_position = |text: &str| {
+            let (member, sequence) = text.split_once('-')?;
+            Some((NodeId(member.parse().ok()?), sequence.parse().ok()?))
         };
-        let positions = text.split_terminator('.').map(position).collect::<Option<_>>();
+        let positions = text.split_terminator('.').map(parse_position).collect::<Option<_>>();
         positions.map(Cursor).ok_or_else(|| Error::invalid("cursor", "must be the cursor of the previous page"))
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let positions: Vec<String> = self.0.iter().map(|(member, before)| format!("{}-{before}", member.0)).collect();
+        let positions: Vec<String> =
+            self.0.iter().map(|(member, sequence)| format!("{}-{sequence}", member.0)).collect();
         f.write_str(&positions.join("."))
     }
 }
 
-/// Returns the newest `limit` records, and the next cursor unless these members have no more. Other members keep their
-/// positions.
-pub fn merge(mut parts: Vec<(NodeId, MemberPage)>, mut cursor: Cursor, limit: usize) -> (Vec<Record>, Option<Cursor>) {
-    parts.iter_mut().for_each(|(_, part)| part.records.reverse());
-    let next_position = |part: &MemberPage| part.records.last().map(|(position, _)| *position).or(part.rest);
+/// Returns the newest `limit` records of `member_pages`, and the cursor for the next page; `None` if those members have
+/// no more records. Members that are not in `member_pages` keep their positions in the cursor.
+pub fn merge(
+    mut member_pages: Vec<(NodeId, MemberPage)>,
+    mut cursor: Cursor,
+    limit: usize,
+) -> (Vec<Record>, Option<Cursor>) {
+    member_pages.iter_mut().for_each(|(_, member_page)| member_page.records.reverse());
+    let next_position =
+        |member_page: &MemberPage| member_page.records.last().map(|(position, _)| *position).or(member_page.rest);
     let mut page = Vec::new();
     while page.len() < limit {
-        let newest =
-            parts.iter_mut().max_by_key(|(_, part)| (next_position(part).map(|at| at.time), !part.records.is_empty()));
+        let newest_page = member_pages.iter_mut().max_by_key(|(_, member_page)| {
+            (next_position(member_page).map(|log_position| log_position.time), !member_page.records.is_empty())
+        });
         // Stop at a member whose scan ended early: its unread records may be newer than those of the other members.
-        let Some(entry) = newest.and_then(|(_, part)| part.records.pop()) else { break };
+        let Some(entry) = newest_page.and_then(|(_, member_page)| member_page.records.pop()) else { break };
         page.push(entry);
     }
-    cursor.0.extend(parts.iter().map(|(member, part)| (*member, next_position(part).map_or(0, |at| at.before))));
-    let has_more = parts.iter().any(|(member, _)| !cursor.has_finished(*member));
-    // An operation that ends at once may be queued before its request.
+    cursor.0.extend(member_pages.iter().map(|(member, member_page)| {
+        (*member, next_position(member_page).map_or(0, |log_position| log_position.before))
+    }));
+    let has_more = member_pages.iter().any(|(member, _)| !cursor.has_finished(*member));
+    // The end of a very short operation may have been queued before its request, so the records are sorted again.
     page.sort_by_key(|(position, _)| Reverse(position.time));
     (page.into_iter().map(|(_, record)| record).collect(), has_more.then_some(cursor))
 }

@@ -24,7 +24,7 @@ pub enum ReaderScope {
 }
 
 impl ReaderScope {
-    /// Returns a reader that sees the projects of the caller, whose records have this `identity`.
+    /// Returns the scope of a tenant, which covers the caller's projects. `identity` is how records name the caller.
     pub fn tenant(call: &Call, identity: String) -> Self {
         let visible_projects = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
         let projects =
@@ -42,7 +42,7 @@ impl ReaderScope {
         if record.identity == *identity || record.owner == *identity && !identity.is_empty() {
             return Some(record);
         }
-        // Hide the owner of the token, who may be one of the provider's staff.
+        // Hide the user who created the API token, because that may be a member of the hosting provider's staff.
         record.owner.clear();
         record.owner_name.clear();
         record.address.clear();
@@ -50,7 +50,8 @@ impl ReaderScope {
             record.identity = PROVIDER.into();
             record.name.clear();
             record.method.clear();
-            // Errors for staff can name hosts and other projects. Tenants see operation errors in events anyway.
+            // Errors of staff requests can name hosts and other projects. Operation errors are kept, because tenants
+            // see them in events anyway.
             if record.kind != Kind::Operation {
                 record.error.clear();
             }
@@ -75,17 +76,18 @@ pub struct Query {
 
 impl Query {
     /// Parses the query parameters of a request.
-    pub fn parse<'a>(reader: ReaderScope, parameter: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Error> {
-        let parse_time = |name| parameter(name).map(clock::parse).transpose().map_err(|why| Error::invalid(name, why));
-        let limit = parameter("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
+    pub fn parse<'a>(reader: ReaderScope, get_parameter: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Error> {
+        let parse_time =
+            |name| get_parameter(name).map(clock::parse).transpose().map_err(|why| Error::invalid(name, why));
+        let limit = get_parameter("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
         let limit = limit.filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(|| {
             Error::invalid("limit", format!("must be a whole number from 1 to {MAX_LIMIT}: use cursor for more"))
         })?;
-        let object = parameter("object").map(|path| basalt_types::percent_decode(path.trim_end_matches('/')));
+        let object = get_parameter("object").map(|path| basalt_types::percent_decode(path.trim_end_matches('/')));
         if object.as_ref().is_some_and(|path| !path.starts_with('/') || path.contains('?')) {
             return Err(Error::invalid("object", "must be a path without a query, such as /1.0/instances/c1"));
         }
-        let search = parameter("search").unwrap_or_default();
+        let search = get_parameter("search").unwrap_or_default();
         let search_words: Vec<String> = search.split_whitespace().map(str::to_lowercase).collect();
         if search_words.len() > MAX_SEARCH_WORDS {
             return Err(Error::invalid("search", format!("must have at most {MAX_SEARCH_WORDS} words")));
@@ -96,8 +98,8 @@ impl Query {
             limit,
             since: parse_time("since")?.unwrap_or(Timestamp(0)),
             until: parse_time("until")?.unwrap_or(Timestamp(u64::MAX)),
-            project: parameter("project").map(str::to_owned),
-            identity: parameter("identity").map(str::to_owned),
+            project: get_parameter("project").map(str::to_owned),
+            identity: get_parameter("identity").map(str::to_owned),
             object,
         })
     }
@@ -110,9 +112,9 @@ impl Query {
         };
         let identity = self.identity.as_ref().filter(|identity| *identity != PROVIDER);
         let texts = [self.object.as_ref(), identity, self.project.as_ref(), only_project].into_iter().flatten();
-        // Without the closing quote, as an object also selects those below it.
-        let needle = |text: &String| Some(serde_json::to_string(text).ok()?.strip_suffix('"')?.to_owned());
-        texts.filter_map(needle).collect()
+        // The closing quote is omitted, because an object filter also matches the paths below that object.
+        let to_json_prefix = |text: &String| Some(serde_json::to_string(text).ok()?.strip_suffix('"')?.to_owned());
+        texts.filter_map(to_json_prefix).collect()
     }
 
     /// Returns the record as the reader sees it, if it matches. Filters see only that form, so they leak no hidden
@@ -120,14 +122,14 @@ impl Query {
     pub(super) fn select(&self, record: Record) -> Option<(Timestamp, Record)> {
         let record = self.reader.redact(record)?;
         let time = clock::parse(&record.time).ok()?;
-        let is_below = |object: &String| {
+        let is_at_or_below = |object: &String| {
             record.object.strip_prefix(object).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         let names = [&record.identity, &record.name, &record.owner, &record.owner_name];
         let is_selected = (self.since..self.until).contains(&time)
             && self.project.as_ref().is_none_or(|project| *project == record.project)
             && self.identity.as_ref().is_none_or(|identity| names.contains(&identity))
-            && self.object.as_ref().is_none_or(is_below);
+            && self.object.as_ref().is_none_or(is_at_or_below);
         if is_selected { Some((time, self.describe_and_search(record)?)) } else { None }
     }
 

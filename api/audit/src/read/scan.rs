@@ -16,8 +16,9 @@ use crate::segments::{self, none_if_not_found};
 /// Bytes read at a time. Records are much shorter.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Returns the selected records with sequence numbers below `before_sequence`. Stops at the limit, or after the first
-/// block that ends later than `deadline`. Blocks.
+/// Returns the selected records with sequence numbers below `before_sequence`. Stops at the query's limit, or after the
+/// first block that is completed later than `deadline`. This call blocks on disk I/O. A record's sequence number is the
+/// first one of its segment file plus its byte offset.
 pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
     let needles = query.required_substrings();
     let finders: Vec<Finder<'_>> = needles.iter().map(Finder::new).collect();
@@ -25,20 +26,20 @@ pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadli
     let mut buffer = Vec::new();
     for segment in segments::list(directory)?.into_iter().rev().filter(|segment| segment.newest_time >= query.since) {
         let Some(file) = none_if_not_found(File::open(&segment.path))? else { continue };
-        let mut end = segment.len.min(before_sequence.saturating_sub(segment.first_sequence));
-        while end > 0 {
-            let block = read_block_before(&file, end, &mut buffer)?;
+        let mut end_offset = segment.len.min(before_sequence.saturating_sub(segment.first_sequence));
+        while end_offset > 0 {
+            let block = read_block_before(&file, end_offset, &mut buffer)?;
             for line in lines_in_reverse(block) {
-                let next_sequence = segment.first_sequence + end;
-                end -= line.len() as u64;
+                let next_sequence = segment.first_sequence + end_offset;
+                end_offset -= line.len() as u64;
                 let may_match = finders.iter().all(|finder| finder.find(line).is_some());
-                let selected = may_match.then(|| query.select(serde_json::from_slice(line).ok()?)).flatten();
-                let Some((time, record)) = selected else { continue };
+                let selection = may_match.then(|| query.select(serde_json::from_slice(line).ok()?)).flatten();
+                let Some((time, record)) = selection else { continue };
                 records.push((LogPosition { before: next_sequence, time: time.0 }, record));
                 if records.len() == query.limit {
                     return Ok(MemberPage {
                         records,
-                        rest: Some(LogPosition { before: segment.first_sequence + end, time: time.0 }),
+                        rest: Some(LogPosition { before: segment.first_sequence + end_offset, time: time.0 }),
                     });
                 }
             }
@@ -47,7 +48,7 @@ pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadli
             {
                 return Ok(MemberPage {
                     records,
-                    rest: Some(LogPosition { before: segment.first_sequence + end, time }),
+                    rest: Some(LogPosition { before: segment.first_sequence + end_offset, time }),
                 });
             }
         }
@@ -55,22 +56,23 @@ pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadli
     Ok(MemberPage { records, rest: None })
 }
 
-/// Returns the block that ends at `end`, without the line that begins before it.
-fn read_block_before<'a>(file: &File, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-    let from = end.saturating_sub(BLOCK_BYTES);
-    buffer.resize((end - from) as usize, 0);
-    file.read_exact_at(buffer, from)?;
-    // A block without a line break is damage, and is consumed whole.
-    let first = if from > 0 { memchr::memchr(b'\n', &buffer[..buffer.len() - 1]) } else { None };
-    Ok(&buffer[first.map_or(0, |at| at + 1)..])
+/// Returns the block that ends at `end_offset`, without its first line if that begins before the block.
+fn read_block_before<'a>(file: &File, end_offset: u64, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
+    let start_offset = end_offset.saturating_sub(BLOCK_BYTES);
+    buffer.resize((end_offset - start_offset) as usize, 0);
+    file.read_exact_at(buffer, start_offset)?;
+    // A block without a line break is corrupt, and is consumed whole.
+    let first_newline = if start_offset > 0 { memchr::memchr(b'\n', &buffer[..buffer.len() - 1]) } else { None };
+    Ok(&buffer[first_newline.map_or(0, |index| index + 1)..])
 }
 
 /// Returns the lines with their line breaks, last first.
 fn lines_in_reverse(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (_, but_last) = block.split_last()?;
-        let (earlier, line) = block.split_at(memchr::memrchr(b'\n', but_last).map_or(0, |at| at + 1));
-        block = earlier;
+        let (_, without_last_byte) = block.split_last()?;
+        let (earlier_lines, line) =
+            block.split_at(memchr::memrchr(b'\n', without_last_byte).map_or(0, |index| index + 1));
+        block = earlier_lines;
         Some(line)
     })
 }

@@ -23,7 +23,7 @@ const REQUEST_DESCRIPTIONS: &[(&str, &str, &str)] = &[
     ("GET", "/export", "Download export"),
 ];
 
-/// The segments of routes that users know by another name than their singular.
+/// Route segments whose display name is not their singular form, each with that name.
 const SEGMENT_NOUNS: &[(&str, &str)] = &[
     ("aliases", "image alias"),
     ("bearer", "API token"),
@@ -55,14 +55,16 @@ fn description(record: &Record) -> String {
 }
 
 fn describe_request(verb: &str, route: &str) -> String {
-    if let Some((.., text)) = REQUEST_DESCRIPTIONS.iter().find(|(known, end, _)| *known == verb && route.ends_with(end))
+    if let Some((.., text)) = REQUEST_DESCRIPTIONS
+        .iter()
+        .find(|(table_key, route_suffix, _)| *table_key == verb && route.ends_with(route_suffix))
     {
         return (*text).to_owned();
     }
     let Some(segment) = route.rsplit('/').find(|segment| !segment.is_empty() && !segment.starts_with('{')) else {
         return verb.to_owned();
     };
-    let noun = match SEGMENT_NOUNS.iter().find(|(known, _)| *known == segment) {
+    let noun = match SEGMENT_NOUNS.iter().find(|(table_key, _)| *table_key == segment) {
         Some((_, noun)) => (*noun).to_owned(),
         None => segment.trim_suffix('s').replace('-', " "),
     };

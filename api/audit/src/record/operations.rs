@@ -1,4 +1,5 @@
-//! Joins the end of an operation with the request that started it, on the member that runs it. Either can come first.
+//! Joins the record of an operation's end with the record of the request that started it, on the member that runs the
+//! operation. Either record can arrive first.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 use basalt_types::audit::{Kind, Record};
 
 /// Time after which a finished operation is recorded without a request.
-const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Requests and operation ends that wait for their counterpart, by operation id.
 #[derive(Debug, Default)]
@@ -16,44 +17,52 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Returns the record of the end, if the operation has ended already.
+    /// Adds the record of a request. Returns the joined record if the operation has already ended.
     pub(crate) fn add_request(&mut self, request: Record) -> Option<Record> {
-        if let Some((_, end)) = self.waiting_ends.remove(&request.operation) {
-            return Some(operation_record(request, end));
+        if let Some((_, end_record)) = self.waiting_ends.remove(&request.operation) {
+            return Some(operation_record(request, end_record));
         }
         self.waiting_requests.insert(request.operation.clone(), request);
         None
     }
 
-    /// Returns the record of the end, if the request is known already.
-    pub(crate) fn add_end(&mut self, end: Record, now: Instant) -> Option<Record> {
-        if let Some(request) = self.waiting_requests.remove(&end.operation) {
-            return Some(operation_record(request, end));
+    /// Adds the record of an operation's end. Returns the joined record if the request is already known.
+    pub(crate) fn add_end(&mut self, end_record: Record, now: Instant) -> Option<Record> {
+        if let Some(request) = self.waiting_requests.remove(&end_record.operation) {
+            return Some(operation_record(request, end_record));
         }
-        self.waiting_ends.insert(end.operation.clone(), (now, end));
+        self.waiting_ends.insert(end_record.operation.clone(), (now, end_record));
         None
     }
 
-    /// Returns the records whose counterpart will not come.
+    /// Removes and returns the records whose counterpart will not arrive. `is_known` tells whether an operation id
+    /// still exists.
     pub(crate) fn take_expired(&mut self, now: Instant, is_known: impl Fn(&str) -> bool) -> Vec<Record> {
-        let ends =
-            self.waiting_ends.extract_if(.., |_, (at, _)| *at + UNCLAIMED_TIMEOUT <= now).map(|(_, (_, end))| end);
-        let forgotten = self.waiting_requests.extract_if(.., |id, _| !is_known(id));
-        ends.chain(forgotten.map(|(_, request)| unfinished_record(request, "the result of the operation is unknown")))
+        let expired_ends = self
+            .waiting_ends
+            .extract_if(.., |_, (ended_at, _)| *ended_at + REQUEST_WAIT_TIMEOUT <= now)
+            .map(|(_, (_, end_record))| end_record);
+        let orphaned_requests = self.waiting_requests.extract_if(.., |id, _| !is_known(id));
+        expired_ends
+            .chain(
+                orphaned_requests
+                    .map(|(_, request)| unfinished_record(request, "the result of the operation is unknown")),
+            )
             .collect()
     }
 
     /// Returns all records, at shutdown.
     pub(crate) fn take_all(&mut self) -> Vec<Record> {
-        let Operations { waiting_requests: started, waiting_ends: ended } = std::mem::take(self);
-        let stopped =
-            started.into_values().map(|request| unfinished_record(request, "the member stopped before the end"));
-        ended.into_values().map(|(_, end)| end).chain(stopped).collect()
+        let Operations { waiting_requests, waiting_ends } = std::mem::take(self);
+        let unfinished_records = waiting_requests
+            .into_values()
+            .map(|request| unfinished_record(request, "the member stopped before the end"));
+        waiting_ends.into_values().map(|(_, end_record)| end_record).chain(unfinished_records).collect()
     }
 }
 
-fn operation_record(request: Record, end: Record) -> Record {
-    let Record { time, status, error, .. } = end;
+fn operation_record(request: Record, end_record: Record) -> Record {
+    let Record { time, status, error, .. } = end_record;
     Record { kind: Kind::Operation, time, status, error, keys: Vec::new(), ..request }
 }
 
@@ -93,7 +102,7 @@ mod tests {
         assert_eq!(operations.take_expired(now, |_| true), []);
         let ids = |records: Vec<Record>| records.into_iter().map(|record| record.operation).collect::<Vec<_>>();
         assert_eq!(
-            ids(operations.take_expired(now + UNCLAIMED_TIMEOUT, |id| id == "running")),
+            ids(operations.take_expired(now + REQUEST_WAIT_TIMEOUT, |id| id == "running")),
             ["scheduled", "forgotten"]
         );
         assert_eq!(ids(operations.take_all()), ["running"]);

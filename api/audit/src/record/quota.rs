@@ -16,17 +16,19 @@ fn quota_reached_record(project: &str, key: &str) -> Record {
     }
 }
 
-/// Returns a `quota-reached` record if a project limit caused the failure. The state machine has no error type for this
-/// case, but the feature level fixes its error texts.
-pub(crate) fn record_for_refusal(failed: &Record) -> Option<Record> {
-    let (before, why) = failed.error.split_once(": project ").or_else(|| failed.error.split_once(": the image "))?;
-    let key = before.rsplit(' ').next().filter(|key| key.starts_with("limits."))?;
+/// Returns a `quota-reached` record if a project limit caused the failure. The case is recognised by the error text:
+/// the state machine has no error type for it, and its texts cannot change within a feature level.
+pub(crate) fn record_for_refusal(failed_request: &Record) -> Option<Record> {
+    let (error_prefix, why) =
+        failed_request.error.split_once(": project ").or_else(|| failed_request.error.split_once(": the image "))?;
+    let key = error_prefix.rsplit(' ').next().filter(|key| key.starts_with("limits."))?;
     let is_reached = why.contains(" is limited to ") || why.contains(" has left");
-    (is_reached && failed.role != Some(Role::Outsider)).then(|| quota_reached_record(&failed.project, key))
+    (is_reached && failed_request.role != Some(Role::Outsider))
+        .then(|| quota_reached_record(&failed_request.project, key))
 }
 
-/// Creation times of the projects that exceeded their traffic limit at the last check. This limit causes no refusal
-/// from which it could be detected.
+/// Remembers the projects that exceeded their traffic limit at the last check, identified by their creation times;
+/// `None` before the first check. Exceeding this limit refuses no request, so it must be detected from the state.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficTracker(Option<BTreeSet<Timestamp>>);
 
@@ -39,8 +41,11 @@ impl TrafficTracker {
         else {
             return Vec::new();
         };
-        let new = projects_over_limit().filter(|project| !previously_over_limit.contains(&project.created_at));
-        new.map(|project| quota_reached_record(project.name.as_str(), keys::project::LIMITS_TRAFFIC.name())).collect()
+        let newly_over_limit =
+            projects_over_limit().filter(|project| !previously_over_limit.contains(&project.created_at));
+        newly_over_limit
+            .map(|project| quota_reached_record(project.name.as_str(), keys::project::LIMITS_TRAFFIC.name()))
+            .collect()
     }
 }
 

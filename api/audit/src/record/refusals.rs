@@ -1,11 +1,13 @@
-//! Sums repeated refusals, which cost their caller nothing and would otherwise displace all other records.
+//! Combines repeated refused requests into summary records. Such requests cost their caller nothing, and would
+//! otherwise displace all other records.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use basalt_types::audit::{Kind, Record, Role};
 
-/// Maximum number of sources per minute, for untrusted and for trusted callers each. Further sources share one sum.
+/// Maximum number of sources (addresses or identities) that are counted separately per minute. The limit applies to
+/// untrusted and trusted callers each. Further sources share one summary.
 const MAX_SOURCES: usize = 100;
 /// Number of refusals per source and minute that are recorded individually.
 const MAX_INDIVIDUAL_UNTRUSTED: u64 = 3;
@@ -17,7 +19,8 @@ struct SourceCounter {
     summary: Option<Record>,
 }
 
-/// The requests of this minute, by address or identity, and by whether they have failed.
+/// Counters of the requests in the current minute. The keys are the source (an address or an identity) and whether the
+/// requests failed.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     untrusted: BTreeMap<(String, bool), SourceCounter>,
@@ -25,7 +28,7 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Returns the record if it is to be written now.
+    /// Counts a request. Returns its record if that is to be written individually, or `None` if it went into a summary.
     pub(crate) fn add(&mut self, record: Record, is_trusted: bool) -> Option<Record> {
         let has_failed = record.status == 0 || record.status >= 400 || !record.error.is_empty();
         // Only a caller that knows a secret can log in or create an object. Other requests of untrusted callers are
@@ -45,9 +48,9 @@ impl Refusals {
         if source.request_count <= max_individual {
             return Some(record);
         }
-        let sum = source.summary.get_or_insert_with(|| Record { count: 0, time: String::new(), ..record.clone() });
-        clear_differing_fields(sum, &record);
-        sum.count += 1;
+        let summary = source.summary.get_or_insert_with(|| Record { count: 0, time: String::new(), ..record.clone() });
+        clear_differing_fields(summary, &record);
+        summary.count += 1;
         None
     }
 
@@ -66,21 +69,21 @@ fn source_of_address(address: &str) -> String {
     }
 }
 
-/// Clears the fields of `sum` that differ in `record`.
-fn clear_differing_fields(sum: &mut Record, record: &Record) {
+/// Clears the fields of `summary` that differ in `record`.
+fn clear_differing_fields(summary: &mut Record, record: &Record) {
     macro_rules! clear {
         ($($field:ident),*) => {$(
-            if sum.$field != record.$field {
-                sum.$field.clear();
+            if summary.$field != record.$field {
+                summary.$field.clear();
             }
         )*};
     }
     clear!(identity, name, owner, owner_name, method, address, verb, route, project, object, keys, program, error);
-    if sum.role != record.role {
-        sum.role = Some(Role::Outsider);
+    if summary.role != record.role {
+        summary.role = Some(Role::Outsider);
     }
-    if sum.kind != record.kind {
-        sum.kind = Kind::Request;
+    if summary.kind != record.kind {
+        summary.kind = Kind::Request;
     }
 }
 

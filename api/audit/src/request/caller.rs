@@ -1,4 +1,4 @@
-//! How records name a caller and its credential.
+//! Fills in the fields of an audit record that describe the caller and its credential.
 
 use basalt_model::access::{IdentityId, Need};
 use basalt_model::{ProjectName, StateView};
@@ -16,6 +16,7 @@ pub fn identity(caller: &Identity) -> String {
     if id.is_empty() { String::new() } else { format!("{}/{id}", caller.principal.protocol.as_str()) }
 }
 
+/// Whether the caller has rights beyond single projects, which makes it one of the hosting provider's staff.
 pub fn is_staff(caller: &Identity) -> bool {
     caller.rights.has_on_server(Need::View) || caller.rights.has_anywhere(Need::Tenancy)
 }
@@ -33,7 +34,7 @@ pub fn role(caller: &Identity, project: Option<&ProjectName>) -> Role {
     }
 }
 
-/// Returns a record with only the caller.
+/// Returns a record in which only the fields about the caller are set.
 pub fn base_record(caller: &Identity, view: &StateView) -> Record {
     if caller.principal.username.is_empty() {
         return Record::default();
@@ -41,17 +42,17 @@ pub fn base_record(caller: &Identity, view: &StateView) -> Record {
     let login = caller.principal.login.and_then(|id| view.access.logins.open.get(&id));
     let id = caller.id();
     // A token can create further tokens. All of them belong to the identity that created the first.
-    let maker_of = |id: &IdentityId| view.access.identities.get(id)?.creator().cloned();
-    let owner = std::iter::successors(id.as_ref().and_then(maker_of), maker_of).last();
+    let creator_of = |id: &IdentityId| view.access.identities.get(id)?.creator().cloned();
+    let token_owner = std::iter::successors(id.as_ref().and_then(creator_of), creator_of).last();
     Record {
         identity: identity(caller),
         name: id.map(|_| truncate(&caller.name(view), MAX_NAME_BYTES)).unwrap_or_default(),
         method: login.map_or(caller.principal.protocol.as_str(), |login| login.source.as_str()).into(),
-        owner_name: owner
+        owner_name: token_owner
             .as_ref()
             .map(|id| truncate(&identity::display_name(view, id), MAX_NAME_BYTES))
             .unwrap_or_default(),
-        owner: owner.map(|id| id.to_string()).unwrap_or_default(),
+        owner: token_owner.map(|id| id.to_string()).unwrap_or_default(),
         ..Record::default()
     }
 }

@@ -1,4 +1,5 @@
-//! The names of the keys that a request changes. Clients send whole objects back, so the body alone does not tell.
+//! Finds the names of the keys that a request changes. Clients send whole objects back, so the body must be compared
+//! with the stored object.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ const EDITABLE_FIELDS: &str = "addresses auto_update backends certificate descri
 
 /// Returns a field of a body. As in the handlers, its name may have any case.
 pub fn field_ignoring_case<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
-    let other_case = || body.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-    body.get(name).or_else(|| other_case().map(|(_, value)| value))
+    let find_in_other_case = || body.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+    body.get(name).or_else(|| find_in_other_case().map(|(_, value)| value))
 }
 
 /// Returns the names of the keys, devices and fields in `body` that differ from the object `old_object`. Fields that
@@ -29,22 +30,23 @@ pub fn changed_names(body: &Value, old_object: &Value, is_replacement: bool) -> 
     let mut names = BTreeSet::new();
     if let Some(config) = field_ignoring_case(body, "config").and_then(Value::as_object) {
         // Clients send back keys that they cannot change, and some of these are shown without being stored.
-        let editable = differing_keys(config, &old_object["config"], is_replacement)
+        let editable_keys = differing_keys(config, &old_object["config"], is_replacement)
             .filter(|key| keys::instance::is_editable(key));
-        names.extend(editable.cloned());
+        names.extend(editable_keys.cloned());
     }
     if let Some(devices) = field_ignoring_case(body, "devices").and_then(Value::as_object) {
-        let is_same = |name: &String, device: &Value| {
-            let both = device.as_object().zip(old_object["devices"].get(name));
-            both.is_some_and(|(device, current)| differing_keys(device, current, true).next().is_none())
+        let is_unchanged = |name: &String, device: &Value| {
+            let new_and_old = device.as_object().zip(old_object["devices"].get(name));
+            new_and_old.is_some_and(|(device, old_value)| differing_keys(device, old_value, true).next().is_none())
         };
-        let different = devices.iter().filter(|(name, device)| !is_same(name, device)).map(|(name, _)| name);
-        let removed = keys_of(&old_object["devices"]).filter(|name| is_replacement && !devices.contains_key(*name));
-        names.extend(different.chain(removed).map(|name| format!("devices.{name}")));
+        let changed_devices = devices.iter().filter(|(name, device)| !is_unchanged(name, device)).map(|(name, _)| name);
+        let removed_devices =
+            keys_of(&old_object["devices"]).filter(|name| is_replacement && !devices.contains_key(*name));
+        names.extend(changed_devices.chain(removed_devices).map(|name| format!("devices.{name}")));
     }
     for name in EDITABLE_FIELDS.split(' ') {
-        if let Some(requested) = field_ignoring_case(body, name).filter(|requested| !requested.is_null())
-            && old_object.get(name).is_some_and(|current| !is_equivalent(requested, current))
+        if let Some(new_value) = field_ignoring_case(body, name).filter(|new_value| !new_value.is_null())
+            && old_object.get(name).is_some_and(|old_value| !is_equivalent(new_value, old_value))
         {
             names.insert(name.to_owned());
         }
@@ -58,34 +60,34 @@ fn keys_of(object: &Value) -> impl Iterator<Item = &String> {
 }
 
 /// Whether two values are the same, apart from empty fields, which some clients omit and others add.
-fn is_equivalent(one: &Value, other: &Value) -> bool {
-    match (one, other) {
+fn is_equivalent(left: &Value, right: &Value) -> bool {
+    match (left, right) {
         (Value::Object(_), Value::Object(_)) => {
-            keys_of(one).chain(keys_of(other)).all(|name| is_equivalent(&one[name], &other[name]))
+            keys_of(left).chain(keys_of(right)).all(|name| is_equivalent(&left[name], &right[name]))
         }
-        (Value::Array(one), Value::Array(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
+        (Value::Array(left), Value::Array(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| is_equivalent(left, right))
         }
         (Value::Null, Value::String(text)) | (Value::String(text), Value::Null) => text.is_empty(),
         (Value::Null, Value::Array(list)) | (Value::Array(list), Value::Null) => list.is_empty(),
-        _ => one == other,
+        _ => left == right,
     }
 }
 
 fn differing_keys<'a>(
-    requested: &'a Map<String, Value>,
-    current: &'a Value,
+    new_map: &'a Map<String, Value>,
+    old_map: &'a Value,
     is_replacement: bool,
 ) -> impl Iterator<Item = &'a String> {
-    let differs = |(key, value): &(&String, &Value)| {
-        let old = current.get(*key).and_then(Value::as_str);
+    let is_changed = |(key, value): &(&String, &Value)| {
+        let old_text = old_map.get(*key).and_then(Value::as_str);
         match value {
-            Value::String(new) => old != Some(new),
-            other => old.and_then(|old| old.parse::<Value>().ok()).as_ref() != Some(other),
+            Value::String(new_text) => old_text != Some(new_text),
+            other_value => old_text.and_then(|old_text| old_text.parse::<Value>().ok()).as_ref() != Some(other_value),
         }
     };
-    let is_removed = move |key: &&String| is_replacement && !requested.contains_key(*key);
-    requested.iter().filter(differs).map(|(key, _)| key).chain(keys_of(current).filter(is_removed))
+    let is_removed = move |key: &&String| is_replacement && !new_map.contains_key(*key);
+    new_map.iter().filter(is_changed).map(|(key, _)| key).chain(keys_of(old_map).filter(is_removed))
 }
 
 #[cfg(test)]

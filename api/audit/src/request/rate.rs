@@ -32,12 +32,12 @@ impl RateLimiter {
             self.0.retain(|_, burst_restored_at| *burst_restored_at > now);
         }
         let burst_restored_at = self.0.entry(tenant.to_owned()).or_insert(now);
-        let next = now.max(*burst_restored_at) + REQUEST_INTERVAL;
-        let delay = (next - now).saturating_sub(REQUEST_INTERVAL * BURST_REQUESTS);
+        let new_restored_at = now.max(*burst_restored_at) + REQUEST_INTERVAL;
+        let delay = (new_restored_at - now).saturating_sub(REQUEST_INTERVAL * BURST_REQUESTS);
         if delay > MAX_DELAY {
             return Admission::Refused(delay.as_secs() + 1);
         }
-        *burst_restored_at = next;
+        *burst_restored_at = new_restored_at;
         Admission::RunAfter(delay)
     }
 }

@@ -12,7 +12,7 @@ const MAX_ERROR_BYTES: usize = 400;
 /// Shorter values are removed only where they are quoted: they are also parts of ordinary words and numbers.
 const MIN_VALUE_BYTES: usize = 4;
 const MAX_VALUES: usize = 1000;
-/// Fields and query parameters that name an object or a kind, rather than hold a value.
+/// Fields and query parameters that name an object or a type. They are not secret, so they are not removed from errors.
 const NAME_FIELDS: [&str; 8] = ["action", "name", "network", "pool", "profiles", "project", "target", "type"];
 
 /// Truncates a text to `limit` bytes, and appends an ellipsis if it was longer.
@@ -20,7 +20,7 @@ pub fn truncate(text: &str, limit: usize) -> String {
     if text.len() <= limit { text.to_owned() } else { format!("{}{OMITTED}", &text[..text.floor_char_boundary(limit)]) }
 }
 
-/// The values that a request has sent.
+/// Collects the values that a request has sent, and removes them from its error text.
 #[derive(Debug, Default)]
 pub struct Scrubber<'a> {
     values: Vec<&'a str>,
@@ -65,21 +65,21 @@ impl<'a> Scrubber<'a> {
     }
 }
 
-fn remove_quoted_text(text: &str, keep: impl Fn(&str) -> bool) -> String {
-    let mut clean = String::new();
+fn remove_quoted_text(text: &str, should_keep: impl Fn(&str) -> bool) -> String {
+    let mut output = String::new();
     let mut rest = text;
-    while let Some((before, after)) = rest.split_once('"') {
+    while let Some((unquoted_text, after_quote)) = rest.split_once('"') {
         let mut is_escaped = false;
-        let end = after.find(|c| {
-            let ends = c == '"' && !is_escaped;
+        let closing_index = after_quote.find(|c| {
+            let is_closing_quote = c == '"' && !is_escaped;
             is_escaped = c == '\\' && !is_escaped;
-            ends
+            is_closing_quote
         });
-        let quoted = &after[..end.unwrap_or(after.len())];
-        clean.extend([before, "\"", if keep(quoted) { quoted } else { OMITTED }, "\""]);
-        rest = end.map_or("", |end| &after[end + 1..]);
+        let quoted_text = &after_quote[..closing_index.unwrap_or(after_quote.len())];
+        output.extend([unquoted_text, "\"", if should_keep(quoted_text) { quoted_text } else { OMITTED }, "\""]);
+        rest = closing_index.map_or("", |closing_index| &after_quote[closing_index + 1..]);
     }
-    clean + rest
+    output + rest
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The file of one object: its rings of 5 minutes, hours and days.
+//! The history file of one instance, member or pool: three ring buffers of usage points, at intervals of 5 minutes, one
+//! hour and one day.
 //!
 //! The file has a fixed size. It is changed in place and never synced, so a power failure may cost its last points.
 
@@ -29,7 +30,7 @@ impl Archive {
         Archive { rings: RING_SHAPES.map(|(step, slots)| Ring::new(step, slots)) }
     }
 
-    /// Reads a file. One that is missing or damaged has no points.
+    /// Reads a file. A file that is missing or damaged yields an archive without points.
     pub(super) fn read(path: &Path) -> Self {
         Archive::decode_or_empty(&read_or_empty(path))
     }
@@ -40,31 +41,32 @@ impl Archive {
 
     /// Changes a file, which is created if it is missing.
     pub(super) fn update(path: &Path, change: impl FnOnce(&mut Archive)) -> io::Result<()> {
-        let old = read_or_empty(path);
-        let mut archive = Archive::decode_or_empty(&old);
+        let old_bytes = read_or_empty(path);
+        let mut archive = Archive::decode_or_empty(&old_bytes);
         change(&mut archive);
-        let new = archive.encode();
-        if old.is_empty()
+        let new_bytes = archive.encode();
+        if old_bytes.is_empty()
             && let Some(directory) = path.parent()
         {
             DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
-        let has_same_size = old.len() == new.len();
+        let has_same_size = old_bytes.len() == new_bytes.len();
         let file = OpenOptions::new().write(true).create(true).truncate(!has_same_size).open(path)?;
-        for (number, page) in new.chunks(PAGE_SIZE).enumerate() {
-            if !has_same_size || old.chunks(PAGE_SIZE).nth(number) != Some(page) {
-                file.write_all_at(page, (number * PAGE_SIZE) as u64)?;
+        for (page_index, page) in new_bytes.chunks(PAGE_SIZE).enumerate() {
+            if !has_same_size || old_bytes.chunks(PAGE_SIZE).nth(page_index) != Some(page) {
+                file.write_all_at(page, (page_index * PAGE_SIZE) as u64)?;
             }
         }
         Ok(())
     }
 
-    /// Sets the 5 minutes that cover `time`, and folds them into their hour and their day.
-    pub(super) fn put(&mut self, time: u64, point: Point) {
+    /// Stores the point of the 5-minute interval that contains `time_secs`, and recomputes the points of that hour and
+    /// that day.
+    pub(super) fn put(&mut self, time_secs: u64, point: Point) {
         let [minutes, hours, days] = &mut self.rings;
-        minutes.put(time, point);
-        hours.put(time, minutes.fold(time, hours.step_secs));
-        days.put(time, hours.fold(time, days.step_secs));
+        minutes.put(time_secs, point);
+        hours.put(time_secs, minutes.fold(time_secs, hours.step_secs));
+        days.put(time_secs, hours.fold(time_secs, days.step_secs));
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -83,6 +85,6 @@ impl Archive {
 
 fn read_or_empty(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
-    if read.is_ok() { bytes } else { Vec::new() }
+    let result = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+    if result.is_ok() { bytes } else { Vec::new() }
 }

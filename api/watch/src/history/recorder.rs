@@ -25,7 +25,7 @@ const MAX_FETCHES_PER_PASS: usize = 32;
 /// Asks other members for their history.
 #[async_trait]
 pub trait PreviousOwners: Send + Sync + std::fmt::Debug {
-    /// Returns [`Store::export`] of `node`.
+    /// Returns the history of instance `id` that member `node` has, as [`Store::export`] encodes it.
     async fn history(&self, node: NodeId, id: InstanceId) -> Result<Vec<u8>, PortError>;
 }
 
@@ -37,9 +37,10 @@ pub struct Recorder {
     previous_owners: Arc<dyn PreviousOwners>,
     last_host_counters: Option<(Instant, Counters)>,
     /// Instances whose history was fetched, each with its epoch at that time.
-    fetched: BTreeMap<InstanceId, Epoch>,
-    /// Instances that have a history here but another owner, each with the time at which that was first seen.
-    departed: BTreeMap<InstanceId, u64>,
+    fetched_epochs: BTreeMap<InstanceId, Epoch>,
+    /// Instances that have a history here but another owner, each with the time, in seconds since 1970, at which that
+    /// was first seen.
+    departure_times: BTreeMap<InstanceId, u64>,
 }
 
 impl Recorder {
@@ -49,102 +50,114 @@ impl Recorder {
             store,
             previous_owners,
             last_host_counters: None,
-            fetched: BTreeMap::new(),
-            departed: BTreeMap::new(),
+            fetched_epochs: BTreeMap::new(),
+            departure_times: BTreeMap::new(),
         }
     }
 
-    /// Makes a pass shortly after the beginning of each slot, so that none is skipped.
+    /// Runs one pass shortly after the beginning of each sampling interval, so that no interval is skipped.
     pub async fn run(mut self) {
         loop {
             self.run_pass(now_secs()).await;
-            let step = SAMPLE_STEP_SECS * 1_000_000;
-            tokio::time::sleep(Duration::from_micros(step - clock::now().0 % step + 100_000)).await;
+            let step_micros = SAMPLE_STEP_SECS * 1_000_000;
+            tokio::time::sleep(Duration::from_micros(step_micros - clock::now().0 % step_micros + 100_000)).await;
         }
     }
 
     /// Does all work for the time `now`, in seconds since 1970.
     pub async fn run_pass(&mut self, now: u64) {
         let view = self.service.latest_view();
-        let me = self.service.tasks.cluster.raft_status().me;
-        let Some(member) = view.members.get(&me) else { return };
-        let samples = self.take_samples(me, member.announced.memory);
+        let local_member = self.service.tasks.cluster.raft_status().me;
+        let Some(member) = view.members.get(&local_member) else { return };
+        let samples = self.take_samples(local_member, member.announced.memory);
         log_failure(run_blocking(&self.store, move |store| store.record(now, samples)).await);
-        self.fetch_moved_histories(&view, me, now).await;
-        self.clean_up(&view, me, now).await;
+        self.fetch_moved_histories(&view, local_member, now).await;
+        self.clean_up(&view, local_member, now).await;
     }
 
-    fn take_samples(&mut self, me: NodeId, memory: u64) -> Vec<(Object, Point)> {
+    fn take_samples(&mut self, local_member: NodeId, total_memory: u64) -> Vec<(Object, Point)> {
         let telemetry = &self.service.ports.telemetry;
-        let nonzero = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
+        let none_if_zero = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
         let guests = telemetry.local_live_states().into_iter();
         let mut samples: Vec<_> = guests
-            .map(|(id, live)| {
-                (Object::Instance(id), build_point(live.rates, nonzero(live.memory), nonzero(live.disk_used)))
+            .map(|(id, live_state)| {
+                (
+                    Object::Instance(id),
+                    build_point(live_state.rates, none_if_zero(live_state.memory), none_if_zero(live_state.disk_used)),
+                )
             })
             .collect();
         let mut used_in_pools = None;
-        let disks = telemetry.pool_device_numbers();
+        let pool_devices = telemetry.pool_device_numbers();
         let mut counted_disks = std::collections::BTreeSet::new();
-        for (name, (free, total)) in telemetry.pool_space() {
-            let used = total.saturating_sub(free);
-            if disks.get(&name).is_none_or(|disk| counted_disks.insert(*disk)) {
-                *used_in_pools.get_or_insert(0) += used;
+        for (name, (free_bytes, total_bytes)) in telemetry.pool_space() {
+            let used_bytes = total_bytes.saturating_sub(free_bytes);
+            if pool_devices.get(&name).is_none_or(|disk| counted_disks.insert(*disk)) {
+                *used_in_pools.get_or_insert(0) += used_bytes;
             }
-            samples
-                .extend(PoolName::new(name).ok().map(|name| (Object::Pool(name), build_point(None, None, Some(used)))));
+            samples.extend(
+                PoolName::new(name).ok().map(|name| (Object::Pool(name), build_point(None, None, Some(used_bytes)))),
+            );
         }
         let counters = telemetry.host_counters();
-        let before = self.last_host_counters.replace((Instant::now(), counters));
-        let rates = before.and_then(|(at, earlier)| counters.rates_since(earlier, at.elapsed()));
-        let used = telemetry.load(me).map(|load| memory.saturating_sub(load.memory_available + load.memory_cached));
-        samples.push((Object::Member, build_point(rates, used, used_in_pools)));
+        let previous_sample = self.last_host_counters.replace((Instant::now(), counters));
+        let rates = previous_sample
+            .and_then(|(sampled_at, earlier_counters)| counters.rates_since(earlier_counters, sampled_at.elapsed()));
+        let used_bytes = telemetry
+            .load(local_member)
+            .map(|load| total_memory.saturating_sub(load.memory_available + load.memory_cached));
+        samples.push((Object::Member, build_point(rates, used_bytes, used_in_pools)));
         samples
     }
 
-    /// Fetches what previous owners have recorded. One that is offline is asked when it is back.
-    async fn fetch_moved_histories(&mut self, view: &ClusterState, me: NodeId, now: u64) {
-        self.fetched.retain(|id, _| view.instances.contains_key(id));
+    /// Fetches the history that previous owners have recorded for the instances on this member. An owner that is
+    /// offline is asked when it is back.
+    async fn fetch_moved_histories(&mut self, view: &ClusterState, local_member: NodeId, now: u64) {
+        self.fetched_epochs.retain(|id, _| view.instances.contains_key(id));
         let mut requests_per_member = BTreeMap::<NodeId, usize>::new();
-        let missing = |instance: &Instance| {
-            let from = instance.pending.placed.as_ref()?.from?;
+        let plan_fetch = |instance: &Instance| {
+            let previous_owner = instance.pending.placed.as_ref()?.from?;
             let (_, epoch) = instance.placement.owner()?;
-            if !view.is_online(from) || self.fetched.get(&instance.id) == Some(&epoch) {
+            if !view.is_online(previous_owner) || self.fetched_epochs.get(&instance.id) == Some(&epoch) {
                 return None;
             }
-            let count = requests_per_member.entry(from).or_default();
+            let count = requests_per_member.entry(previous_owner).or_default();
             *count += 1;
-            (*count <= MAX_FETCHES_PER_PASS).then_some((instance.id, epoch, from))
+            (*count <= MAX_FETCHES_PER_PASS).then_some((instance.id, epoch, previous_owner))
         };
-        let to_fetch: Vec<_> = view.assigned_to(me).filter_map(missing).collect();
-        let responses = join_all(to_fetch.iter().map(|(id, _, from)| self.previous_owners.history(*from, *id))).await;
-        for ((id, epoch, from), response) in to_fetch.into_iter().zip(responses) {
+        let fetches: Vec<_> = view.assigned_to(local_member).filter_map(plan_fetch).collect();
+        let responses =
+            join_all(fetches.iter().map(|(id, _, previous_owner)| self.previous_owners.history(*previous_owner, *id)))
+                .await;
+        for ((id, epoch, previous_owner), response) in fetches.into_iter().zip(responses) {
             match response {
                 Ok(bytes) => {
                     log_failure(run_blocking(&self.store, move |store| store.import(id, &bytes, now)).await);
-                    self.fetched.insert(id, epoch);
+                    self.fetched_epochs.insert(id, epoch);
                 }
-                Err(error) => tracing::debug!(instance = %id, %from, %error, "cannot fetch its history; trying again"),
+                Err(error) => {
+                    tracing::debug!(instance = %id, from = %previous_owner, %error, "cannot fetch its history; trying again")
+                }
             }
         }
     }
 
-    async fn clean_up(&mut self, view: &ClusterState, me: NodeId, now: u64) {
+    async fn clean_up(&mut self, view: &ClusterState, local_member: NodeId, now: u64) {
         let mut objects = run_blocking(&self.store, Store::objects).await.unwrap_or_default();
-        let earlier = std::mem::take(&mut self.departed);
+        let old_departure_times = std::mem::take(&mut self.departure_times);
         for object in &objects {
             if let Object::Instance(id) = object
-                && view.instances.get(id).is_some_and(|instance| !instance.placement.concerns(me))
+                && view.instances.get(id).is_some_and(|instance| !instance.placement.concerns(local_member))
             {
-                self.departed.insert(*id, earlier.get(id).copied().unwrap_or(now));
+                self.departure_times.insert(*id, old_departure_times.get(id).copied().unwrap_or(now));
             }
         }
         let is_obsolete = |view: &ClusterState, object: &Object| match object {
             Object::Member => false,
             Object::Pool(name) => !view.pools.contains_key(name),
             Object::Instance(id) => view.instances.get(id).is_none_or(|instance| {
-                !instance.placement.concerns(me)
-                    && self.departed.get(id).is_some_and(|since| now >= since + RETENTION_SECS)
+                !instance.placement.concerns(local_member)
+                    && self.departure_times.get(id).is_some_and(|departed_at| now >= departed_at + RETENTION_SECS)
             }),
         };
         objects.retain(|object| is_obsolete(view, object));
@@ -152,18 +165,18 @@ impl Recorder {
             return;
         }
         // After a restart, the local state may be older than the files.
-        let Ok(confirmed) = self.service.confirmed_view().await else { return };
-        objects.retain(|object| is_obsolete(&confirmed, object));
-        let remove = move |store: &Store| objects.iter().try_for_each(|object| store.remove(object));
-        log_failure(run_blocking(&self.store, remove).await);
+        let Ok(confirmed_view) = self.service.confirmed_view().await else { return };
+        objects.retain(|object| is_obsolete(&confirmed_view, object));
+        let remove_objects = move |store: &Store| objects.iter().try_for_each(|object| store.remove(object));
+        log_failure(run_blocking(&self.store, remove_objects).await);
     }
 }
 
 fn build_point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
     let [memory, disk] = [memory, disk].map(|bytes| bytes.map_or(f32::NAN, |bytes| bytes as f32));
-    let [cpu, read, written, received, sent] =
+    let [cpu, read_rate, write_rate, receive_rate, send_rate] =
         rates.map_or([f32::NAN; 5], |rates| [rates.cpu, rates.read, rates.written, rates.received, rates.sent]);
-    [cpu, cpu, memory, disk, read, written, received, sent]
+    [cpu, cpu, memory, disk, read_rate, write_rate, receive_rate, send_rate]
 }
 
 fn log_failure(outcome: std::io::Result<std::io::Result<()>>) {

@@ -1,8 +1,10 @@
-//! A fixed number of points at a fixed interval. Slot `n` begins `n * step` seconds after 1970.
+//! A ring buffer of usage points at a fixed interval. Slot `n` is the interval that begins `n * step_secs` seconds
+//! after 1970. All times are in seconds since 1970.
 
 use std::ops::RangeInclusive;
 
-/// CPU, its peak, memory, disk used, and bytes per second read, written, received and sent. NaN is a gap.
+/// The usage in one interval: CPU, peak CPU, bytes of memory, bytes of disk used, and bytes per second read, written,
+/// received and sent. NaN marks a missing value.
 pub(super) type Point = [f32; 8];
 
 const GAP: Point = [f32::NAN; 8];
@@ -18,8 +20,8 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    pub(super) fn new(step: u64, slots: usize) -> Self {
-        Ring { step_secs: step, head: 0, points: vec![GAP; slots] }
+    pub(super) fn new(step_secs: u64, slots: usize) -> Self {
+        Ring { step_secs, head: 0, points: vec![GAP; slots] }
     }
 
     fn slot_count(&self) -> u64 {
@@ -53,19 +55,20 @@ impl Ring {
         }
         while self.head < slot {
             self.head += 1;
-            let skipped = self.index(self.head);
-            self.points[skipped] = GAP;
+            let skipped_index = self.index(self.head);
+            self.points[skipped_index] = GAP;
         }
-        let at = self.index(slot);
-        self.points[at] = point;
+        let slot_index = self.index(slot);
+        self.points[slot_index] = point;
     }
 
-    /// Folds the points of the interval of `step` seconds that covers `time` into one.
-    pub(super) fn fold(&self, time: u64, step: u64) -> Point {
-        let first = time / step * step / self.step_secs;
+    /// Combines into one point the points of the longer interval, of `interval_secs` seconds, that contains `time`.
+    pub(super) fn fold(&self, time: u64, interval_secs: u64) -> Point {
+        let first_slot = time / interval_secs * interval_secs / self.step_secs;
         std::array::from_fn(|column| {
-            let values =
-                (first..first + step / self.step_secs).map(|slot| self.get(slot)[column]).filter(|v| v.is_finite());
+            let values = (first_slot..first_slot + interval_secs / self.step_secs)
+                .map(|slot| self.get(slot)[column])
+                .filter(|v| v.is_finite());
             match column {
                 PEAK_COLUMN => values.fold(f32::NAN, f32::max),
                 _ => {
