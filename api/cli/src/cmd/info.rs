@@ -49,9 +49,9 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     output::print(&describe(&instance)?)?;
     if instance.instance.status_code == state::ERROR
         && let Ok(owner) = client.member(&instance.instance.location).await
-        && let Some(why) = offline_warning(&owner.value)
+        && let Some(message) = offline_warning(&owner.value)
     {
-        output::print(&format!("\nWarning: {why}\n"))?;
+        output::print(&format!("\nWarning: {message}\n"))?;
     }
     for warning in read_relevant_warnings(&client, &instance).await {
         let title = if warning.status == RESOLVED_STATUS {
@@ -76,71 +76,71 @@ fn offline_warning(owner: &Member) -> Option<String> {
 }
 
 /// Warnings that concern the instance; none for clients that are not allowed to read warnings.
-async fn read_relevant_warnings(client: &Client, full: &Full) -> Vec<Warning> {
-    let all = warning::all(client).await.unwrap_or_default();
-    all.into_iter().filter(|warning| is_relevant(warning, &full.instance)).collect()
+async fn read_relevant_warnings(client: &Client, full_instance: &Full) -> Vec<Warning> {
+    let warnings = warning::all(client).await.unwrap_or_default();
+    warnings.into_iter().filter(|warning| is_relevant(warning, &full_instance.instance)).collect()
 }
 
 /// Whether to show a warning for the instance: it is unresolved, or a move resolved it but it may explain why the
 /// instance is stopped.
 fn is_relevant(warning: &Warning, instance: &Instance) -> bool {
     let path = format!("/1.0/instances/{}", instance.name);
-    let is_about = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
+    let concerns_instance = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
     let may_explain_stop = instance.status_code == state::STOPPED
         && warning.kind == FAILURE_WARNING_TYPE
         && warning.location != instance.location
         && warning.last_seen_at > instance.last_used_at;
-    is_about && (warning.status != RESOLVED_STATUS || may_explain_stop)
+    concerns_instance && (warning.status != RESOLVED_STATUS || may_explain_stop)
 }
 
-fn describe(full: &Full) -> Result<String> {
-    let instance = &full.instance;
-    let state = &full.state;
+fn describe(full_instance: &Full) -> Result<String> {
+    let instance = &full_instance.instance;
+    let state = &full_instance.state;
     let mut text = String::new();
-    let mut line = |label: &str, value: &str| {
+    let mut write_field = |label: &str, value: &str| {
         if value.is_empty() { Ok(()) } else { writeln!(text, "{label}: {value}") }
     };
-    line("Name", &instance.name)?;
-    line("Description", &instance.description)?;
-    line("Status", &instance.status.to_uppercase())?;
-    line("Type", &instance.kind)?;
+    write_field("Name", &instance.name)?;
+    write_field("Description", &instance.description)?;
+    write_field("Status", &instance.status.to_uppercase())?;
+    write_field("Type", &instance.kind)?;
     let engine = if instance.kind == "virtual-machine" { instance.expanded_config.get("vm.engine") } else { None };
-    line("Configured engine", engine.map_or("", String::as_str))?;
-    line("Architecture", &instance.architecture)?;
-    line("Location", &instance.location)?;
-    if let Some(placement) = &full.placement {
+    write_field("Configured engine", engine.map_or("", String::as_str))?;
+    write_field("Architecture", &instance.architecture)?;
+    write_field("Location", &instance.location)?;
+    if let Some(placement) = &full_instance.placement {
         let colon = if placement.reason.is_empty() { "" } else { ": " };
-        line("Placement", &format!("{}{colon}{}", placement.message, placement.reason))?;
+        write_field("Placement", &format!("{}{colon}{}", placement.message, placement.reason))?;
     }
-    line("Profiles", &instance.profiles.join(", "))?;
-    line("Created", &output::format_date_time(&instance.created_at))?;
-    line("Last used", &output::format_date_time(&instance.last_used_at))?;
-    line("Standby copy", &state.standby_age.map_or_else(String::new, |age| format!("{age}s old")))?;
-    let mut reasons = Vec::new();
-    if let Some(protection) = &full.protection {
-        let labelled = [
+    write_field("Profiles", &instance.profiles.join(", "))?;
+    write_field("Created", &output::format_date_time(&instance.created_at))?;
+    write_field("Last used", &output::format_date_time(&instance.last_used_at))?;
+    write_field("Standby copy", &state.standby_age.map_or_else(String::new, |age| format!("{age}s old")))?;
+    let mut printed_reasons = Vec::new();
+    if let Some(protection) = &full_instance.protection {
+        let labelled_verdicts = [
             ("Failover", &protection.failover),
             ("Standby copies", &protection.standby),
             ("Backups", &protection.backup),
         ];
-        for (label, verdict) in labelled.into_iter().filter(|(_, verdict)| verdict.level != Level::Off) {
-            line(label, &verdict.to_string())?;
-            reasons.push(&verdict.reason);
+        for (label, verdict) in labelled_verdicts.into_iter().filter(|(_, verdict)| verdict.level != Level::Off) {
+            write_field(label, &verdict.to_string())?;
+            printed_reasons.push(&verdict.reason);
         }
     }
-    for warning in state.standby_warnings.iter().filter(|warning| !reasons.contains(warning)) {
-        line("Warning", warning)?;
+    for warning in state.standby_warnings.iter().filter(|warning| !printed_reasons.contains(warning)) {
+        write_field("Warning", warning)?;
     }
-    line("Backup warning", full.backup_warning.as_deref().unwrap_or_default())?;
-    for disk in &full.not_backed_up {
-        line("Not in backups", disk)?;
+    write_field("Backup warning", full_instance.backup_warning.as_deref().unwrap_or_default())?;
+    for disk in &full_instance.not_backed_up {
+        write_field("Not in backups", disk)?;
     }
     if state.pid > 0 {
-        line("PID", &state.pid.to_string())?;
-        line("Started", &output::format_date_time(&state.started_at))?;
+        write_field("PID", &state.pid.to_string())?;
+        write_field("Started", &output::format_date_time(&state.started_at))?;
         let format_bytes = |value: i64| output::format_bytes(u64::try_from(value).unwrap_or(0));
         writeln!(text, "\nResources:")?;
-        // Unknown for a virtual machine without its agent.
+        // The count is negative if it is unknown, as for a VM without a guest agent.
         if state.processes >= 0 {
             writeln!(text, "  Processes: {}", state.processes)?;
         }
@@ -158,9 +158,9 @@ fn describe(full: &Full) -> Result<String> {
             describe_interface(&mut text, name, interface)?;
         }
     }
-    if !full.snapshots.is_empty() {
+    if !full_instance.snapshots.is_empty() {
         writeln!(text, "\nSnapshots:")?;
-        for snapshot in &full.snapshots {
+        for snapshot in &full_instance.snapshots {
             let is_quiesced = snapshot.config.get(QUIESCED_KEY).is_some_and(|value| value == "true");
             let details = match (snapshot.stateful, is_quiesced) {
                 (true, _) => ", with memory",

@@ -134,8 +134,8 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
 
 /// Executes the steps of the plan that are not complete yet.
 pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> Result<()> {
-    let initialised = is_initialised(client).await?;
-    match (&plan.membership, initialised) {
+    let is_in_cluster = is_initialised(client).await?;
+    match (&plan.membership, is_in_cluster) {
         (Membership::Join { .. }, true) => bail!("this host is already part of a cluster: see `basalt cluster list`"),
         (Membership::Join { token, address }, false) => {
             let operation = client.join(token, address).await?;
@@ -168,7 +168,7 @@ pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
 
 /// Waits until the cluster responds.
 async fn wait_for_cluster(context: &Context, client: &Client) -> Result<()> {
-    let ready = async {
+    let poll_until_ready = async {
         loop {
             match client.list::<Pool>().await {
                 Err(error) if error.code() == Some(503) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -176,41 +176,44 @@ async fn wait_for_cluster(context: &Context, client: &Client) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(STARTUP_TIMEOUT, ready)
+    tokio::time::timeout(STARTUP_TIMEOUT, poll_until_ready)
         .await
         .context("the cluster was created but is not responding yet")??;
-    // A new member marks its answers as stale until it has caught up.
+    // Discard the warnings about stale answers, which a new member sends until it has caught up.
     context.clear_warnings();
     Ok(())
 }
 
-async fn create_resources(context: &Context, client: &Client, desired: Resources) -> Result<()> {
-    if !desired.config.is_empty() {
-        let current = client.server().await?;
-        let mut config = current.value.config;
-        config.extend(desired.config);
+async fn create_resources(context: &Context, client: &Client, resources: Resources) -> Result<()> {
+    if !resources.config.is_empty() {
+        let tagged_server = client.server().await?;
+        let mut config = tagged_server.value.config;
+        config.extend(resources.config);
         let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
-        client.replace_server(&server::Put { config }, current.etag.as_deref()).await?;
+        client.replace_server(&server::Put { config }, tagged_server.etag.as_deref()).await?;
     }
-    for project in desired.projects {
-        let replace =
+    for project in resources.projects {
+        let update =
             network::Put { description: Some(project.description.clone()), config: Some(project.config.clone()) };
-        create_or_update::<Project>(client, "project", &project.name.clone(), &project, Some(replace)).await?;
+        create_or_update::<Project>(client, "project", &project.name.clone(), &project, Some(update)).await?;
     }
-    for pool in desired.pools {
-        let created = create_or_update::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
+    for pool in resources.pools {
+        let was_created = create_or_update::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
         wait_until_created(&format!("storage pool {}", pool.name), async || {
-            let current = client.object::<Pool>(&pool.name).await?.value;
-            let why =
-                if current.status == "Errored" { pool_failure_reason(client, &pool.name).await } else { String::new() };
-            Ok((current.status, why))
+            let existing_pool = client.object::<Pool>(&pool.name).await?.value;
+            let failure_reason = if existing_pool.status == "Errored" {
+                pool_failure_reason(client, &pool.name).await
+            } else {
+                String::new()
+            };
+            Ok((existing_pool.status, failure_reason))
         })
         .await?;
-        if created {
+        if was_created {
             context.report(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
         } else {
-            let current = client.object::<Pool>(&pool.name).await?.value.driver;
-            let has_other_driver = !pool.driver.is_empty() && pool.driver != current;
+            let existing_driver = client.object::<Pool>(&pool.name).await?.value.driver;
+            let has_other_driver = !pool.driver.is_empty() && pool.driver != existing_driver;
             warn_about_kept_values(
                 context,
                 &format!("storage pool {}", pool.name),
@@ -218,81 +221,81 @@ async fn create_resources(context: &Context, client: &Client, desired: Resources
             );
         }
     }
-    for ProjectNetwork { project, network } in desired.networks {
+    for ProjectNetwork { project, network } in resources.networks {
         let client = &project.map_or_else(|| client.clone(), |project| client.in_project(Some(&project)));
-        let created = create_or_update::<Network>(client, "network", &network.name, &network, None).await?;
+        let was_created = create_or_update::<Network>(client, "network", &network.name, &network, None).await?;
         wait_until_created(&format!("network {}", network.name), async || {
             Ok((client.object::<Network>(&network.name).await?.value.status, String::new()))
         })
         .await?;
-        if created {
+        if was_created {
             context.report(format!("Created network {}", network.name))?;
         } else {
-            let current = client.object::<Network>(&network.name).await?.value.config;
-            // The cluster replaces `auto` with the value that it chooses, so that is no difference.
-            let differing_keys =
-                differences(&network.config, &current).filter(|(_, value)| !matches!(value.as_str(), "" | "auto"));
+            let existing_config = client.object::<Network>(&network.name).await?.value.config;
+            // `auto` does not count as a difference: the cluster replaces it with the value that it chooses.
+            let differing_keys = differences(&network.config, &existing_config)
+                .filter(|(_, value)| !matches!(value.as_str(), "" | "auto"));
             warn_about_kept_values(context, &format!("network {}", network.name), differing_keys.map(|(key, _)| key));
         }
     }
     // Volumes come before the profiles, which may attach them.
-    for volume in desired.volumes {
+    for volume in resources.volumes {
         ensure_volume(context, client, volume).await?;
     }
-    for profile in desired.profiles {
+    for profile in resources.profiles {
         ensure_profile(context, &in_project(client, &profile.project), profile).await?;
     }
-    for group in desired.groups {
+    for group in resources.groups {
         match client.group(&group.name).await {
             Err(error) if error.is_not_found() => client.create_group(&group).await,
-            found => found.map(drop),
+            lookup_result => lookup_result.map(drop),
         }
         .with_context(|| format!("cluster group {}", group.name))?;
     }
-    for certificate in desired.certificates {
+    for certificate in resources.certificates {
         match client.add_certificate(&certificate).await {
-            // It is trusted already.
+            // The certificate is already trusted.
             Err(error) if error.code() == Some(409) => {}
-            added => added.with_context(|| format!("certificate {}", certificate.name))?,
+            add_result => add_result.with_context(|| format!("certificate {}", certificate.name))?,
         }
     }
     Ok(())
 }
 
-/// A client of the project that a preseed names, if it names one.
+/// Returns a client for `project`, or for the current project if the name is empty.
 fn in_project(client: &Client, project: &str) -> Client {
     if project.is_empty() { client.clone() } else { client.in_project(Some(project)) }
 }
 
 /// Creates a storage volume, unless it exists.
-async fn ensure_volume(context: &Context, client: &Client, desired: Volume) -> Result<()> {
-    let Volume { pool, project, name, kind, content_type, description, config, source, .. } = desired;
+async fn ensure_volume(context: &Context, client: &Client, desired_volume: Volume) -> Result<()> {
+    let Volume { pool, project, name, kind, content_type, description, config, source, .. } = desired_volume;
     let client = in_project(client, &project);
     let label = format!("storage volume {pool}/{name}");
     match client.get::<volume::Volume>(Path::volumes(&pool).segment(&name)).await {
-        Ok(current) => {
-            warn_about_kept_values(context, &label, differences(&config, &current.config).map(|(key, _)| key));
+        Ok(existing_volume) => {
+            warn_about_kept_values(context, &label, differences(&config, &existing_volume.config).map(|(key, _)| key));
             Ok(())
         }
         Err(error) if error.is_not_found() => {
-            let desired = volume::Post { name, kind, content_type, description, config, source };
-            client.create_volume(&pool, &desired).await.with_context(|| label.clone())?;
+            let request = volume::Post { name, kind, content_type, description, config, source };
+            client.create_volume(&pool, &request).await.with_context(|| label.clone())?;
             context.report(format!("Created {label}"))
         }
         Err(error) => Err(error).context(label),
     }
 }
 
-/// Returns the entries of `desired` that are different or missing in `current`.
+/// Returns the entries of `desired_map` that are different or missing in `current_map`.
 fn differences<'a, V: PartialEq>(
-    desired: &'a BTreeMap<String, V>,
-    current: &BTreeMap<String, V>,
+    desired_map: &'a BTreeMap<String, V>,
+    current_map: &BTreeMap<String, V>,
 ) -> impl Iterator<Item = (&'a str, &'a V)> {
-    let differs = move |(name, value): &(&String, &V)| current.get(*name) != Some(*value);
-    desired.iter().filter(differs).map(|(name, value)| (name.as_str(), value))
+    let differs = move |(name, value): &(&String, &V)| current_map.get(*name) != Some(*value);
+    desired_map.iter().filter(differs).map(|(name, value)| (name.as_str(), value))
 }
 
-/// Warns that an object already exists, and keeps its own values of `names`.
+/// Warns that an object already exists, so that the requested values of the keys or devices in `names` are not applied.
 fn warn_about_kept_values<'a>(context: &Context, label: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     if !names.is_empty() {
@@ -311,11 +314,11 @@ async fn pool_failure_reason(client: &Client, pool: &str) -> String {
 
 /// Waits until all members have created an object. `read_status` returns its status, and the reason for a failure.
 async fn wait_until_created(label: &str, read_status: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
-    let settled = async {
+    let poll_until_settled = async {
         loop {
             match read_status().await? {
                 (status, _) if status == "Pending" => tokio::time::sleep(Duration::from_millis(100)).await,
-                (status, why) if status == "Errored" => bail!("{label} is not available: {why}"),
+                (status, reason) if status == "Errored" => bail!("{label} is not available: {reason}"),
                 _ => return Ok(()),
             }
         }
@@ -326,30 +329,30 @@ async fn wait_until_created(label: &str, read_status: impl AsyncFn() -> Result<(
             CREATE_TIMEOUT.as_secs()
         )
     };
-    tokio::time::timeout(CREATE_TIMEOUT, settled).await.with_context(timeout_message)?
+    tokio::time::timeout(CREATE_TIMEOUT, poll_until_settled).await.with_context(timeout_message)?
 }
 
-/// Creates an object, or updates an existing one with `replace`. Returns whether it was created.
+/// Creates an object, or updates an existing one with `update`. Returns whether it was created.
 async fn create_or_update<T: Object>(
     client: &Client,
     label: &str,
     name: &str,
-    desired: &T::Create,
-    replace: Option<T::Replace>,
+    create_request: &T::Create,
+    update: Option<T::Replace>,
 ) -> Result<bool> {
     let error_context = || format!("{label} {name}");
     match client.object::<T>(name).await {
-        Ok(current) => {
-            if let Some(replace) = replace {
+        Ok(existing_object) => {
+            if let Some(update) = update {
                 client
-                    .replace_object::<T>(name, &replace, current.etag.as_deref())
+                    .replace_object::<T>(name, &update, existing_object.etag.as_deref())
                     .await
                     .with_context(error_context)?;
             }
             Ok(false)
         }
         Err(error) if error.is_not_found() => {
-            client.create::<T>(desired).await.with_context(error_context)?;
+            client.create::<T>(create_request).await.with_context(error_context)?;
             Ok(true)
         }
         Err(error) => Err(error).with_context(error_context),
@@ -357,23 +360,33 @@ async fn create_or_update<T: Object>(
 }
 
 /// Creates a profile, or adds missing keys and devices to an existing one, such as the built-in default profile.
-async fn ensure_profile(context: &Context, client: &Client, desired: Profile) -> Result<()> {
-    let error_context = || format!("profile {}", desired.name);
-    let mut current = match client.object::<Profile>(&desired.name).await {
-        Ok(current) => current,
+async fn ensure_profile(context: &Context, client: &Client, desired_profile: Profile) -> Result<()> {
+    let error_context = || format!("profile {}", desired_profile.name);
+    let mut existing_profile = match client.object::<Profile>(&desired_profile.name).await {
+        Ok(existing_profile) => existing_profile,
         Err(error) if error.is_not_found() => {
-            return client.create::<Profile>(&desired).await.with_context(error_context);
+            return client.create::<Profile>(&desired_profile).await.with_context(error_context);
         }
         Err(error) => return Err(error).with_context(error_context),
     };
-    let mut devices = desired.devices.clone();
-    devices.append(&mut current.value.devices);
-    let mut config = desired.config.clone();
-    config.append(&mut current.value.config);
-    let keys = differences(&desired.config, &config);
-    let names = differences(&desired.devices, &devices);
-    warn_about_kept_values(context, &error_context(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
-    let put =
-        profile::Put { description: Some(current.value.description), config: Some(config), devices: Some(devices) };
-    client.replace_object::<Profile>(&desired.name, &put, current.etag.as_deref()).await.with_context(error_context)
+    let mut devices = desired_profile.devices.clone();
+    devices.append(&mut existing_profile.value.devices);
+    let mut config = desired_profile.config.clone();
+    config.append(&mut existing_profile.value.config);
+    let kept_keys = differences(&desired_profile.config, &config);
+    let kept_devices = differences(&desired_profile.devices, &devices);
+    warn_about_kept_values(
+        context,
+        &error_context(),
+        kept_keys.map(|(key, _)| key).chain(kept_devices.map(|(name, _)| name)),
+    );
+    let put = profile::Put {
+        description: Some(existing_profile.value.description),
+        config: Some(config),
+        devices: Some(devices),
+    };
+    client
+        .replace_object::<Profile>(&desired_profile.name, &put, existing_profile.etag.as_deref())
+        .await
+        .with_context(error_context)
 }

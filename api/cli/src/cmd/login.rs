@@ -78,7 +78,7 @@ async fn find_or_make_remote(context: &Context, args: &Login) -> Result<(String,
     let fingerprint = basalt_client::pem_fingerprint(&basalt_client::server_certificate(target).await?)?;
     let address = Client::https(target, &fingerprint, None)?.endpoint();
     let is_same_remote = |(name, remote): &(&String, &Remote)| {
-        remote.address == address && args.name.as_ref().is_none_or(|wanted| wanted == *name)
+        remote.address == address && args.name.as_ref().is_none_or(|requested_name| requested_name == *name)
     };
     // An existing remote keeps its pinned certificate, even if the server has just presented another one.
     if let Some((name, remote)) = remotes.remotes.iter().find(is_same_remote) {
@@ -130,8 +130,8 @@ pub(crate) async fn logout(context: &Context, args: Logout) -> Result<()> {
     context.conf.set_credential(&name, None)?;
     if let Credential::Login { .. } = credential {
         let client = context.conf.client_with_credential(remote, Some(&credential))?;
-        let ended = client.apply(Method::DELETE, Path::of("auth/logins/current"), None::<&()>).await;
-        if let Some(error) = ended.err().filter(|error| error.code() != Some(401)) {
+        let delete_result = client.apply(Method::DELETE, Path::of("auth/logins/current"), None::<&()>).await;
+        if let Some(error) = delete_result.err().filter(|error| error.code() != Some(401)) {
             context.warn(&format!("the server keeps the login until it expires: {error}"));
         }
     }

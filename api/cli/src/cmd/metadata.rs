@@ -72,9 +72,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::to_yaml(&client.get::<Metadata>(metadata_path(&instance)).await?)?)
         }
         Command::Edit { instance } => {
-            let current = client.get_tagged::<Metadata>(metadata_path(&instance)).await?;
-            let edited: Metadata = edit::edit(&current.value, &current.value, context.editor.as_deref())?;
-            Ok(client.replace(metadata_path(&instance), &edited, current.etag.as_deref()).await?)
+            let tagged_metadata = client.get_tagged::<Metadata>(metadata_path(&instance)).await?;
+            let edited_metadata: Metadata =
+                edit::edit(&tagged_metadata.value, &tagged_metadata.value, context.editor.as_deref())?;
+            Ok(client.replace(metadata_path(&instance), &edited_metadata, tagged_metadata.etag.as_deref()).await?)
         }
     }
 }

@@ -34,10 +34,18 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             moves.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
             output.print_list(&moves, || {
                 let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "STATUS", "PROGRESS", "SINCE"]);
-                for m in &moves {
-                    let status = m.status.to_uppercase();
-                    let since = output::format_date_time(&m.since);
-                    table.add_row([&m.instance, &m.project, &m.from, &m.to, &status, &m.progress, &since]);
+                for migration in &moves {
+                    let status = migration.status.to_uppercase();
+                    let started_at = output::format_date_time(&migration.since);
+                    table.add_row([
+                        &migration.instance,
+                        &migration.project,
+                        &migration.from,
+                        &migration.to,
+                        &status,
+                        &migration.progress,
+                        &started_at,
+                    ]);
                 }
                 table
             })

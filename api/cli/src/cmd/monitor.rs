@@ -45,19 +45,27 @@ pub(crate) async fn monitor(context: &Context, args: Monitor) -> Result<()> {
 }
 
 fn format_event(event: &Event) -> String {
-    let clock = output::format_time_of_day(&event.timestamp);
-    let text = |key: &str| event.metadata.get(key).and_then(Value::as_str).unwrap_or_default();
+    let time_of_day = output::format_time_of_day(&event.timestamp);
+    let metadata_text = |key: &str| event.metadata.get(key).and_then(Value::as_str).unwrap_or_default();
     let (kind, details) = match event.kind {
         Kind::Operation => {
-            let error = text("err");
+            let error = metadata_text("err");
             let separator = if error.is_empty() { "" } else { ": " };
-            ("operation", format!("{} {}{separator}{error} ({})", text("description"), text("status"), text("id")))
+            (
+                "operation",
+                format!(
+                    "{} {}{separator}{error} ({})",
+                    metadata_text("description"),
+                    metadata_text("status"),
+                    metadata_text("id")
+                ),
+            )
         }
-        Kind::Lifecycle => ("lifecycle", format!("{} {}", text("action"), text("source"))),
-        Kind::Logging => ("logging", format!("{} {}", text("level"), text("message"))),
+        Kind::Lifecycle => ("lifecycle", format!("{} {}", metadata_text("action"), metadata_text("source"))),
+        Kind::Logging => ("logging", format!("{} {}", metadata_text("level"), metadata_text("message"))),
         Kind::NetworkAcl => ("network-acl", event.metadata.to_string()),
     };
-    format!("{clock} {:<10} {kind:<11} {details}", event.location)
+    format!("{time_of_day} {:<10} {kind:<11} {details}", event.location)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A VM as its source describes it, in terms common to all formats.
+//! The description of a VM to import, independent of the format that it was read from.
 
 use basalt_types::Map;
 use clap::ValueEnum;
@@ -59,14 +59,14 @@ pub(super) struct Nic {
     pub(super) keys: Map,
 }
 
-/// What starts the system of a VM.
+/// The boot firmware of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Firmware {
     Uefi,
     Bios,
 }
 
-/// How a VM reaches its disks: the values of `io.bus`.
+/// The bus of a VM's disks: the values of `io.bus`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Bus {
     VirtioScsi,
@@ -118,11 +118,11 @@ pub(super) fn parse_mac(text: &str) -> Option<String> {
     if !is_valid {
         return None;
     }
-    let number = u64::from_str_radix(&digits, 16).ok()?;
-    let bytes = number.to_be_bytes();
+    let address_bits = u64::from_str_radix(&digits, 16).ok()?;
+    let bytes = address_bits.to_be_bytes();
     let is_multicast = bytes[2] & 1 == 1;
     let text: Vec<String> = bytes[2..].iter().map(|byte| format!("{byte:02x}")).collect();
-    (number != 0 && !is_multicast).then(|| text.join(":"))
+    (address_bits != 0 && !is_multicast).then(|| text.join(":"))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ const MAX_ELEMENTS: usize = 100_000;
 pub(super) struct Element {
     pub(super) name: String,
     pub(super) children: Vec<Element>,
+    /// Names and values.
     attributes: Vec<(String, String)>,
     text: String,
 }
@@ -27,30 +28,39 @@ impl Element {
     pub(super) fn parse(text: &str) -> Result<Self> {
         let text = text.trim_start();
         let mut open_elements: Vec<Element> = Vec::new();
-        let mut count = 0;
+        let mut element_count = 0;
         for token in Tokenizer::from(text) {
             match token.context("is not XML")? {
-                Token::ElementStart { local, .. } => {
-                    count += 1;
+                Token::ElementStart { local: local_name, .. } => {
+                    element_count += 1;
                     ensure!(
-                        open_elements.len() < MAX_DEPTH && count <= MAX_ELEMENTS,
+                        open_elements.len() < MAX_DEPTH && element_count <= MAX_ELEMENTS,
                         "has too many elements, or is nested too deeply"
                     );
-                    open_elements.push(Element { name: local.as_str().to_owned(), ..Element::default() });
+                    open_elements.push(Element { name: local_name.as_str().to_owned(), ..Element::default() });
                 }
-                Token::Attribute { local, value, .. } => {
+                Token::Attribute { local: local_name, value, .. } => {
                     let value = decode_entities(value.as_str())?;
-                    open_elements.last_mut().context("is not XML")?.attributes.push((local.as_str().to_owned(), value));
+                    open_elements
+                        .last_mut()
+                        .context("is not XML")?
+                        .attributes
+                        .push((local_name.as_str().to_owned(), value));
                 }
                 Token::ElementEnd { end: ElementEnd::Open, .. } => {}
                 Token::ElementEnd { end, .. } => {
-                    let closed = open_elements.pop().context("is not XML")?;
+                    let closed_element = open_elements.pop().context("is not XML")?;
                     if let ElementEnd::Close(_, name) = end {
-                        ensure!(name.as_str() == closed.name, "closes {} while {} is open", name.as_str(), closed.name);
+                        ensure!(
+                            name.as_str() == closed_element.name,
+                            "closes {} while {} is open",
+                            name.as_str(),
+                            closed_element.name
+                        );
                     }
                     match open_elements.last_mut() {
-                        Some(parent) => parent.children.push(closed),
-                        None => return Ok(closed),
+                        Some(parent) => parent.children.push(closed_element),
+                        None => return Ok(closed_element),
                     }
                 }
                 Token::Text { text } => {
@@ -75,7 +85,7 @@ impl Element {
 
     /// The value of an attribute; empty if there is none.
     pub(super) fn attribute(&self, name: &str) -> &str {
-        self.attributes.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value.trim())
+        self.attributes.iter().find(|(attribute_name, _)| attribute_name == name).map_or("", |(_, value)| value.trim())
     }
 
     pub(super) fn text(&self) -> &str {
@@ -101,10 +111,10 @@ impl Element {
 /// Replaces character references and the predefined entities. Any other entity is an error.
 fn decode_entities(text: &str) -> Result<String> {
     let mut parts = text.split('&');
-    let mut out = parts.next().unwrap_or_default().to_owned();
+    let mut decoded_text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (name, rest) = part.split_once(';').context("has an & that does not start an entity")?;
-        let number = match name.strip_prefix("#x") {
+        let code_point = match name.strip_prefix("#x") {
             Some(digits) => u32::from_str_radix(digits, 16).ok(),
             None => name.strip_prefix('#').and_then(|digits| digits.parse().ok()),
         };
@@ -114,12 +124,12 @@ fn decode_entities(text: &str) -> Result<String> {
             "gt" => Some('>'),
             "quot" => Some('"'),
             "apos" => Some('\''),
-            _ => number.and_then(char::from_u32),
+            _ => code_point.and_then(char::from_u32),
         };
-        out.push(char.with_context(|| format!("has the unknown entity &{name};"))?);
-        out.push_str(rest);
+        decoded_text.push(char.with_context(|| format!("has the unknown entity &{name};"))?);
+        decoded_text.push_str(rest);
     }
-    Ok(out)
+    Ok(decoded_text)
 }
 
 #[cfg(test)]

@@ -21,8 +21,10 @@ pub(crate) fn with_default_port(address: &str) -> String {
 
 /// The address that the member listens on, else the address of the default route, else that of any interface.
 pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
-    let configured = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
-    Ok(configured.filter(|address| !address.is_empty()).unwrap_or_else(|| guess_address(&[DEFAULT_ROUTE_PROBE])))
+    let configured_address = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
+    Ok(configured_address
+        .filter(|address| !address.is_empty())
+        .unwrap_or_else(|| guess_address(&[DEFAULT_ROUTE_PROBE])))
 }
 
 /// The local address on the route to `addresses`.
@@ -32,8 +34,8 @@ pub(crate) fn local_address_towards(addresses: &[String]) -> String {
 }
 
 fn guess_address(targets: &[SocketAddr]) -> String {
-    let routed = targets.iter().find_map(|target| source_address(*target));
-    let ip = routed
+    let routed_source = targets.iter().find_map(|target| source_address(*target));
+    let ip = routed_source
         .or_else(|| source_address(DEFAULT_ROUTE_PROBE))
         .or_else(first_interface_address)
         .unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -42,8 +44,8 @@ fn guess_address(targets: &[SocketAddr]) -> String {
 
 /// The source address that the kernel chooses for `target`. Connecting a UDP socket sends no packet.
 fn source_address(target: SocketAddr) -> Option<IpAddr> {
-    let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let socket = UdpSocket::bind(any).ok()?;
+    let wildcard_address = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(wildcard_address).ok()?;
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }

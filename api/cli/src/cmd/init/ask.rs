@@ -13,13 +13,13 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     if ask_yes_or_no("Join an existing cluster?", false)? {
         let token =
             ask_until_valid("Join token (run `basalt cluster token NAME` on a member)", None, JoinToken::decode)?;
-        let default = address::local_address_towards(&token.addresses);
-        let address = address::with_default_port(&ask("Address of this member's API", Some(&default))?);
+        let default_address = address::local_address_towards(&token.addresses);
+        let address = address::with_default_port(&ask("Address of this member's API", Some(&default_address))?);
         return Ok(Plan { membership: Membership::Join { token, address }, resources: Resources::default() });
     }
     let name = ask("Name of this member", Some(&plan::host_name()?))?;
-    let default = address::of_this_host(client).await?;
-    let address = address::with_default_port(&ask("Address of this member's API", Some(&default))?);
+    let default_address = address::of_this_host(client).await?;
+    let address = address::with_default_port(&ask("Address of this member's API", Some(&default_address))?);
     let mut resources = Resources::default();
     let driver = plan::best_driver(client).await?;
     let question = format!("Storage driver ({})", plan::DRIVERS.join(", "));
@@ -78,13 +78,13 @@ pub(in crate::cmd) fn ask_until_valid<T, E: std::fmt::Display>(
     default: Option<&str>,
     check: impl Fn(&str) -> Result<T, E>,
 ) -> Result<T> {
-    let mut out = io::stdout().lock();
+    let mut stdout = io::stdout().lock();
     loop {
         match default {
-            Some(default) if !default.is_empty() => write!(out, "{question} [{default}]: ")?,
-            _ => write!(out, "{question}: ")?,
+            Some(default) if !default.is_empty() => write!(stdout, "{question} [{default}]: ")?,
+            _ => write!(stdout, "{question}: ")?,
         }
-        out.flush()?;
+        stdout.flush()?;
         let mut line = String::new();
         if io::stdin().lock().read_line(&mut line)? == 0 {
             bail!("standard input ended before all questions were answered");
@@ -96,7 +96,7 @@ pub(in crate::cmd) fn ask_until_valid<T, E: std::fmt::Display>(
         };
         match check(answer) {
             Ok(value) => return Ok(value),
-            Err(error) => writeln!(out, "{error}")?,
+            Err(error) => writeln!(stdout, "{error}")?,
         }
     }
 }

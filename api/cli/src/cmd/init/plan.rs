@@ -1,5 +1,5 @@
-//! The plan of `basalt init`: create or join a cluster, and the resources to add. Built from flags, answers or a
-//! preseed.
+//! The plan of `basalt init`: whether to create or join a cluster, and the resources to add. It is built from options,
+//! from the user's answers, or from a preseed (a YAML file of settings).
 
 use anyhow::{Context as _, Result};
 use basalt_client::Client;
@@ -16,7 +16,8 @@ use serde::Deserialize;
 /// Default name of the bridge.
 pub(crate) const DEFAULT_BRIDGE_NAME: &str = "basaltbr0";
 pub(crate) const DEFAULT_POOL_NAME: &str = "default";
-/// Storage drivers, the best first. Shared storage is only used on request, as every host has `dir`.
+/// Storage drivers, the best first. The shared ones come after `dir`, which every host has, so they are used only on
+/// request.
 pub(crate) const DRIVERS: [&str; 5] = ["zfs", "btrfs", "dir", "ceph", "shared"];
 /// Key that every Ceph pool needs.
 pub(crate) const CEPH_USER_KEY: &str = "ceph.user.name";
@@ -60,6 +61,7 @@ pub(crate) struct Volume {
     pub(crate) description: String,
     pub(crate) config: Map,
     pub(crate) source: Source,
+    /// A snapshot to restore. It is parsed for compatibility with LXD, and must be empty.
     pub(crate) restore: String,
 }
 
@@ -105,16 +107,16 @@ pub(crate) fn host_name() -> Result<String> {
     name.filter(|name| !name.is_empty()).context("this host has no valid host name: use --name")
 }
 
-/// The best storage driver of the host. A server does not list ZFS if that is zfs-fuse.
+/// Returns the best storage driver of the host. The server does not list ZFS if the host has only zfs-fuse.
 pub(crate) async fn best_driver(client: &Client) -> Result<String> {
     let drivers = client.server().await?.value.environment.unwrap_or_default().storage_supported_drivers;
-    let available: Vec<&str> = drivers.iter().map(|driver| driver.name.as_str()).collect();
-    Ok(choose_driver(&available).to_owned())
+    let available_drivers: Vec<&str> = drivers.iter().map(|driver| driver.name.as_str()).collect();
+    Ok(choose_driver(&available_drivers).to_owned())
 }
 
 /// Returns the best of the drivers found. `dir` is always available.
-fn choose_driver(available: &[&str]) -> &'static str {
-    DRIVERS.into_iter().find(|driver| available.contains(driver)).unwrap_or("dir")
+fn choose_driver(available_drivers: &[&str]) -> &'static str {
+    DRIVERS.into_iter().find(|driver| available_drivers.contains(driver)).unwrap_or("dir")
 }
 
 pub(crate) fn default_pool(driver: &str) -> PoolPost {
@@ -128,12 +130,12 @@ pub(crate) fn default_network() -> NetworkPost {
 
 /// The default profile, with a root disk on `pool` and an interface on `network`.
 pub(crate) fn default_profile(pool: &str, network: Option<&str>) -> Profile {
-    let device =
+    let make_device =
         |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect::<Map>();
     let mut profile = Profile { name: "default".to_owned(), ..Profile::default() };
-    profile.devices.insert("root".to_owned(), device(&[("type", "disk"), ("path", "/"), ("pool", pool)]));
+    profile.devices.insert("root".to_owned(), make_device(&[("type", "disk"), ("path", "/"), ("pool", pool)]));
     if let Some(network) = network {
-        let nic = device(&[("type", "nic"), ("name", "eth0"), ("network", network)]);
+        let nic = make_device(&[("type", "nic"), ("name", "eth0"), ("network", network)]);
         profile.devices.insert("eth0".to_owned(), nic);
     }
     profile

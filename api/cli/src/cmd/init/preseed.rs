@@ -1,4 +1,5 @@
-//! Preseeds in the format of LXD and Incus. Their tools print every field, so empty fields are ignored.
+//! Parses a preseed, the YAML settings for `basalt init`, in the format of LXD and Incus. Their tools print every
+//! field, so empty fields are ignored.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use basalt_client::{Client, Token};
@@ -61,7 +62,7 @@ struct ClusterSection {
 
 impl Preseed {
     pub(super) fn read(text: &str) -> Result<Self> {
-        // Sections may be copied from the output of `show`.
+        // Read-only fields are accepted, because sections may be copied from the output of `show`.
         let read_only_fields = json!({
             "storage_pools": [Pool::default()],
             "networks": [Network::default()],
@@ -104,7 +105,7 @@ impl Preseed {
             request.certificate =
                 der_base64(&request.certificate).with_context(|| format!("preseed: certificate {}", request.name))?;
         }
-        let project = |ProjectSection { name, description, config, .. }| Project {
+        let to_project = |ProjectSection { name, description, config, .. }| Project {
             name,
             description,
             config,
@@ -115,7 +116,7 @@ impl Preseed {
             pools: self.storage_pools,
             networks: self.networks,
             profiles: self.profiles,
-            projects: self.projects.into_iter().map(project).collect(),
+            projects: self.projects.into_iter().map(to_project).collect(),
             volumes: self.storage_volumes,
             certificates: self.certificates,
             groups: self.cluster_groups,
@@ -133,10 +134,10 @@ impl ClusterSection {
             self.enabled != Some(false) || *self == Self { enabled: Some(false), ..Self::default() },
             "cluster.enabled must not be false: a single host is a cluster with one member"
         );
-        let replaced =
+        let unused_fields =
             [&self.cluster_address, &self.cluster_certificate, &self.cluster_certificate_path, &self.cluster_password];
         ensure!(
-            !self.cluster_token.is_empty() || replaced.iter().all(|text| text.is_empty()),
+            !self.cluster_token.is_empty() || unused_fields.iter().all(|text| text.is_empty()),
             "joining needs cluster.cluster_token: create one with `basalt cluster token NAME` on a member"
         );
         if let Some(MemberKey { entity, name, key, .. }) = self.member_config.iter().find(|key| !key.value.is_empty()) {

@@ -18,6 +18,7 @@ enum CellSource {
     Device { name: String, key: String },
 }
 
+/// A column's letter, its heading, and the function that formats its cell.
 type BuiltInColumn = (char, &'static str, fn(&Full) -> String);
 
 const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
@@ -28,12 +29,12 @@ const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     ('t', "TYPE", kind),
     ('S', "SNAPSHOTS", |i| i.snapshots.len().to_string()),
     ('L', "LOCATION", |i| i.instance.location.clone()),
-    ('p', "PID", |i| number(i.state.pid)),
+    ('p', "PID", |i| positive_number_text(i.state.pid)),
     ('P', "PROFILES", |i| i.instance.profiles.join("\n")),
     ('m', "MEMORY USAGE", |i| size_text(i.state.memory.usage)),
     ('M', "MEMORY USAGE%", memory_percent),
     ('D', "DISK USAGE", |i| size_text(i.state.disk.get("root").map_or(0, |d| d.usage))),
-    ('N', "PROCESSES", |i| number(i.state.processes)),
+    ('N', "PROCESSES", |i| positive_number_text(i.state.processes)),
     ('u', "CPU USAGE", cpu_time),
     ('U', "STARTED AT", |i| output::format_date_time(&i.state.started_at)),
     ('c', "CREATED AT", |i| output::format_date_time(&i.instance.created_at)),
@@ -45,8 +46,18 @@ const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     ('d', "DESCRIPTION", |i| i.instance.description.clone()),
     ('e', "PROJECT", |i| i.instance.project.clone()),
     ('r', "COPY AGE", standby_age),
-    ('o', "FAILOVER", |i| i.protection.as_ref().map(|found| found.failover.summary.to_uppercase()).unwrap_or_default()),
-    ('B', "BACKUP", |i| i.protection.as_ref().map(|found| found.backup.summary.to_uppercase()).unwrap_or_default()),
+    ('o', "FAILOVER", |i| {
+        i.protection
+            .as_ref()
+            .map(|protection_status| protection_status.failover.summary.to_uppercase())
+            .unwrap_or_default()
+    }),
+    ('B', "BACKUP", |i| {
+        i.protection
+            .as_ref()
+            .map(|protection_status| protection_status.backup.summary.to_uppercase())
+            .unwrap_or_default()
+    }),
 ];
 
 /// Parses `ns4` or `n,user.role:ROLE`.
@@ -58,11 +69,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
             continue;
         }
         for letter in entry.chars() {
-            match BUILT_IN_COLUMNS.iter().find(|(known, ..)| *known == letter) {
-                Some((_, heading, cell)) => {
+            match BUILT_IN_COLUMNS.iter().find(|(column_letter, ..)| *column_letter == letter) {
+                Some((_, heading, format_cell)) => {
                     columns.push(Column {
                         heading: (*heading).to_owned(),
-                        source: CellSource::BuiltIn(*cell),
+                        source: CellSource::BuiltIn(*format_cell),
                         width: None,
                     });
                 }
@@ -100,10 +111,10 @@ fn parse_key_column(entry: &str) -> Result<Column> {
 }
 
 impl Column {
-    pub(super) fn cell(&self, full: &Full) -> String {
-        let instance = &full.instance;
+    pub(super) fn cell(&self, full_instance: &Full) -> String {
+        let instance = &full_instance.instance;
         let text = match &self.source {
-            CellSource::BuiltIn(cell) => cell(full),
+            CellSource::BuiltIn(format_cell) => cell(full_instance),
             CellSource::Key(key) => {
                 instance.config.get(key).or_else(|| instance.expanded_config.get(key)).cloned().unwrap_or_default()
             }
@@ -127,13 +138,13 @@ fn kind(full: &Full) -> String {
 fn addresses(full: &Full, family: &str) -> String {
     let mut lines = Vec::new();
     for (name, interface) in &full.state.network {
-        let global = interface.addresses.iter().filter(|a| a.family == family && a.scope == "global");
-        lines.extend(global.map(|a| format!("{} ({name})", a.address)));
+        let global_addresses = interface.addresses.iter().filter(|a| a.family == family && a.scope == "global");
+        lines.extend(global_addresses.map(|a| format!("{} ({name})", a.address)));
     }
     lines.join("\n")
 }
 
-fn number(value: i64) -> String {
+fn positive_number_text(value: i64) -> String {
     if value > 0 { value.to_string() } else { String::new() }
 }
 

@@ -1,34 +1,34 @@
-//! Filters of instances.
+//! The filters of `basalt list`.
 
 use basalt_types::instance::Full;
 use regex::{Regex, RegexBuilder};
 
-/// Keeps instances by their name, or by a property or configuration key.
+/// Selects instances by their name, or by a field or configuration key.
 pub(super) enum Filter {
-    Name { beginning: String, pattern: Option<Regex> },
+    Name { prefix: String, pattern: Option<Regex> },
     Key { key: String, value: String, pattern: Option<Regex> },
 }
 
 /// Compiles a pattern that must match the whole text, unless it has its own anchors. `None` if it is not valid.
 fn compile_pattern(text: &str) -> Option<Regex> {
-    let anchored = if text.contains(['^', '$']) { text.to_owned() } else { format!("^(?:{text})$") };
-    RegexBuilder::new(&anchored).case_insensitive(true).build().ok()
+    let anchored_pattern = if text.contains(['^', '$']) { text.to_owned() } else { format!("^(?:{text})$") };
+    RegexBuilder::new(&anchored_pattern).case_insensitive(true).build().ok()
 }
 
 impl Filter {
     pub(super) fn new(text: &str) -> Self {
         match text.split_once('=') {
             Some((key, value)) => Self::Key { key: key.into(), value: value.into(), pattern: compile_pattern(value) },
-            None => Self::Name { beginning: text.into(), pattern: compile_pattern(text) },
+            None => Self::Name { prefix: text.into(), pattern: compile_pattern(text) },
         }
     }
 
     pub(super) fn matches(&self, full: &Full) -> bool {
         let instance = &full.instance;
         let (key, value, pattern) = match self {
-            Self::Name { beginning, pattern } => {
-                let matched = pattern.as_ref().is_some_and(|pattern| pattern.is_match(&instance.name));
-                return matched || instance.name.starts_with(beginning.as_str());
+            Self::Name { prefix, pattern } => {
+                let matches_pattern = pattern.as_ref().is_some_and(|pattern| pattern.is_match(&instance.name));
+                return matches_pattern || instance.name.starts_with(prefix.as_str());
             }
             Self::Key { key, value, pattern } => (key.as_str(), value, pattern),
         };
@@ -50,19 +50,20 @@ impl Filter {
             // A key that exists is never treated as the abbreviation of a longer key.
             key => match instance.expanded_config.get(key) {
                 Some(text) => is_match(text),
-                None => {
-                    instance.expanded_config.iter().any(|(long, text)| is_abbreviation(key, long) && is_match(text))
-                }
+                None => instance
+                    .expanded_config
+                    .iter()
+                    .any(|(full_key, text)| is_abbreviation(key, full_key) && is_match(text)),
             },
         }
     }
 }
 
-/// Whether each dotted part of `short` is a prefix of that part of `key`, as with `u.colour` and `user.colour`.
-fn is_abbreviation(short: &str, key: &str) -> bool {
-    let short: Vec<&str> = short.split('.').collect();
+/// Whether each dotted part of `abbreviation` is a prefix of that part of `key`, as with `u.colour` and `user.colour`.
+fn is_abbreviation(abbreviation: &str, key: &str) -> bool {
+    let abbreviation: Vec<&str> = abbreviation.split('.').collect();
     let key: Vec<&str> = key.split('.').collect();
-    short.len() == key.len() && key.iter().zip(&short).all(|(part, beginning)| part.starts_with(beginning))
+    abbreviation.len() == key.len() && key.iter().zip(&abbreviation).all(|(part, prefix)| part.starts_with(prefix))
 }
 
 #[cfg(test)]
