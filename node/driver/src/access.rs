@@ -89,14 +89,14 @@ pub trait GuestFiles: Send + Sync {
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>>;
 
     /// Makes the guest sync the file `replacement` and copy the extended attributes of `existing` to it. Returns
-    /// whether a rename would then change only the content.
+    /// whether renaming `replacement` over `existing` would then change only the file's content.
     async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool;
 }
 
 /// Frozen file systems of a guest. Unless thawed explicitly, they thaw automatically after a while.
 #[async_trait]
 pub trait Quiesced: Send {
-    /// Thaws them. Returns whether they were still frozen.
+    /// Thaws the file systems. Returns whether they were still frozen.
     async fn thaw(self: Box<Self>) -> bool;
 }
 

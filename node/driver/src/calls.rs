@@ -25,7 +25,8 @@ pub struct Call {
 /// Guests that can call their host.
 #[async_trait]
 pub trait GuestCalls: Send + Sync {
-    /// The stream of calls, which can be taken once. Taking it makes guests that already run reach this process.
+    /// The stream of calls, which can be taken once. Taking it also routes the calls of guests that already run to this
+    /// process.
     fn take_calls(&self) -> Option<mpsc::Receiver<Call>>;
 
     /// Performs the connection's handshake, such as TLS. The guest can delay this indefinitely.

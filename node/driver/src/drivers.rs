@@ -1,9 +1,10 @@
-//! The engines of a host, and the choice of one for a guest.
+//! The instance engines of a host (LXC, QEMU and the microVM monitor), each with its driver, and the choice of the
+//! engine for a guest.
 //!
-//! **Invariants.** A guest belongs to the engine that has its runtime directory, whatever its configuration says by now. It
-//! changes engines only while it is stopped: the new one prepares it, then the old one forgets it. After a crash in between,
-//! both have a guest that is stopped, and the next start completes the change. Only the engine that a VM ran in can resume
-//! from its saved or migrated memory.
+//! **Invariants.** A guest belongs to the engine that has its runtime directory, even if its configuration names
+//! another engine. It changes engines only while it is stopped: the new engine prepares it, then the old engine
+//! destroys its copy. After a crash in between, both engines have a stopped guest, and the next start completes the
+//! change. Only the engine that a VM ran in can resume from its saved or migrated memory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,43 +35,48 @@ impl Drivers {
 
     /// Returns the driver that has the guest of an instance, or else the default one for its kind.
     pub fn for_instance(&self, instance: &Instance) -> Option<&Driver> {
-        let default = instance.spec.default_engine();
-        self.alternatives(default).find(|driver| driver.has_guest(instance.id)).or_else(|| self.0.get(&default))
+        let default_engine = instance.spec.default_engine();
+        self.alternatives(default_engine)
+            .find(|driver| driver.has_guest(instance.id))
+            .or_else(|| self.0.get(&default_engine))
     }
 
-    /// Returns the engine that keeps the hardware of an instance across starts, even while another engine has its guest.
+    /// Returns the engine that keeps an instance's virtual hardware the same across starts. This is the instance's
+    /// default engine, even while another engine has its guest.
     pub fn hardware_engine(&self, instance: &Instance) -> Option<&dyn Migratable> {
         self.0.get(&instance.spec.default_engine())?.migratable()
     }
 
-    /// Returns the engine that has written the description of a VM. QEMU does not name itself there, because earlier
-    /// releases must understand its descriptions.
+    /// Returns the driver that wrote `description`, the JSON description of a VM. QEMU's descriptions have no `engine`
+    /// field, because earlier releases must understand them.
     pub fn for_description(&self, description: &str) -> Option<&Driver> {
-        let described: Value = serde_json::from_str(description).unwrap_or_default();
-        self.all().find(|driver| described["engine"] == driver.engine().as_str()).or_else(|| self.0.get(&Engine::Qemu))
+        let fields: Value = serde_json::from_str(description).unwrap_or_default();
+        self.all().find(|driver| fields["engine"] == driver.engine().as_str()).or_else(|| self.0.get(&Engine::Qemu))
     }
 
     /// Returns the other engines for the same kind of guest.
     fn alternatives(&self, engine: Engine) -> impl Iterator<Item = &Driver> {
-        self.all().filter(move |other| other.engine() != engine && other.engine().kind() == engine.kind())
+        self.all().filter(move |driver| driver.engine() != engine && driver.engine().kind() == engine.kind())
     }
 
     /// Assigns a guest to its configured engine, unless it is running. Returns the driver that then has the guest.
     async fn assign(&self, guest: &GuestSpec) -> Result<&Driver, Error> {
-        let missing = || Error::Unsupported(format!("this member has no engine {}", guest.engine().as_str()));
-        let configured = self.0.get(&guest.engine()).ok_or_else(missing)?;
-        let Some(other) = self.alternatives(guest.engine()).find(|other| other.has_guest(guest.id)) else {
-            return Ok(configured);
+        let no_engine_error = || Error::Unsupported(format!("this member has no engine {}", guest.engine().as_str()));
+        let configured_driver = self.0.get(&guest.engine()).ok_or_else(no_engine_error)?;
+        let Some(current_driver) =
+            self.alternatives(guest.engine()).find(|current_driver| current_driver.has_guest(guest.id))
+        else {
+            return Ok(configured_driver);
         };
-        if let Some(found) = other.inspect(guest.id).await? {
+        if let Some(status) = current_driver.inspect(guest.id).await? {
             // The old engine keeps a running guest, and refuses an outdated epoch.
-            if found.state != State::Stopped || found.epoch > guest.epoch {
-                return Ok(other);
+            if status.state != State::Stopped || status.epoch > guest.epoch {
+                return Ok(current_driver);
             }
-            configured.prepare(guest).await?;
+            configured_driver.prepare(guest).await?;
         }
-        other.destroy(guest.id).await?;
-        Ok(configured)
+        current_driver.destroy(guest.id).await?;
+        Ok(configured_driver)
     }
 
     /// See [`InstanceDriver::prepare`].
@@ -81,14 +87,14 @@ impl Drivers {
     /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved: the saved memory would
     /// remain, and no longer match the disk.
     pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
-        for other in self.alternatives(guest.engine()) {
-            if let Some(engine) = other.stateful()
+        for other_driver in self.alternatives(guest.engine()) {
+            if let Some(engine) = other_driver.stateful()
                 && engine.saved_memory_name(&guest.vm()?.state_directory).await?.is_some()
             {
                 return Err(Error::Unsupported(format!(
                     "its memory was saved with {VM_ENGINE}={}: restore that setting, or discard the memory with \
                      `start --stateless`",
-                    other.engine().as_str()
+                    other_driver.engine().as_str()
                 )));
             }
         }
@@ -97,20 +103,20 @@ impl Drivers {
 
     /// Removes a guest from all engines, continuing after a failure.
     pub async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
-        let mut destroyed = Ok(());
+        let mut result = Ok(());
         for driver in self.all() {
-            destroyed = destroyed.and(driver.destroy(id).await);
+            result = result.and(driver.destroy(id).await);
         }
-        destroyed
+        result
     }
 
-    /// Returns the name of the memory that any engine has saved in `directory`.
+    /// Returns the name (a UUID) of the memory that any engine has saved in `directory`.
     pub async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
-        let mut found = None;
+        let mut memory_name = None;
         for engine in self.all().filter_map(|driver| driver.stateful()) {
-            found = found.or(engine.saved_memory_name(directory).await?);
+            memory_name = memory_name.or(engine.saved_memory_name(directory).await?);
         }
-        Ok(found)
+        Ok(memory_name)
     }
 
     /// Deletes the saved memory of all engines.

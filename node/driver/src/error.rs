@@ -3,7 +3,7 @@
 use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 
-/// The `doing` text of errors from a live update of a guest.
+/// The `doing` field of errors from a live update of a guest.
 pub const LIVE_UPDATE_STEP: &str = "change the running instance";
 
 /// A failed driver operation, with the instance and the cause.
@@ -15,14 +15,15 @@ pub enum Error {
     /// The operation needs a running guest.
     #[error("instance {id} is not running")]
     NotRunning { id: InstanceId },
-    /// The guest is paused, so nothing can enter it.
+    /// The guest is paused, so no process can be started in it.
     #[error("could not enter: it is frozen; resume it first")]
     Frozen { id: InstanceId },
     /// The guest runs, but its agent does not answer: it is not installed, or not started yet. LXD and Incus use the
     /// same text.
     #[error("VM agent isn't currently running")]
     NoAgent { id: InstanceId },
-    /// The guest has a newer epoch: the caller no longer owns it.
+    /// The guest on the host has the epoch `found`, which differs from the caller's epoch `given`: the caller's
+    /// ownership is out of date.
     #[error("instance {id} belongs to epoch {found}, not {given}")]
     Epoch { id: InstanceId, found: basalt_model::Epoch, given: basalt_model::Epoch },
     /// A clean stop timed out.
@@ -37,13 +38,14 @@ pub enum Error {
     /// Saved memory would be larger than its limit.
     #[error("{0}")]
     OverLimit(String),
-    /// A change applies to the running guest only at its next start.
+    /// A change applies to the running guest only at its next start. `doing` names the attempted step.
     #[error("{doing} of instance {id}: {detail}")]
     Deferred { id: InstanceId, doing: &'static str, detail: String },
     /// Several changes were not applied to a running guest.
     #[error("{}", Problem::join(&problems_of_changes(.0)))]
     Changes(Vec<Error>),
-    /// A step on the host failed. `detail` is the end of the engine's own log, if there is one.
+    /// A step on the host failed. `doing` names the step, as a verb phrase. `detail` is the end of the engine's own
+    /// log, if there is one.
     #[error("{doing} of instance {id}: {detail}")]
     Step {
         id: InstanceId,
@@ -56,22 +58,22 @@ pub enum Error {
 
 impl Error {
     /// Combines the failed changes of a running guest into one error. `None` if none failed.
-    pub fn from_failed_changes(mut failed: Vec<Error>) -> Option<Error> {
-        if failed.len() < 2 { failed.pop() } else { Some(Error::Changes(failed)) }
+    pub fn from_failed_changes(mut errors: Vec<Error>) -> Option<Error> {
+        if errors.len() < 2 { errors.pop() } else { Some(Error::Changes(errors)) }
     }
 
     /// Whether a new start of the guest would fail, too.
     pub fn prevents_start(&self) -> bool {
-        if let Error::Changes(failed) = self {
-            return failed.iter().any(Error::prevents_start);
+        if let Error::Changes(errors) = self {
+            return errors.iter().any(Error::prevents_start);
         }
         matches!(self, Error::Host(_) | Error::Unsupported(_))
     }
 
     /// Returns one problem for each failed change, with the texts of [`Error::user_message`].
     pub fn problems(&self) -> Vec<Problem> {
-        if let Error::Changes(failed) = self {
-            return problems_of_changes(failed);
+        if let Error::Changes(errors) = self {
+            return problems_of_changes(errors);
         }
         vec![Problem::new(self.problem_cause(), self.user_message())]
     }
@@ -100,18 +102,19 @@ impl Error {
     }
 }
 
-/// Returns one problem for each failed change. At most the first one says what was being done.
-fn problems_of_changes(failed: &[Error]) -> Vec<Problem> {
-    let problem = |error: &Error| match error {
+/// Returns one problem for each failed change. Only the first text is prefixed with the step, and only if none of the
+/// errors would prevent a start.
+fn problems_of_changes(errors: &[Error]) -> Vec<Problem> {
+    let to_problem = |error: &Error| match error {
         Error::Step { doing: LIVE_UPDATE_STEP, detail, .. }
         | Error::Deferred { doing: LIVE_UPDATE_STEP, detail, .. } => Problem::new(error.problem_cause(), detail),
-        other => Problem::new(other.problem_cause(), other.user_message()),
+        other_error => Problem::new(other_error.problem_cause(), other_error.user_message()),
     };
-    let mut problems: Vec<Problem> = failed.iter().map(problem).collect();
-    if let Some(first) = problems.first_mut()
-        && !failed.iter().any(Error::prevents_start)
+    let mut problems: Vec<Problem> = errors.iter().map(to_problem).collect();
+    if let Some(first_problem) = problems.first_mut()
+        && !errors.iter().any(Error::prevents_start)
     {
-        first.text = format!("could not {LIVE_UPDATE_STEP}: {}", first.text);
+        first_problem.text = format!("could not {LIVE_UPDATE_STEP}: {}", first_problem.text);
     }
     problems
 }

@@ -1,15 +1,16 @@
-//! In-memory driver with the same contract: no guests exist, but every answer is what a real host would return.
+//! A fake instance driver for tests: no real guests exist, but every answer is what a real driver would return.
 //!
 //! ```text
-//!   FakeHost  (the host: guests, scripted failures, counts)  survives FakeDriver; in a directory, survives the process
+//!   FakeHost    guests, scripted failures, call counts    outlives drivers; if stored in a directory, the process too
 //!      ^
-//!   FakeDriver (the agent's side: the port)                      made again by each "restarted agent"
+//!   FakeDriver  implements `InstanceDriver`               a test creates a new one to simulate an agent restart
 //! ```
 //!
-//! **Invariants.** What `prepare`/`start` stored is what a later driver on the same [`FakeHost`] finds. A scripted
-//! failure happens once, either before the operation's effect or after it (a call that failed but happened).
+//! **Invariants.** A later driver on the same [`FakeHost`] finds what `prepare` and `start` stored. A scripted failure
+//! happens once, either before the operation takes effect or after it (a call that reports a failure but has taken
+//! effect).
 //!
-//! **Failure.** In a directory, I/O errors of the directory are `Error::Host`.
+//! **Failure.** If the host is stored in a directory, its I/O errors are reported as `Error::Host`.
 
 mod directory;
 mod host;
@@ -103,18 +104,18 @@ impl FakeDriver {
 }
 
 fn apply_spec(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), Error> {
-    let old = guest.get_or_insert_with(|| Guest::new(spec, boot));
-    if old.epoch > spec.epoch {
-        return Err(Error::Epoch { id: spec.id, found: old.epoch, given: spec.epoch });
+    let stored_guest = guest.get_or_insert_with(|| Guest::new(spec, boot));
+    if stored_guest.epoch > spec.epoch {
+        return Err(Error::Epoch { id: spec.id, found: stored_guest.epoch, given: spec.epoch });
     }
-    old.epoch = spec.epoch;
-    old.generation = if spec.missing_devices.is_empty() { spec.generation } else { Generation::default() };
-    old.name.clone_from(&spec.hostname);
-    old.memory = spec.limits.memory;
-    old.directory = spec.vm().ok().map(|vm| vm.state_directory.clone());
-    // Drop the trailing `/` that an empty `within` adds: disks are files.
-    let source = |disk: &Disk| disk.source.join(&disk.subpath).components().collect();
-    old.disks = spec.disks.iter().map(|disk| (disk.device.clone(), source(disk))).collect();
+    stored_guest.epoch = spec.epoch;
+    stored_guest.generation = if spec.missing_devices.is_empty() { spec.generation } else { Generation::default() };
+    stored_guest.name.clone_from(&spec.hostname);
+    stored_guest.memory = spec.limits.memory;
+    stored_guest.directory = spec.vm().ok().map(|vm| vm.state_directory.clone());
+    // Drop the trailing `/` that an empty `subpath` adds: disks are files.
+    let disk_path = |disk: &Disk| disk.source.join(&disk.subpath).components().collect();
+    stored_guest.disks = spec.disks.iter().map(|disk| (disk.device.clone(), disk_path(disk))).collect();
     Ok(())
 }
 
@@ -148,7 +149,7 @@ impl InstanceDriver for FakeDriver {
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
         let boot = self.host.boot_number()?;
         self.run_operation(guest.id, Op::Prepare, |slot| apply_spec(slot, guest, boot)).await?;
-        guest.missing_devices.values().next().map_or(Ok(()), |why| Err(Error::Unsupported(why.clone())))
+        guest.missing_devices.values().next().map_or(Ok(()), |reason| Err(Error::Unsupported(reason.clone())))
     }
 
     async fn start(&self, spec: &GuestSpec) -> Result<(), Error> {
@@ -287,9 +288,9 @@ impl GuestAccess for FakeDriver {
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         let guest = self.host.guest(id)?.ok_or(Error::NotFound { id })?;
-        let silent = guest.start == 0 || guest.start == guest.cleared;
-        let starts = if silent { String::new() } else { format!("{} started as {}\n", guest.name, guest.start) };
-        Ok(starts.into_bytes())
+        let is_log_empty = guest.start == 0 || guest.start == guest.cleared;
+        let log = if is_log_empty { String::new() } else { format!("{} started as {}\n", guest.name, guest.start) };
+        Ok(log.into_bytes())
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {

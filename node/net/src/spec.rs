@@ -36,9 +36,9 @@ pub struct StaticLease {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Forward {
     pub listen: IpAddr,
-    /// First and last port; `None` for all ports that no other forward of the address covers.
+    /// The transport, and the first and last port; `None` for all ports that no other forward of the address covers.
     pub ports: Option<(Transport, u16, u16)>,
-    /// Of the same address family.
+    /// The target address, of the same family as `listen`.
     pub target: IpAddr,
     /// The target port; `None` for the original one.
     pub target_port: Option<u16>,
@@ -58,7 +58,7 @@ pub enum NatOrder {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalPort {
     pub name: IfName,
-    /// The parent interface and the VLAN ID from which we create the interface; `None` for an existing interface.
+    /// The parent interface and the VLAN ID from which Basalt creates the interface; `None` for an existing interface.
     pub vlan: Option<(IfName, u16)>,
 }
 
@@ -71,18 +71,20 @@ impl fmt::Display for ExternalPort {
     }
 }
 
-/// Makes a bridge one network with the bridges of other hosts. They must all have the same addresses, including the
-/// hardware address. DHCP then serves only static leases, as two hosts might choose the same address.
+/// Joins a bridge with the bridges of other hosts into one network, through VXLAN. These bridges must all have the same
+/// addresses, including the hardware address. DHCP then serves only static leases, as two hosts might choose the same
+/// address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Span {
     /// The VXLAN identifier.
     pub vxlan_id: u32,
-    /// `HOST:PORT` of this host, and of the others. The ports are ignored.
+    /// `HOST:PORT` of this host. The port is ignored.
     pub own_endpoint: String,
+    /// `HOST:PORT` of the other hosts. The ports are ignored.
     pub peers: BTreeSet<String>,
     /// The common prefix of the names of all guest interfaces on this host, on any network.
     pub guest_prefix: &'static str,
-    /// Isolated interfaces here, and the hardware addresses of those on all hosts.
+    /// The isolated interfaces on this host, and the hardware addresses of the isolated interfaces on all hosts.
     pub isolated: (Vec<IfName>, Vec<HwAddr>),
 }
 
@@ -100,7 +102,7 @@ pub struct BridgeSpec {
     pub ipv4_nat: bool,
     /// Route IPv4 between the bridge and other interfaces (enables forwarding on the host).
     pub ipv4_routing: bool,
-    /// Accept DHCP, DNS and forwarded packets in our table.
+    /// Accept DHCP, DNS and forwarded packets in the bridge's nftables table.
     pub ipv4_firewall: bool,
     /// Serve DHCPv4.
     pub ipv4_dhcp: bool,
@@ -121,7 +123,7 @@ pub struct BridgeSpec {
     pub ipv6_nat: bool,
     /// Route IPv6 between the bridge and other interfaces (enables forwarding on the host).
     pub ipv6_routing: bool,
-    /// Accept DHCP, DNS and forwarded packets in our table.
+    /// Accept DHCP, DNS and forwarded packets in the bridge's nftables table.
     pub ipv6_firewall: bool,
     /// Send router advertisements; clients choose their own addresses.
     pub ipv6_dhcp: bool,
@@ -134,12 +136,12 @@ pub struct BridgeSpec {
     /// The address that masqueraded traffic gets; without one, that of the outgoing interface.
     pub ipv6_nat_address: Option<Ipv6Addr>,
     pub ipv6_nat_order: NatOrder,
-    /// More subnets behind the bridge, which the host routes to it.
+    /// Additional subnets behind the bridge, which the host routes to it.
     pub routes: Vec<IpNet>,
     /// Interfaces of the host that are ports of the bridge; they must have no addresses.
     pub external: Vec<ExternalPort>,
-    /// Tunnels that are ports of the bridge, by the names of their interfaces. One whose `local` address this host does
-    /// not have is left out.
+    /// Tunnels that are ports of the bridge, by the names of their interfaces. A tunnel is skipped if this host does
+    /// not have its `local` address.
     pub tunnels: BTreeMap<IfName, Tunnel>,
     /// The other hosts that have this network; `None` for a bridge that ends at this host.
     pub span: Option<Span>,
@@ -202,7 +204,7 @@ impl BridgeSpec {
     }
 
     /// Checks what the types cannot express. [`crate::Host::ensure_bridge`] calls this too. Static leases are not
-    /// checked: one that does not fit is left out, because it must not keep the other guests from their network.
+    /// checked: an invalid lease is skipped instead, so that it does not keep the other guests from their network.
     pub fn validate(&self) -> Result<(), Error> {
         let checks = [self.check_link(), self.check_ipv4(), self.check_ipv6()];
         match checks.into_iter().find_map(Result::err) {
@@ -249,8 +251,8 @@ impl BridgeSpec {
     }
 }
 
-fn require(condition: bool, mistake: impl FnOnce() -> String) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(mistake()) }
+fn require(condition: bool, describe_mistake: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(describe_mistake()) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The state directory of one bridge: marks the bridge as ours, and keeps what was last loaded for it.
+//! The state directory of one bridge: marks the bridge as managed by Basalt, and keeps the configuration that was last
+//! loaded for it.
 //!
 //! Files are replaced by renaming, so a reader sees either the old or the new text. Directory and files are readable by
 //! all, because dnsmasq reads its hosts file without being root.
@@ -33,8 +34,8 @@ impl StateDirectory {
         Self { dir: root.join(".proxies") }
     }
 
-    /// The directory for the ACLs of a bridge. It is separate, as they are loaded before the bridge is known to be
-    /// ours.
+    /// The directory for the ACLs of a bridge. It is outside the bridge's own directory, because ACLs are loaded before
+    /// the bridge is known to be managed by Basalt.
     pub(crate) fn for_acls(root: &Path, bridge: &IfName) -> Self {
         Self { dir: root.join(".acls").join(bridge.as_str()) }
     }
@@ -61,7 +62,7 @@ impl StateDirectory {
 
     /// Returns the content of every file of this name in the directory and below it, in the order of their paths.
     fn read_below(&self, file: &str) -> Result<Vec<String>, Error> {
-        let list = || -> io::Result<Vec<PathBuf>> {
+        let list_directories = || -> io::Result<Vec<PathBuf>> {
             let mut directories = Vec::new();
             for entry in fs::read_dir(&self.dir)? {
                 let entry = entry?;
@@ -71,9 +72,9 @@ impl StateDirectory {
             }
             Ok(directories)
         };
-        let mut directories = match list() {
+        let mut directories = match list_directories() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            other => other.map_err(|source| self.error("list", &self.dir, source))?,
+            result => result.map_err(|source| self.error("list", &self.dir, source))?,
         };
         directories.sort();
         let mut texts = Vec::from_iter(self.read(file)?);
@@ -89,8 +90,8 @@ impl StateDirectory {
         work: impl FnOnce(&StateDirectory) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let state = self.clone();
-        let done = spawn_blocking("network state", move || work(&state)).await;
-        done.map_err(|panicked| self.error("use", &self.dir, io::Error::other(panicked)))?
+        let result = spawn_blocking("network state", move || work(&state)).await;
+        result.map_err(|panic| self.error("use", &self.dir, io::Error::other(panic)))?
     }
 
     /// A directory within this one.
@@ -139,10 +140,10 @@ impl StateDirectory {
             return Ok(());
         }
         let path = self.path(file);
-        let new = self.path(&format!("{file}.new"));
-        fs::write(&new, text)
-            .and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o644)))
-            .and_then(|()| fs::rename(&new, &path))
+        let temporary_path = self.path(&format!("{file}.new"));
+        fs::write(&temporary_path, text)
+            .and_then(|()| fs::set_permissions(&temporary_path, Permissions::from_mode(0o644)))
+            .and_then(|()| fs::rename(&temporary_path, &path))
             .map_err(|source| self.error("write", &path, source))
     }
 
@@ -172,7 +173,7 @@ pub(crate) async fn read_all(root: &Path, file: &'static str) -> Result<Vec<Stri
 
 /// The bridges that have a directory.
 pub(crate) fn list_bridges(root: &Path) -> Result<Vec<IfName>, Error> {
-    let list = || -> io::Result<Vec<IfName>> {
+    let list_names = || -> io::Result<Vec<IfName>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(root)? {
             let entry = entry?;
@@ -182,9 +183,9 @@ pub(crate) fn list_bridges(root: &Path) -> Result<Vec<IfName>, Error> {
         }
         Ok(names)
     };
-    match list() {
+    match list_names() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        other => other.map_err(|source| Error::File { step: "list", path: root.to_owned(), source }),
+        result => result.map_err(|source| Error::File { step: "list", path: root.to_owned(), source }),
     }
 }
 

@@ -1,7 +1,8 @@
 //! The sysctls that a routed bridge needs; written only if they differ.
 //!
-//! `/proc/sys/net` shows the namespace of the reading thread. If a required key cannot be set, the bridge would not
-//! work: that is an error. The others only keep the host off the guests' link: a warning.
+//! `/proc/sys/net` shows the namespace of the reading thread. Failing to set a required key is an error, because the
+//! bridge would not work. The optional keys mostly keep the host's own traffic off the guests' link, so a failure is
+//! only a warning.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,15 +17,16 @@ pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     let ipv6_key = |key: &str| format!("ipv6/conf/{bridge}/{key}");
     if spec.ipv6.is_some() {
         set_required(bridge, &ipv6_key("disable_ipv6"), "0")?;
-        // Our address must be usable at once, because dnsmasq binds to it.
+        // The bridge's address must be usable at once, because dnsmasq binds to it.
         set_optional(bridge, &ipv6_key("accept_dad"), "0");
         set_optional(bridge, &ipv6_key("accept_ra"), "0");
         set_optional(bridge, &ipv6_key("autoconf"), "0");
     } else {
         set_optional(bridge, &ipv6_key("disable_ipv6"), "1");
     }
-    // By default, Linux answers ARP for all of its addresses on every interface. On a LAN that the host is on anyway,
-    // others would then send its traffic to this bridge, where the rules of the tunnels drop it.
+    // By default, Linux answers ARP for all of its addresses on every interface. If the bridge is on a LAN that the
+    // host also reaches by another interface, other machines would then send the host's traffic to this bridge, where
+    // the firewall rules of the tunnels drop it.
     if spec.ipv4.is_none() || !spec.external.is_empty() {
         set_optional(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
     }
@@ -48,8 +50,8 @@ pub(crate) fn disable_ipv6(port: &IfName) {
     set_optional(port, &format!("ipv6/conf/{port}/disable_ipv6"), "1");
 }
 
-/// Prepares the relay between members. Its packets have the addresses of clients and guests, which are routed
-/// elsewhere.
+/// Prepares the relay, the tunnel that carries forwarded traffic between members. It needs loose reverse path
+/// filtering, because its packets have the addresses of clients and guests, which are routed elsewhere.
 pub(crate) fn prepare_relay(relay: &IfName, has_ipv6: bool) {
     set_optional(relay, &format!("ipv4/conf/{relay}/rp_filter"), "2");
     set_optional(relay, &format!("ipv6/conf/{relay}/disable_ipv6"), if has_ipv6 { "0" } else { "1" });
@@ -120,12 +122,12 @@ fn path(key: &str) -> PathBuf {
 
 /// In `sysctl` notation: dots as separators, and a slash for a dot in an interface name.
 fn sysctl_notation(key: &str) -> String {
-    let swap = |c| match c {
+    let swap_separator = |c| match c {
         '/' => '.',
         '.' => '/',
-        other => other,
+        character => character,
     };
-    format!("net.{}", key.chars().map(swap).collect::<String>())
+    format!("net.{}", key.chars().map(swap_separator).collect::<String>())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! nftables tables, each replaced as a whole in one transaction.
 //!
-//! nft lists rules in its own wording, which cannot be compared with our text. So the loaded text and the listing that
-//! it produced are both stored; while both still match, nothing is changed. The text is stored before loading, the
-//! listing after: a crash in between causes a reload.
+//! nft lists rules in its own wording, which cannot be compared with the script that loaded them. So the script and the
+//! listing that it produced are both stored; while both still match, nothing is changed. The script is stored before
+//! loading, the listing after: a crash in between causes a reload.
 
 use std::fmt::Write;
 
@@ -13,10 +13,10 @@ use crate::{Error, IfName, error::command_error, state::StateDirectory};
 /// The script that replaces a table. [`crate::Host::restore_tables`] loads every file of this name.
 pub(crate) const SCRIPT_FILE: &str = "firewall.nft";
 const LISTING_FILE: &str = "firewall.listed";
-/// A table that each of our transactions creates and deletes, to tell them from those of other programs.
+/// A table that each of Basalt's transactions creates and deletes, to distinguish them from those of other programs.
 pub(crate) const MARKER_TABLE: &str = "basaltd";
 
-/// One of our tables, and the state directory for its text and listing.
+/// One of Basalt's tables, and the state directory for its script and listing.
 #[derive(Debug)]
 pub(crate) struct Table<'a> {
     pub(crate) family: &'static str,
@@ -35,28 +35,28 @@ impl Table<'_> {
                 None => Ok(()),
             };
         }
-        let text = self.replacement_script(chains);
+        let script = self.replacement_script(chains);
         // Listing a large table is slow, and pointless if the table is replaced anyway.
-        if self.last_loaded_script()?.is_none_or(|loaded| loaded == text) {
-            let listed = self.list(runner).await?;
-            let recorded = self.state.read(LISTING_FILE)?;
-            if listed.is_some() && listed == recorded {
+        if self.last_loaded_script()?.is_none_or(|last_script| last_script == script) {
+            let listing = self.list(runner).await?;
+            let recorded_listing = self.state.read(LISTING_FILE)?;
+            if listing.is_some() && listing == recorded_listing {
                 return Ok(());
             }
-            if listed.is_none() && recorded.is_some() {
+            if listing.is_none() && recorded_listing.is_some() {
                 tracing::info!(table = self.name, "the firewall table was missing; reloading it");
             }
         }
         self.state.remove_file(LISTING_FILE)?;
-        self.state.write(SCRIPT_FILE, &text)?;
-        self.load(runner, &text, "load firewall rules").await?;
-        if let Some(listed) = self.list(runner).await? {
-            self.state.write(LISTING_FILE, &listed)?;
+        self.state.write(SCRIPT_FILE, &script)?;
+        self.load(runner, &script, "load firewall rules").await?;
+        if let Some(listing) = self.list(runner).await? {
+            self.state.write(LISTING_FILE, &listing)?;
         }
         Ok(())
     }
 
-    /// The text that was loaded last; `None` if the table was removed since.
+    /// The script that was loaded last; `None` if the table was removed since.
     pub(crate) fn last_loaded_script(&self) -> Result<Option<String>, Error> {
         self.state.read(SCRIPT_FILE)
     }
@@ -64,9 +64,9 @@ impl Table<'_> {
     /// Removes the table, if it exists.
     pub(crate) async fn remove(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
         match self.load(runner, &self.deletion_script(), "remove firewall rules").await {
-            // Without nft, none of our tables was ever loaded.
+            // Without nft, the table was never loaded.
             Err(Error::MissingProgram { .. }) if self.state.read(SCRIPT_FILE)?.is_none() => {}
-            other => other?,
+            result => result?,
         }
         self.state.remove_file(LISTING_FILE)?;
         self.state.remove_file(SCRIPT_FILE)
@@ -86,9 +86,9 @@ impl Table<'_> {
         format!("table {family} {name}\ndelete table {family} {name}\n")
     }
 
-    async fn load(&self, runner: &dyn CommandRunner, text: &str, step: &'static str) -> Result<(), Error> {
-        let marked = format!("{text}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
-        let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked);
+    async fn load(&self, runner: &dyn CommandRunner, script: &str, step: &'static str) -> Result<(), Error> {
+        let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
+        let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked_script);
         runner.run(nft).await.map(drop).map_err(|source| command_error(self.error_interface, step, source))
     }
 
@@ -96,7 +96,7 @@ impl Table<'_> {
     pub(crate) async fn list(&self, runner: &dyn CommandRunner) -> Result<Option<String>, Error> {
         let nft = Invocation::new("nft").args(["-s", "list", "table", self.family, &self.name]);
         match runner.run(nft).await {
-            Ok(done) => Ok(Some(done.text())),
+            Ok(output) => Ok(Some(output.text())),
             Err(error @ ExecError::Failed { .. }) if error.stderr().contains("No such file or directory") => Ok(None),
             Err(error) => Err(command_error(self.error_interface, "list firewall rules", error)),
         }

@@ -1,9 +1,10 @@
-//! Notices when another program changes one of our nftables tables, as by `flush ruleset` in Debian's `/etc/nftables.conf`,
-//! or by loading a saved ruleset with an older version of the table.
+//! Notices when another program changes one of Basalt's nftables tables, as by `flush ruleset` in Debian's
+//! `/etc/nftables.conf`, or by loading a saved ruleset with an older version of the table.
 //!
-//! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute of a
-//! step is the name of its table. Our own transactions have a step for the table [`MARKER_TABLE`], except those that only
-//! add elements to sets: deleting that table would double their time. So new elements do not count as a change.
+//! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute
+//! of a step is the name of its table. Basalt's own transactions have a step for the table [`MARKER_TABLE`], except
+//! those that only add elements to sets, because creating and deleting the marker table would double their time. So new
+//! elements never count as a change.
 
 use std::io;
 
@@ -19,8 +20,8 @@ pub(crate) const NETLINK_HEADER_LENGTH: usize = 16;
 const TABLE_NAME_OFFSET: usize = NETLINK_HEADER_LENGTH + 4 + 4;
 const END_OF_TRANSACTION: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
 pub(crate) const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
-/// The receive buffer must hold the notifications of our largest transactions. Lost notifications count as a change,
-/// and cause a slow check of all tables.
+/// The size of the receive buffer in bytes. It must hold the notifications of Basalt's largest transactions: lost
+/// notifications count as a change, and cause a slow check of all tables.
 const BUFFER_SIZE: usize = 16 << 20;
 
 /// Whether another program has changed our tables. Ordered from less to more certain.
@@ -28,6 +29,7 @@ const BUFFER_SIZE: usize = 16 << 20;
 pub enum ForeignChange {
     /// Notifications were lost, so a change cannot be ruled out.
     Possible,
+    /// The kernel has reported a change.
     Reported,
 }
 
@@ -73,31 +75,33 @@ impl TableChanges {
     }
 }
 
-/// What is known about the present transaction.
+/// What is known about the transaction whose notifications are being received.
 #[derive(Default)]
 struct Transaction {
     changes_our_tables: bool,
-    is_ours: bool,
+    /// Whether the transaction has a step for the marker table, which shows that Basalt sent it.
+    has_marker: bool,
 }
 
 impl Transaction {
-    /// Returns whether a transaction of another program has ended that changed our tables.
+    /// Processes netlink messages. Returns whether they end a transaction in which another program changed Basalt's
+    /// tables.
     fn read(&mut self, mut messages: &[u8]) -> bool {
-        let mut are_changed = false;
+        let mut has_foreign_change = false;
         while let Some(&[a, b, c, d, low, high]) = messages.first_chunk() {
             let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(NETLINK_HEADER_LENGTH);
             let name = messages.get(TABLE_NAME_OFFSET..length).and_then(|rest| rest.split(|byte| *byte == 0).next());
             let kind = u16::from_ne_bytes([low, high]);
             if kind == END_OF_TRANSACTION {
-                let ended = std::mem::take(self);
-                are_changed |= ended.changes_our_tables && !ended.is_ours;
+                let transaction = std::mem::take(self);
+                has_foreign_change |= transaction.changes_our_tables && !transaction.has_marker;
             } else if let Some(name) = name {
                 self.changes_our_tables |= kind != NEW_ELEMENT && name.starts_with(b"basalt_");
-                self.is_ours |= name == MARKER_TABLE.as_bytes();
+                self.has_marker |= name == MARKER_TABLE.as_bytes();
             }
             messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
-        are_changed
+        has_foreign_change
     }
 }
 

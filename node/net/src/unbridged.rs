@@ -1,6 +1,7 @@
 //! Filters and rate limits for guest interfaces that end at the host itself, without a bridge.
 //!
-//! They are rules and not sysctls, as a rule holds from the first packet on, and IPv6 has no `rp_filter`.
+//! These are nftables rules and not sysctls, because a rule holds from the first packet on, and IPv6 has no
+//! `rp_filter`.
 
 use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
@@ -12,7 +13,7 @@ use crate::{Error, IfName, rates};
 /// The second underscore avoids a conflict with a bridge's table, `basalt_NAME`.
 const TABLE_NAME: &str = "basalt__direct";
 
-/// The kind of an interface without a bridge. The host accepts router advertisements from neither.
+/// The kind of an interface without a bridge. The host accepts no router advertisements from either kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unbridged {
     PointToPoint,
@@ -23,21 +24,21 @@ pub enum Unbridged {
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,
-    all: &[(&IfName, Unbridged, Rates)],
+    interfaces: &[(&IfName, Unbridged, Rates)],
 ) -> Result<(), Error> {
-    let drop_rule = |kinds: &[Unbridged], packets: &str| {
-        let chosen = all.iter().filter(|(_, kind, _)| kinds.contains(kind));
-        let names: Vec<String> = chosen.map(|(name, ..)| format!("\"{name}\"")).collect();
-        Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", "))))
+    let drop_rule = |kinds: &[Unbridged], packet_match: &str| {
+        let matching_interfaces = interfaces.iter().filter(|(_, kind, _)| kinds.contains(kind));
+        let names: Vec<String> = matching_interfaces.map(|(name, ..)| format!("\"{name}\"")).collect();
+        Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packet_match} drop", names.join(", "))))
     };
-    let routers = drop_rule(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
-    let mut sent = drop_rule(&[Unbridged::Routed], "fib saddr . iif oif missing");
-    let mut received = Vec::new();
-    for (name, _, limits) in all {
-        sent.extend(rates::egress_rules(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
-        received.extend(rates::ingress_rule(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));
+    let advertisement_rules = drop_rule(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
+    let mut send_rules = drop_rule(&[Unbridged::Routed], "fib saddr . iif oif missing");
+    let mut receive_rules = Vec::new();
+    for (name, _, limits) in interfaces {
+        send_rules.extend(rates::egress_rules(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
+        receive_rules.extend(rates::ingress_rule(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));
     }
-    let hooks = [("prerouting", sent), ("input", routers), ("postrouting", received)];
+    let hooks = [("prerouting", send_rules), ("input", advertisement_rules), ("postrouting", receive_rules)];
     let chains: Vec<String> = hooks
         .iter()
         .filter_map(|(hook, rules)| base_chain(hook, &format!("filter hook {hook} priority -300"), rules))

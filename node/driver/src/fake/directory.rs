@@ -10,15 +10,15 @@ use basalt_model::InstanceId;
 use super::slot::InstanceSlot;
 use crate::Error;
 
-pub(super) fn directory_error(directory: &Path, doing: &str, error: &io::Error) -> Error {
-    Error::Host(format!("fake host in {}: {doing}: {error}", directory.display()))
+pub(super) fn directory_error(directory: &Path, action: &str, error: &io::Error) -> Error {
+    Error::Host(format!("fake host in {}: {action}: {error}", directory.display()))
 }
 
 /// Opens the wake-up FIFO. The listener also opens it for writing, so that it never sees an end of file.
-pub(super) fn open_wake_fifo(directory: &Path, listen: bool) -> io::Result<File> {
+pub(super) fn open_wake_fifo(directory: &Path, is_listener: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.write(true).read(listen);
-    if !listen {
+    options.write(true).read(is_listener);
+    if !is_listener {
         options.custom_flags(nix::libc::O_NONBLOCK);
     }
     options.open(directory.join("wake"))

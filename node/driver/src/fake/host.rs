@@ -1,4 +1,5 @@
-//! The host that fake guests run on. It outlives drivers and, when stored in a directory, agents too.
+//! The host that fake guests run on. It outlives drivers and, when stored in a directory, the agent's process too. Its
+//! boot number counts simulated reboots.
 //!
 //! ```text
 //!   DIR/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
@@ -33,12 +34,12 @@ struct HostState {
     listener: Option<mpsc::Sender<Event>>,
 }
 
-/// A fake host. Share it among the drivers of "restarted agents".
+/// A fake host. To simulate a restart of the agent, create a new driver on the same host.
 #[derive(Debug)]
 pub struct FakeHost {
     memory: Mutex<HostState>,
     directory: Option<PathBuf>,
-    pids: AtomicU32,
+    next_pid_counter: AtomicU32,
     changes: watch::Sender<u64>,
 }
 
@@ -62,9 +63,9 @@ impl FakeHost {
 
     fn with_storage(directory: Option<PathBuf>) -> Self {
         // Different for each agent of a testbed, and never a real pid of this host (those end at 4194304).
-        let first = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
+        let first_pid = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
-        FakeHost { memory: Mutex::default(), directory, pids: AtomicU32::new(first), changes }
+        FakeHost { memory: Mutex::default(), directory, next_pid_counter: AtomicU32::new(first_pid), changes }
     }
 
     /// The next `op` on `id` fails with `text` and has no effect.
@@ -87,17 +88,18 @@ impl FakeHost {
     }
 
     /// Sets whether the guest ignores a clean stop.
-    pub fn ignore_stop(&self, id: InstanceId, ignore: bool) -> Result<(), Error> {
+    pub fn ignore_stop(&self, id: InstanceId, ignores_stop: bool) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
             if let Some(guest) = &mut slot.guest {
-                guest.ignores_stop = ignore;
+                guest.ignores_stop = ignores_stop;
             }
         })
     }
 
-    /// Ends the guest as if by itself; the listening driver gets an event. Returns whether it was running.
+    /// Ends the guest as if it had shut down by itself; the listening driver gets an event. Returns whether it was
+    /// running.
     pub fn kill(&self, id: InstanceId) -> Result<bool, Error> {
-        let ran = self.edit_slot(id, |slot| match &mut slot.guest {
+        let was_running = self.edit_slot(id, |slot| match &mut slot.guest {
             Some(guest) if guest.state != State::Stopped => {
                 guest.mark_stopped();
                 true
@@ -105,22 +107,22 @@ impl FakeHost {
             Some(_) | None => false,
         })?;
         self.wake_driver(id)?;
-        Ok(ran)
+        Ok(was_running)
     }
 
     /// Reboots the host: all guests stop, and the driver gets no event.
     pub fn reboot(&self) -> Result<(), Error> {
-        for found in self.guests()? {
-            self.edit_slot(found.id, |slot| {
+        for status in self.guests()? {
+            self.edit_slot(status.id, |slot| {
                 if let Some(guest) = &mut slot.guest {
                     guest.mark_stopped();
                 }
             })?;
         }
-        let next = self.boot_number()? + 1;
-        self.memory.lock().boot = next;
+        let next_boot = self.boot_number()? + 1;
+        self.memory.lock().boot = next_boot;
         self.with_directory("boot", |directory| {
-            replace_file_without_sync(&directory.join("boot"), next.to_string().as_bytes(), 0o644)
+            replace_file_without_sync(&directory.join("boot"), next_boot.to_string().as_bytes(), 0o644)
         })?;
         Ok(())
     }
@@ -133,11 +135,11 @@ impl FakeHost {
     /// All guests.
     pub fn guests(&self) -> Result<Vec<GuestStatus>, Error> {
         let boot = self.boot_number()?;
-        let mut found = Vec::new();
+        let mut statuses = Vec::new();
         for id in self.ids()? {
-            found.extend(self.slot(id)?.guest.map(|guest| guest.status(id, boot)));
+            statuses.extend(self.slot(id)?.guest.map(|guest| guest.status(id, boot)));
         }
-        Ok(found)
+        Ok(statuses)
     }
 
     /// Returns the source of each of a guest's disks, by device.
@@ -156,7 +158,7 @@ impl FakeHost {
 
     /// Number of guests that run or are frozen.
     pub fn running_count(&self) -> Result<usize, Error> {
-        Ok(self.guests()?.iter().filter(|found| found.state != State::Stopped).count())
+        Ok(self.guests()?.iter().filter(|status| status.state != State::Stopped).count())
     }
 
     pub(super) fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
@@ -173,14 +175,14 @@ impl FakeHost {
         op: Op,
         change: impl FnOnce(&mut Option<Guest>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let done = self.edit_slot(id, |slot| {
+        let result = self.edit_slot(id, |slot| {
             let mut guest = slot.guest.clone();
             let value = change(&mut guest)?;
             slot.guest = guest;
             slot.take_failure(id, op, true).map(|()| value)
         })?;
         self.changes.send_modify(|n| *n += 1);
-        done
+        result
     }
 
     pub(super) fn guest(&self, id: InstanceId) -> Result<Option<Guest>, Error> {
@@ -189,13 +191,13 @@ impl FakeHost {
 
     /// Number of the host's present boot.
     pub fn boot_number(&self) -> Result<u64, Error> {
-        let stored =
+        let stored_boot =
             self.with_directory("boot", |directory| match std::fs::read_to_string(directory.join("boot")) {
                 Ok(text) => text.trim().parse().map_err(io::Error::other),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
                 Err(error) => Err(error),
             })?;
-        Ok(stored.unwrap_or_else(|| self.memory.lock().boot))
+        Ok(stored_boot.unwrap_or_else(|| self.memory.lock().boot))
     }
 
     pub(super) fn delay(&self, op: Op) -> Duration {
@@ -203,7 +205,7 @@ impl FakeHost {
     }
 
     pub(super) fn next_pid(&self) -> u32 {
-        self.pids.fetch_add(1, Ordering::Relaxed)
+        self.next_pid_counter.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Incremented after every change that this process knows of.
@@ -213,21 +215,22 @@ impl FakeHost {
 
     /// Makes `listener` the only receiver of events.
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
-        let first = self.memory.lock().listener.replace(listener).is_none();
-        if !first {
+        let is_first_listener = self.memory.lock().listener.replace(listener).is_none();
+        if !is_first_listener {
             return;
         }
         let Some(directory) = self.directory.clone() else { return };
         // Open the FIFO before spawning the thread: until it is open, wake-ups are dropped.
-        let Ok(mut wake) = open_wake_fifo(&directory, true) else { return };
+        let Ok(mut wake_fifo) = open_wake_fifo(&directory, true) else { return };
         let host = Arc::downgrade(self);
         // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends
         // one.
         std::thread::spawn(move || {
             let mut bytes = [0u8; 16];
-            while wake.read_exact(&mut bytes).is_ok() {
+            while wake_fifo.read_exact(&mut bytes).is_ok() {
                 let Some(host) = host.upgrade() else { return };
-                // Zeroes only end a thread, possibly that of another process.
+                // An id of all zeros is the wake-up that `Drop` sends, possibly in another process. It names no
+                // instance.
                 if bytes != [0; 16] {
                     host.notify(InstanceId(uuid::Uuid::from_bytes(bytes)));
                 }
@@ -238,13 +241,13 @@ impl FakeHost {
     /// Notifies the driver of a change to `id`, here or in the process that uses the directory.
     fn wake_driver(&self, id: InstanceId) -> Result<(), Error> {
         let bytes = id.0.into_bytes();
-        let sent = self.with_directory("wake", |directory| match open_wake_fifo(directory, false) {
-            Ok(mut wake) => wake.write_all(&bytes),
+        let fifo_result = self.with_directory("wake", |directory| match open_wake_fifo(directory, false) {
+            Ok(mut wake_fifo) => wake_fifo.write_all(&bytes),
             // No listener: the next driver inspects everything anyway.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENXIO) => Ok(()),
             Err(error) => Err(error),
         })?;
-        if sent.is_none() {
+        if fifo_result.is_none() {
             self.notify(id);
         }
         Ok(())
@@ -261,7 +264,7 @@ impl FakeHost {
     }
 
     fn ids(&self) -> Result<Vec<InstanceId>, Error> {
-        let stored = self.with_directory("list", |directory| {
+        let stored_ids = self.with_directory("list", |directory| {
             let mut ids = Vec::<InstanceId>::new();
             for entry in std::fs::read_dir(directory)? {
                 let name = entry?.file_name();
@@ -270,12 +273,12 @@ impl FakeHost {
             ids.sort();
             Ok(ids)
         })?;
-        Ok(stored.unwrap_or_else(|| self.memory.lock().slots.keys().copied().collect()))
+        Ok(stored_ids.unwrap_or_else(|| self.memory.lock().slots.keys().copied().collect()))
     }
 
     fn slot(&self, id: InstanceId) -> Result<InstanceSlot, Error> {
-        let stored = self.with_directory("read", |directory| load_slot(directory, id))?;
-        Ok(stored.unwrap_or_else(|| self.memory.lock().slots.get(&id).cloned().unwrap_or_default()))
+        let stored_slot = self.with_directory("read", |directory| load_slot(directory, id))?;
+        Ok(stored_slot.unwrap_or_else(|| self.memory.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
     /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
@@ -285,27 +288,28 @@ impl FakeHost {
         let Some(directory) = &self.directory else {
             return Ok(edit(memory.slots.entry(id).or_default()));
         };
-        let locked = || -> io::Result<T> {
+        let edit_under_file_lock = || -> io::Result<T> {
             let file = OpenOptions::new().create(true).truncate(false).write(true).open(directory.join("lock"))?;
             let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| io::Error::from(errno))?;
             let mut slot = load_slot(directory, id)?;
-            let before = slot.clone();
+            let old_slot = slot.clone();
             let value = edit(&mut slot);
-            if slot != before {
+            if slot != old_slot {
                 replace_file_without_sync(&slot_path(directory, id), &serde_json::to_vec(&slot)?, 0o644)?;
             }
             Ok(value)
         };
-        locked().map_err(|error| directory_error(directory, "change", &error))
+        edit_under_file_lock().map_err(|error| directory_error(directory, "change", &error))
     }
 
+    /// Runs `work` on the host's directory; `None` if the host is in memory. `action` names the work in error messages.
     fn with_directory<T>(
         &self,
-        doing: &'static str,
+        action: &'static str,
         work: impl FnOnce(&Path) -> io::Result<T>,
     ) -> Result<Option<T>, Error> {
         let Some(directory) = &self.directory else { return Ok(None) };
-        work(directory).map(Some).map_err(|error| directory_error(directory, doing, &error))
+        work(directory).map(Some).map_err(|error| directory_error(directory, action, &error))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Saved memory of fake guests: a file that holds no more than its name.
+//! Saved memory of fake guests: a file that holds only the UUID that names the saved memory.
 
 use std::path::Path;
 
@@ -27,9 +27,9 @@ impl FakeHost {
 pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
     let Some(directory) = &guest.directory else { return Ok(false) };
     let file = directory.join(MEMORY_FILE);
-    let found = file.exists();
+    let existed = file.exists();
     ignore_missing(std::fs::remove_file(file)).map_err(step_error(id, "delete its saved memory"))?;
-    Ok(found)
+    Ok(existed)
 }
 
 #[async_trait]
@@ -60,7 +60,7 @@ impl Stateful for FakeDriver {
     }
 
     async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error> {
-        let removed = ignore_missing(std::fs::remove_file(directory.join(MEMORY_FILE)));
-        removed.map_err(|error| Error::Host(format!("cannot delete saved memory: {error}")))
+        let result = ignore_missing(std::fs::remove_file(directory.join(MEMORY_FILE)));
+        result.map_err(|error| Error::Host(format!("cannot delete saved memory: {error}")))
     }
 }

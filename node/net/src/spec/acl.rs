@@ -24,7 +24,7 @@ pub struct BridgeAcls {
     pub bridge: IfName,
     /// For everything on the bridge that has no policy of its own; `None` allows everything.
     pub network: Option<Arc<AclPolicy>>,
-    /// All guest interfaces on this host that a policy applies to, be it their own or the network's.
+    /// All guest interfaces on this host that a policy applies to, either their own or the network's.
     pub interfaces: Vec<NicAcl>,
 }
 
@@ -35,7 +35,7 @@ pub struct NicAcl {
     pub port: IfName,
     pub mac: HwAddr,
     pub addresses: Vec<IpAddr>,
-    /// Subnets that are routed to it.
+    /// Subnets that are routed to the interface.
     pub routes: Vec<IpNet>,
     pub policy: Arc<AclPolicy>,
 }
