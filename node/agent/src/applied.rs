@@ -1,4 +1,5 @@
-//! What this host has applied, as versions of the replicated state: responses to clients wait for it.
+//! Tracks the versions of the replicated state that this host has applied, so that responses to clients can wait for
+//! them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -28,7 +29,7 @@ impl AppliedVersions {
     /// Records that this host has tried to set up the tunnels to the members of `version`.
     pub(super) fn record_tunnels_updated(&self, version: Version) {
         // Two tasks update the tunnels, and the one with the older state may end later.
-        self.tunnels.send_modify(|updated| *updated = version.max(*updated));
+        self.tunnels.send_modify(|latest_version| *latest_version = version.max(*latest_version));
     }
 
     /// Records that the zones of `version` are served.
@@ -40,17 +41,21 @@ impl AppliedVersions {
     pub async fn wait_for_networks(&self, version: Version) -> BTreeMap<NetworkName, String> {
         let mut last_pass = self.networks.subscribe();
         // The sender lives as long as this value, so this cannot fail.
-        last_pass.wait_for(|(seen, _)| *seen >= version).await.map(|pass| pass.1.clone()).unwrap_or_default()
+        last_pass
+            .wait_for(|(pass_version, _)| *pass_version >= version)
+            .await
+            .map(|pass| pass.1.clone())
+            .unwrap_or_default()
     }
 
     /// Waits until this host has tried to set up the tunnels to the members of `version`.
     pub async fn wait_for_tunnels(&self, version: Version) {
-        let _ = self.tunnels.subscribe().wait_for(|updated| *updated >= version).await;
+        let _ = self.tunnels.subscribe().wait_for(|latest_version| *latest_version >= version).await;
     }
 
     /// Waits until the zones of `version` are served.
     pub async fn wait_for_zones(&self, version: Version) {
-        let _ = self.zones.subscribe().wait_for(|written| *written >= version).await;
+        let _ = self.zones.subscribe().wait_for(|latest_version| *latest_version >= version).await;
     }
 }
 
@@ -68,26 +73,28 @@ struct PendingChanges {
 
 impl PendingGuestUpdates {
     /// Records which instances have changed between two versions of the state. Call this before their tasks are woken.
-    pub(super) fn record_changes(&self, before: &StateView, now: &StateView, instances: &[InstanceId]) {
+    pub(super) fn record_changes(&self, old_view: &StateView, new_view: &StateView, instances: &[InstanceId]) {
         self.0.send_modify(|pending| {
             for id in instances {
-                if !now.instances.get(id).is_some_and(accepts_live_changes) {
-                    // The guest is stopped or stopping, so its pending changes no longer need to be applied.
+                if !new_view.instances.get(id).is_some_and(accepts_live_changes) {
+                    // The guest is stopped or stopping, so its pending changes need not be applied.
                     pending.unapplied_versions.remove(id);
                     continue;
                 }
-                let first =
-                    pending.unapplied_versions.get(id).map_or(before.version.next(), |earlier| *earlier.start());
-                pending.unapplied_versions.insert(*id, first..=now.version);
+                let first_version = pending
+                    .unapplied_versions
+                    .get(id)
+                    .map_or(old_view.version.next(), |earlier_range| *earlier_range.start());
+                pending.unapplied_versions.insert(*id, first_version..=new_view.version);
             }
-            pending.scanned_version = now.version;
+            pending.scanned_version = new_view.version;
         });
     }
 
     /// Records that `version` has been applied to a guest, or that the instance's task cannot apply more of it.
     pub(super) fn mark_applied(&self, id: InstanceId, version: Version) {
         self.0.send_if_modified(|pending| {
-            let is_applied = pending.unapplied_versions.get(&id).is_some_and(|changed| *changed.end() <= version);
+            let is_applied = pending.unapplied_versions.get(&id).is_some_and(|versions| *versions.end() <= version);
             is_applied && pending.unapplied_versions.remove(&id).is_some()
         });
     }
@@ -96,7 +103,7 @@ impl PendingGuestUpdates {
     pub(super) async fn wait_until_applied(&self, version: Version) {
         let is_applied = |pending: &PendingChanges| {
             pending.scanned_version >= version
-                && !pending.unapplied_versions.values().any(|changed| changed.contains(&version))
+                && !pending.unapplied_versions.values().any(|versions| versions.contains(&version))
         };
         // The sender lives as long as this value, so this cannot fail.
         let _ = self.0.subscribe().wait_for(is_applied).await;

@@ -1,6 +1,6 @@
-//! Background tasks for objects that the instances of this host share: pools, networks and images, and for leftovers
-//! that no request covers. Each has its own task, woken by the agent's loop and by a timer, so a disk, program or
-//! member that hangs blocks only that task.
+//! Background tasks for the objects that the instances of this host share (pools, networks and images), and for
+//! cleaning up leftovers. Each has its own task, woken by the agent's loop and by a timer, so a disk, program or member
+//! that hangs blocks only that task.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::{Agent, Context};
 /// Interval of each background task when nothing wakes it.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after the bridges have been updated, and its increase per instance. The update takes longer with more
-/// instances, and must remain a small share of the time.
+/// instances, and must not occupy most of the time.
 const BRIDGE_UPDATE_PAUSE: Duration = Duration::from_millis(100);
 const BRIDGE_UPDATE_PAUSE_PER_INSTANCE: Duration = Duration::from_micros(400);
 /// How long an instance waits for a pool that was just defined.
@@ -41,7 +41,7 @@ const BOOT_PERIOD: Duration = Duration::from_secs(600);
 pub(super) struct BackgroundTasks {
     pools: Notify,
     networks: Notify,
-    /// Notified of every change of the state.
+    /// Wakes the task that updates the bridges' DHCP leases, names and tunnels. Notified of every change of the state.
     bridge_guests: Notify,
     images: Notify,
     /// Never notified: only the timer triggers a full pass.
@@ -111,7 +111,7 @@ pub(super) fn find_untried_shared_pool<'a>(
         view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.has_tried_to_open(pool));
     let instance = view.instances.get(&id)?;
     untried_pools.find(|pool| {
-        view.pool_of(id.into()).is_some_and(|root| root == pool.name)
+        view.pool_of(id.into()).is_some_and(|root_pool| root_pool == pool.name)
             || view.volumes_of(instance).iter().any(|volume| volume.pool == pool.name)
     })
 }
@@ -193,12 +193,13 @@ pub(super) fn start(agent: &Arc<Agent>) {
     agent.background.images.notify_one();
 }
 
-/// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have no NAT, and are unfiltered or disconnected.
+/// Wakes the task for networks when the host's firewall is reloaded: without Basalt's tables, guests have no NAT, and
+/// are unfiltered or disconnected.
 pub(super) async fn watch_firewall(agent: Arc<Agent>) {
     let watch_loop = async {
         let mut changes = TableChanges::watch()?;
         agent.ctx.networks.confinement_upkeep.set_firewall_watched(true);
-        // For a reload while no agent was running.
+        // The firewall may have been reloaded while no agent was running.
         agent.ctx.networks.restore_tables().await;
         loop {
             let change = changes.next().await?;
@@ -207,11 +208,11 @@ pub(super) async fn watch_firewall(agent: Arc<Agent>) {
             agent.background.networks.notify_one();
         }
     };
-    let ended: std::io::Result<()> = tokio::select! {
+    let result: std::io::Result<()> = tokio::select! {
         () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
-        ended = watch_loop => ended,
+        result = watch_loop => result,
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         agent.ctx.networks.confinement_upkeep.set_firewall_watched(false);
         tracing::warn!(%error, "cannot watch the firewall; changed tables are restored only by the next regular pass");
     }
@@ -226,11 +227,11 @@ pub(super) async fn watch_addresses(agent: Arc<Agent>) {
             agent.background.networks.notify_one();
         }
     };
-    let ended: std::io::Result<()> = tokio::select! {
+    let result: std::io::Result<()> = tokio::select! {
         () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
-        ended = watch_loop => ended,
+        result = watch_loop => result,
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot watch the host's addresses; new subnets are protected only by the next regular pass");
     }
 }
@@ -247,14 +248,14 @@ impl Agent {
                 self.ctx.supervisor.spawn("shared storage pool", OnPanic::Log, async move {
                     let checked_view = agent.check_shared_pool(&name).await;
                     drop(pool_lock);
-                    // A pass skips the pool while it is locked.
-                    let definition = |view: &StateView| {
+                    // Passes have skipped the pool while it was locked, so check it again if it has changed meanwhile.
+                    let pool_definition = |view: &StateView| {
                         view.pools.get(&name).map(|pool| Pool { status: Default::default(), ..pool.clone() })
                     };
-                    let now = agent.ctx.cluster.view();
-                    let is_replaced =
-                        agent.ctx.pools.has_replaced_pool(&now, agent.ctx.me) && now.version != checked_view.version;
-                    if definition(&now) != definition(&checked_view) || is_replaced {
+                    let current_view = agent.ctx.cluster.view();
+                    let is_replaced = agent.ctx.pools.has_replaced_pool(&current_view, agent.ctx.me)
+                        && current_view.version != checked_view.version;
+                    if pool_definition(&current_view) != pool_definition(&checked_view) || is_replaced {
                         agent.background.pools.notify_one();
                     }
                 });
@@ -267,21 +268,21 @@ impl Agent {
                 drop(pool_lock);
                 agent.background.pool_checked.send_replace(());
                 if done_sender.send(()).is_err() {
-                    // The pass no longer waited for this check, and the pool's definition may have changed: check
+                    // The pass has stopped waiting for this check, and the pool's definition may have changed: check
                     // again.
                     agent.background.pools.notify_one();
                 }
             });
             Some(done_receiver)
         });
-        let all = futures_util::future::join_all(checks);
-        if tokio::time::timeout(time_limit, all).await.is_err() {
+        let all_checks = futures_util::future::join_all(checks);
+        if tokio::time::timeout(time_limit, all_checks).await.is_err() {
             tracing::warn!("a storage pool is not responding; continuing with the others");
         }
     }
 
-    /// Checks a shared pool, again and again during an outage: requests are refused until its end is reported. Returns the
-    /// state that the last check was based on.
+    /// Checks a shared pool, and repeats the check during an outage, because requests are refused until the end of the
+    /// outage is reported. Returns the state that the last check was based on.
     async fn check_shared_pool(&self, name: &PoolName) -> StateView {
         let ctx = &self.ctx;
         loop {
@@ -301,8 +302,12 @@ impl Agent {
     }
 }
 
-fn spawn_periodic_task<W, F>(agent: &Arc<Agent>, name: &'static str, wake: fn(&BackgroundTasks) -> &Notify, work: W)
-where
+fn spawn_periodic_task<W, F>(
+    agent: &Arc<Agent>,
+    name: &'static str,
+    select_signal: fn(&BackgroundTasks) -> &Notify,
+    work: W,
+) where
     W: Fn(Arc<Agent>) -> F + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
@@ -313,7 +318,7 @@ where
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = wake(&agent.background).notified() => {}
+                () = select_signal(&agent.background).notified() => {}
                 () = tokio::time::sleep(FULL_PASS_INTERVAL) => {}
             }
             work(Arc::clone(&agent)).await;

@@ -8,17 +8,17 @@ pub(crate) const BOOT_STACK: u64 = 0x8ff0;
 /// Six pages.
 pub(crate) const PAGE_TABLES: u64 = 0x9000;
 pub(crate) const COMMAND_LINE: u64 = 0x2_0000;
-/// From here to [`KERNEL_START`], memory is not the guest's to use.
+/// The memory from here to [`KERNEL_START`] is reserved: the guest must not use it as RAM.
 pub(crate) const RESERVED_START: u64 = 0x9_fc00;
 pub(crate) const GENERATION_ID: u64 = 0xd_f000;
 pub(crate) const ACPI_TABLES: u64 = 0xe_0000;
 pub(crate) const RESET_VECTOR: u64 = 0xf_fff0;
 pub(crate) const KERNEL_START: u64 = 0x10_0000;
-/// Devices lie from here to [`HIGH_MEMORY`], where the rest of the memory follows.
+/// The MMIO window for devices extends from here to [`HIGH_MEMORY`], where the rest of the RAM follows.
 pub(crate) const MMIO_START: u64 = 0xc000_0000;
 pub(crate) const IO_APIC: u32 = 0xfec0_0000;
 pub(crate) const LOCAL_APIC: u32 = 0xfee0_0000;
-/// Three pages that KVM needs on Intel's processors.
+/// Three pages for the task state segment, which KVM needs on Intel's processors.
 pub(crate) const TASK_STATE: usize = 0xfffb_d000;
 pub(crate) const HIGH_MEMORY: u64 = 1 << 32;
 
@@ -43,7 +43,7 @@ pub(crate) const FIRST_INTERFACE_BUS: u8 = 5;
 pub(crate) const BUS_WINDOW: u32 = 1 << 20;
 pub(crate) const DEVICE_WINDOW: u32 = 0x4000;
 
-/// A place on a PCI bus.
+/// A slot on a PCI bus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) bus: u8,
@@ -51,7 +51,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// The first address of its registers, which a guest cannot move.
+    /// The address of the BAR of the device in this slot. A guest cannot move it.
     pub(crate) fn bar_address(self) -> u32 {
         MMIO_START as u32 + u32::from(self.bus) * BUS_WINDOW + u32::from(self.device) * DEVICE_WINDOW
     }

@@ -1,7 +1,7 @@
 //! `basalt-vmm`: the monitor of one microVM on KVM. Its threat model is in `node/vmm/README.md`.
 //!
 //! ```text
-//!   as root, one thread    opens /dev/kvm, disks, taps, logs and sockets; then enters the jail          machine, jail
+//!   as root, one thread    opens /dev/kvm, disks, taps, logs and sockets; then enters the sandbox       machine, jail
 //!   control (4 threads)    one request for each connection to descriptor 3                              control, protocol
 //!   main                   reboots, power-off, pauses for a full disk                                   machine::life
 //!   CPU n/KVM              runs the guest; its port and memory accesses go to the devices               kvm, device::bus

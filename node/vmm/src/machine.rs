@@ -43,10 +43,11 @@ pub(crate) struct Machine {
     balloon: Arc<BalloonSize>,
     agent_started: Arc<AgentStartedFlag>,
     events: Sender<Event>,
-    /// Held for each change of the stage, however long that takes.
+    /// Held during each change of the stage (`protocol::Stage`), however long that takes.
     lifecycle: Mutex<Lifecycle>,
     /// The stage, and the reason if the VM has paused by itself. Held only briefly, so that `status` never waits.
     stage: Mutex<(Stage, Option<String>)>,
+    /// The clients that have sent `Request::Watch`.
     watchers: Mutex<Vec<UnixStream>>,
 }
 
@@ -58,7 +59,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
 }
 
 impl Machine {
-    /// Opens all that the VM needs of the host. Returns what has to be passed to [`Self::supervise`].
+    /// Opens all host resources of the VM. Also returns the receiver of its events, for [`Self::supervise`].
     pub(crate) fn new(config: &Config) -> Result<(Arc<Self>, Receiver<Event>)> {
         ensure!((1..=MAX_PROCESSORS).contains(&config.processors), "a microVM has 1 to {MAX_PROCESSORS} processors");
         ensure!(config.disks.len() <= MAX_DISKS, "a microVM has at most {MAX_DISKS} disks");
@@ -68,10 +69,10 @@ impl Machine {
         let vm = Vm::new(memory, config.processors)?;
         let disks: Vec<_> = config.disks.iter().map(|disk| Disk::open(disk).map(Arc::new)).collect::<Result<_>>()?;
         let taps: Vec<_> = config.interfaces.iter().map(|tap| Tap::open(tap).map(Arc::new)).collect::<Result<_>>()?;
-        let sockets = config.directory.join(VSOCK_DIRECTORY);
-        std::fs::create_dir_all(&sockets)?;
-        std::fs::set_permissions(&sockets, Permissions::from_mode(0o700))?;
-        chown(&sockets, Some(config.user), Some(config.user))?;
+        let socket_directory = config.directory.join(VSOCK_DIRECTORY);
+        std::fs::create_dir_all(&socket_directory)?;
+        std::fs::set_permissions(&socket_directory, Permissions::from_mode(0o700))?;
+        chown(&socket_directory, Some(config.user), Some(config.user))?;
         let balloon = Arc::<BalloonSize>::default();
         let agent_started = Arc::<AgentStartedFlag>::default();
 
@@ -79,20 +80,20 @@ impl Machine {
         let mut devices: Vec<Box<dyn Device>> = vec![
             Box::new(Rng),
             Box::new(Balloon::new(Arc::clone(&balloon))),
-            Box::new(Vsock::new(listen(&sockets.join(VSOCK_SOCKET))?, jail::SOCKET_DIRECTORY.into())),
+            Box::new(Vsock::new(listen(&socket_directory.join(VSOCK_SOCKET))?, jail::SOCKET_DIRECTORY.into())),
             Box::new(Console::new(Arc::clone(&agent_started))),
             Box::new(Share::new(jail::SHARE_DIRECTORY.into())),
         ];
         devices.extend(disks.iter().map(|disk| Box::new(Block::new(Arc::clone(disk))) as Box<dyn Device>));
-        let on_first_bus = (1..).map(|device| Slot { bus: 0, device }).zip(devices);
+        let first_bus_devices = (1..).map(|device| Slot { bus: 0, device }).zip(devices);
         let cards = taps.iter().map(|tap| Box::new(Net::new(Arc::clone(tap))) as Box<dyn Device>);
-        let on_own_buses = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(cards);
-        let plug = |(slot, device)| {
+        let cards_with_slots = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(cards);
+        let create_function = |(slot, device)| {
             let function = PciFunction::new(slot, device, memory, vm.interrupts())?;
             vm.register_ioeventfd(function.notify_address(), function.wake_event())?;
             Ok(Arc::new(function))
         };
-        let functions = on_first_bus.chain(on_own_buses).map(plug).collect::<Result<_>>()?;
+        let functions = first_bus_devices.chain(cards_with_slots).map(create_function).collect::<Result<_>>()?;
         let serial = Serial::new(&config.directory, listen(&config.directory.join("console.sock"))?, vm.interrupts())?;
 
         let (events, event_receiver) = channel();
@@ -147,7 +148,7 @@ impl Machine {
     /// Has the guest's drivers read the configuration of their devices again.
     fn notify_config_change(&self) {
         // The lock keeps this from changing the state while it is being saved.
-        let _life = lock(&self.lifecycle);
+        let _lifecycle = lock(&self.lifecycle);
         self.bus.notify_config_change();
     }
 

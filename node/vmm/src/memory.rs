@@ -1,4 +1,5 @@
-//! The memory of the guest. Outside of the guest it is counted in offsets, which leave out the addresses of devices.
+//! The memory of the guest. Files, streams and bitmaps address it by offsets, which are guest addresses without the gap
+//! for devices.
 
 pub(crate) mod file;
 pub(crate) mod stream;
@@ -12,7 +13,7 @@ use crate::layout::{HIGH_MEMORY, MMIO_START, PAGE_BYTES};
 /// Guest memory, with a bitmap of the pages that devices write to, which KVM does not log.
 pub(crate) type Memory = GuestMemoryMmap<AtomicBitmap>;
 
-/// The pages of one word of a bitmap, in bytes.
+/// The bytes of memory that one word of a bitmap covers.
 const CHUNK_BYTES: usize = 64 * PAGE_BYTES as usize;
 /// The largest saved state of processors and devices, in bytes.
 const MAX_STATE_BYTES: u64 = 16 << 20;
@@ -27,7 +28,7 @@ pub(crate) fn reserve(size: u64) -> Result<&'static Memory> {
     Ok(Box::leak(Box::new(Memory::from_ranges(&ranges).context("reserve the memory")?)))
 }
 
-/// In bytes.
+/// Returns the size of the memory in bytes.
 pub(crate) fn size(memory: &Memory) -> u64 {
     memory.iter().map(GuestMemoryRegion::len).sum()
 }
@@ -36,7 +37,7 @@ fn guest_address(offset: u64) -> GuestAddress {
     GuestAddress(if offset < MMIO_START { offset } else { offset.saturating_add(HIGH_MEMORY - MMIO_START) })
 }
 
-/// Some pages, as a bitmap.
+/// A set of pages, as a bitmap.
 #[derive(Debug, Default)]
 pub(crate) struct PageBitmap(pub(crate) Vec<u64>);
 
@@ -46,9 +47,9 @@ impl PageBitmap {
         PageBitmap(memory.iter().flat_map(|region| region.get_mmap().bitmap().get_and_reset()).collect())
     }
 
-    pub(crate) fn merge(&mut self, more: &PageBitmap) {
-        self.0.resize(self.0.len().max(more.0.len()), 0);
-        self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
+    pub(crate) fn merge(&mut self, other: &PageBitmap) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other_word)| *word |= other_word);
     }
 
     pub(crate) fn total_bytes(&self) -> u64 {
@@ -63,31 +64,31 @@ fn for_each_page_run(
     pages: Option<&PageBitmap>,
     mut consume: impl FnMut(u64, &[u8]) -> Result<()>,
 ) -> Result<u64> {
-    const SIZE: usize = PAGE_BYTES as usize;
+    const PAGE_SIZE: usize = PAGE_BYTES as usize;
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut total = 0;
+    let mut total_bytes = 0;
     for (index, offset) in (0..size(memory)).step_by(CHUNK_BYTES).enumerate() {
         let mut selected_bits = pages.map_or(u64::MAX, |pages| pages.0.get(index).copied().unwrap_or(0));
         if selected_bits == 0 {
             continue;
         }
-        for (number, page) in chunk.chunks_mut(SIZE).enumerate() {
-            if selected_bits & 1 << number != 0 {
-                memory.read_slice(page, guest_address(offset + (number * SIZE) as u64))?;
-                if pages.is_none() && *page == [0; SIZE] {
-                    selected_bits &= !(1 << number);
+        for (page_number, page) in chunk.chunks_mut(PAGE_SIZE).enumerate() {
+            if selected_bits & 1 << page_number != 0 {
+                memory.read_slice(page, guest_address(offset + (page_number * PAGE_SIZE) as u64))?;
+                if pages.is_none() && *page == [0; PAGE_SIZE] {
+                    selected_bits &= !(1 << page_number);
                 }
             }
         }
-        total += u64::from(selected_bits.count_ones()) * PAGE_BYTES;
+        total_bytes += u64::from(selected_bits.count_ones()) * PAGE_BYTES;
         while selected_bits != 0 {
-            let first = selected_bits.trailing_zeros() as usize;
-            let end = first + (selected_bits >> first).trailing_ones() as usize;
-            consume(offset + (first * SIZE) as u64, &chunk[first * SIZE..end * SIZE])?;
-            selected_bits &= u64::MAX.checked_shl(end as u32).unwrap_or(0);
+            let first_page = selected_bits.trailing_zeros() as usize;
+            let end_page = first_page + (selected_bits >> first_page).trailing_ones() as usize;
+            consume(offset + (first_page * PAGE_SIZE) as u64, &chunk[first_page * PAGE_SIZE..end_page * PAGE_SIZE])?;
+            selected_bits &= u64::MAX.checked_shl(end_page as u32).unwrap_or(0);
         }
     }
-    Ok(total)
+    Ok(total_bytes)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ Options:
   --help     print this text
   --version  print the version";
 
-/// Does what the arguments of the process say.
+/// Runs the command given on the command line.
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let output = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -50,7 +50,7 @@ fn probe() -> Result<String> {
     Ok(serde_json::to_string(&Host { version: env!("CARGO_PKG_VERSION").to_owned(), processor })? + "\n")
 }
 
-/// Returns when the guest has turned itself off.
+/// Runs a VM. Returns when the guest has powered off.
 fn run(config: &Path, pid_file: &Path) -> Result<()> {
     // Do this first, before any opened file can get descriptor 3.
     let listener = sys::inherited_listener().context("descriptor 3 must be a listening Unix socket")?;
@@ -62,8 +62,9 @@ fn run(config: &Path, pid_file: &Path) -> Result<()> {
     std::panic::set_hook(Box::new(|panic| sys::exit_with_error(panic)));
     std::fs::write(pid_file, std::process::id().to_string())
         .with_context(|| format!("write {}", pid_file.display()))?;
-    let read = std::fs::read(config).map_err(anyhow::Error::from).and_then(|text| Ok(serde_json::from_slice(&text)?));
-    let config: Config = read.with_context(|| format!("read {}", config.display()))?;
+    let parse_result =
+        std::fs::read(config).map_err(anyhow::Error::from).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    let config: Config = parse_result.with_context(|| format!("read {}", config.display()))?;
     let (machine, events) = Machine::new(&config)?;
     jail::enter(&config).context("enter the jail")?;
     machine.spawn_threads()?;

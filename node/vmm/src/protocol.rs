@@ -25,10 +25,11 @@ pub const VSOCK_SOCKET: &str = "guest";
 /// A VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// Gets `console.sock`, `console.log`, `console.old` and the [`VSOCK_DIRECTORY`].
+    /// The runtime directory, in which the monitor creates `console.sock`, `console.log`, `console.old` and the
+    /// [`VSOCK_DIRECTORY`].
     #[serde(rename = "folder")]
     pub directory: PathBuf,
-    /// The user and group that it runs as.
+    /// The uid and gid that the monitor runs as.
     pub user: u32,
     pub processors: u32,
     /// Bytes, in whole MiB.
@@ -59,7 +60,7 @@ pub struct Disk {
     pub limits: Limits,
 }
 
-/// What a guest may use of a disk each second: for reading, then for writing.
+/// The I/O limits of a disk, per second. Each array has the limit for reading, then that for writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
     pub bytes: [Option<u64>; 2],
@@ -88,11 +89,12 @@ pub enum Request {
     Watch,
     /// Loads the kernel into an empty VM.
     Boot,
-    /// Restores an empty VM from the file, which it maps: the file must not change afterwards.
+    /// Restores an empty VM from the file that comes with the request. The monitor maps the file, so it must not change
+    /// afterwards.
     Restore,
     /// Loads into an empty VM the state that another monitor sends to the socket.
     Receive,
-    /// Lets the guest run. That ends a move.
+    /// Lets the guest run. This also ends a migration.
     Resume,
     /// Pauses the guest, and flushes its disks.
     Pause,
@@ -108,7 +110,7 @@ pub enum Request {
         name: String,
         limits: Limits,
     },
-    /// Pauses the guest, and saves it in the empty file, which may take `limit` bytes on its disk.
+    /// Pauses the guest, and saves it in the empty file that comes with the request, using at most `limit` bytes.
     Save {
         limit: Option<u64>,
     },
@@ -116,12 +118,14 @@ pub enum Request {
     Track {
         name: String,
     },
-    /// Answers some of the changed ranges of a disk from this byte on, as offsets and lengths, and forgets them.
+    /// Answers the next changed ranges of a disk from the byte offset `from` on, as offsets and lengths, and marks them
+    /// as clean.
     TakeChanges {
         name: String,
         from: u64,
     },
-    /// Sends memory to the socket while the guest runs: `all`, or what has changed. Answers a [`Round`].
+    /// Sends memory to the socket while the guest runs: all pages if `all` is set, or else those that have changed.
+    /// Answers a [`Round`].
     SendMemory {
         all: bool,
     },
@@ -132,15 +136,16 @@ pub enum Request {
     },
     /// Pauses a guest whose memory is being sent.
     PauseToSend,
-    /// Sends the rest of that guest to the socket, and waits until it has arrived.
+    /// Sends the remaining memory and the state of a paused guest to the socket, and waits until they have arrived.
     SendRest,
-    /// Aborts a move: stops tracking changes, and resumes the guest.
+    /// Aborts a migration: stops tracking changes, and resumes the guest.
     Stay,
 }
 
 /// Why a request has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
+    /// The error message.
     pub why: String,
     pub cause: Cause,
 }
@@ -172,7 +177,7 @@ pub enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Status {
     pub stage: Stage,
-    /// Why it has paused by itself.
+    /// The reason, if the monitor has paused the VM by itself.
     pub problem: Option<String>,
     /// Whether its kernel has reported a panic since it booted.
     pub has_panicked: bool,
@@ -193,17 +198,18 @@ pub struct Counters {
 pub enum Notice {
     Paused,
     Panicked,
-    /// `agent_began`: its agent had written to its port before.
+    /// The guest has rebooted. `agent_began` says whether its guest agent had started before the reboot.
     Rebooted {
         agent_began: bool,
     },
 }
 
-/// One pass over the memory of a running guest, in bytes.
+/// The result of one pass over the memory of a running guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
+    /// The bytes that were sent.
     pub sent: u64,
-    /// What has changed meanwhile.
+    /// The bytes that have changed meanwhile, and remain to be sent.
     pub left: u64,
 }
 
@@ -233,9 +239,9 @@ impl Processor {
             ));
         }
         self.features.iter().find_map(|(name, bits)| {
-            let missing = bits & !host.features.get(name).copied().unwrap_or(0);
-            (missing != 0)
-                .then(|| format!("its processor is missing features that the guest has ({name}, {missing:#x})"))
+            let missing_bits = bits & !host.features.get(name).copied().unwrap_or(0);
+            (missing_bits != 0)
+                .then(|| format!("its processor is missing features that the guest has ({name}, {missing_bits:#x})"))
         })
     }
 }

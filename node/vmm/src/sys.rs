@@ -22,8 +22,8 @@ fn check_errno(result: c_int) -> io::Result<c_int> {
 }
 
 /// Ends the process, and with it the guest.
-pub(crate) fn exit_with_error(why: impl Display) -> ! {
-    let _ = io::stderr().write_all(format!("{why}\n").as_bytes());
+pub(crate) fn exit_with_error(reason: impl Display) -> ! {
+    let _ = io::stderr().write_all(format!("{reason}\n").as_bytes());
     // SAFETY: it only ends the process. Handlers of `exit` would run under the seccomp filter of any thread.
     unsafe { libc::_exit(1) }
 }
@@ -37,7 +37,8 @@ pub(crate) fn inherited_listener() -> io::Result<UnixListener> {
     listener.local_addr().map(|_| listener)
 }
 
-/// Keeps glibc to one heap that gives large blocks back at once. To make more heaps it opens files, which seccomp forbids.
+/// Limits glibc to one heap, and makes it return large blocks to the kernel at once. To create more heaps, glibc would
+/// open files, which seccomp forbids.
 pub(crate) fn tune_allocator() {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_ARENA_MAX, 1), (libc::M_MMAP_THRESHOLD, 128 << 10)] {
@@ -47,7 +48,7 @@ pub(crate) fn tune_allocator() {
 }
 
 /// Handles `SIGSYS`: names the system call that seccomp has refused, and ends the process.
-pub(crate) extern "C" fn refused(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+pub(crate) extern "C" fn report_blocked_syscall(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a whole siginfo_t, in which `si_syscall` follows three ints, padding and a pointer.
     let number = unsafe { info.cast::<c_int>().add(6).read() };
     // A handler must not allocate.
@@ -66,13 +67,13 @@ pub(crate) fn drop_bounding_set() -> io::Result<()> {
         match check_errno(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
             // The kernel has no further capabilities.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
-            dropped => dropped?,
+            result => result?,
         };
     }
     Ok(())
 }
 
-/// Makes a tap whose frames begin with a virtio header of this size. It ends with the file.
+/// Creates a tap whose frames begin with a virtio header of this size. The tap disappears when the file is closed.
 pub(crate) fn open_tap(name: &str, header_bytes: c_int) -> io::Result<File> {
     if name.is_empty() || name.len() >= libc::IFNAMSIZ {
         return Err(io::Error::other("not a valid interface name"));
@@ -103,7 +104,7 @@ pub(crate) fn discard_blocks(device: BorrowedFd<'_>, offset: u64, length: u64) -
     nix::errno::Errno::result(result).map(drop)
 }
 
-/// Waits for events (`POLL*`) of descriptors, and returns whether there are any. One that was closed counts, too.
+/// Waits for events (`POLL*`) of descriptors, and returns whether there are any. A hang-up or error always counts.
 pub(crate) fn poll(descriptors: &[(RawFd, i16)], timeout: Option<Duration>) -> bool {
     let mut poll_fds: Vec<libc::pollfd> =
         descriptors.iter().map(|&(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect();
@@ -134,7 +135,7 @@ pub(crate) fn register_guest_memory(vm: &VmFd, memory: &'static Memory, logs_dir
     Ok(())
 }
 
-/// Where this process has a range of the guest's memory, which must lie in one region.
+/// Returns the host address of a range of the guest's memory, which must lie in one region.
 fn host_address(memory: &Memory, address: u64, length: usize) -> io::Result<*mut c_void> {
     let slice = memory.get_slice(GuestAddress(address), length).map_err(io::Error::other)?;
     Ok(slice.ptr_guard_mut().as_ptr().cast())
@@ -149,11 +150,12 @@ pub(crate) fn map_file(
     offset: u64,
 ) -> io::Result<()> {
     let host_pointer = host_address(memory, address, length)?;
-    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let protection = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
     // SAFETY: the range belongs to the guest, so nothing refers to its content, and it stays readable and writable.
-    let mapped = unsafe { libc::mmap(host_pointer, length, access, flags, file.as_raw_fd(), offset.cast_signed()) };
-    if mapped == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let mapping =
+        unsafe { libc::mmap(host_pointer, length, protection, flags, file.as_raw_fd(), offset.cast_signed()) };
+    if mapping == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Gives whole pages of the guest's memory back to the host. They lose their content.

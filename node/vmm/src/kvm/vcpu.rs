@@ -26,13 +26,13 @@ pub(crate) struct Vcpus {
     should_halt: AtomicBool,
     /// Whether the guest has requested a reset or power-off that has not happened yet.
     pub(crate) has_requested_stop: AtomicBool,
-    /// How many threads run the guest.
+    /// The number of threads that are running the guest.
     running_count: Mutex<usize>,
     state_changed: Condvar,
 }
 
 /// The signal only has to interrupt `KVM_RUN`.
-extern "C" fn ignore(_signal: c_int, _info: *mut siginfo_t, _context: *mut c_void) {}
+extern "C" fn ignore_signal(_signal: c_int, _info: *mut siginfo_t, _context: *mut c_void) {}
 
 impl Vcpus {
     pub(super) fn new(fds: Vec<VcpuFd>) -> Self {
@@ -47,13 +47,13 @@ impl Vcpus {
         }
     }
 
-    /// The processors, which must be halted.
+    /// Locks each vCPU in turn. They must be halted.
     pub(super) fn lock_each(&self) -> impl Iterator<Item = MutexGuard<'_, VcpuFd>> {
         self.fds.iter().map(lock)
     }
 
     pub(crate) fn spawn_threads(self: &Arc<Self>, bus: &Arc<Bus>, events: &Sender<Event>) -> Result<()> {
-        register_signal_handler(SIGRTMIN(), ignore)?;
+        register_signal_handler(SIGRTMIN(), ignore_signal)?;
         let spawn = |id| {
             let vcpus = Arc::clone(self);
             let bus = Arc::clone(bus);
@@ -67,22 +67,22 @@ impl Vcpus {
     }
 
     pub(crate) fn resume(&self) {
-        let _running = lock(&self.running_count);
+        let _guard = lock(&self.running_count);
         self.should_halt.store(false, SeqCst);
         self.state_changed.notify_all();
     }
 
     /// Returns once no processor runs.
     pub(crate) fn halt(&self) {
-        let mut running = lock(&self.running_count);
+        let mut running_count = lock(&self.running_count);
         self.should_halt.store(true, SeqCst);
-        while *running > 0 {
+        while *running_count > 0 {
             for thread in self.threads.get().into_iter().flatten() {
                 let _ = thread.kill(SIGRTMIN());
             }
-            running = self
+            running_count = self
                 .state_changed
-                .wait_timeout(running, SIGNAL_RETRY_INTERVAL)
+                .wait_timeout(running_count, SIGNAL_RETRY_INTERVAL)
                 .expect("a panic terminates the process")
                 .0;
         }
@@ -90,7 +90,7 @@ impl Vcpus {
 
     /// Tells the guest that it was paused, so that it does not report a soft lockup.
     pub(crate) fn notify_pause(&self) {
-        // It fails until the guest uses KVM's clock.
+        // The call fails until the guest uses KVM's clock, and is not needed then.
         for vcpu in self.lock_each() {
             let _ = vcpu.kvmclock_ctrl();
         }

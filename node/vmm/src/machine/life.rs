@@ -1,4 +1,4 @@
-//! The stages of a VM.
+//! The life cycle of a VM: boot, pause, resume, reboot and power-off. It passes through these stages:
 //!
 //! ```text
 //!   Empty --boot--> Loaded --resume--> Running <--resume, pause--> Paused <--restore, receive-- Empty
@@ -25,15 +25,16 @@ use crate::protocol::{Notice, Processor, Stage};
 /// A guest that resets this often within this time cannot boot.
 const MAX_RESETS: usize = 10;
 const RESET_WINDOW: Duration = Duration::from_secs(10);
-/// Number of watchers that are kept, newest first. A dead agent's connection is detected only by the next notice.
+/// Number of watchers (clients that receive notices) that are kept, newest first. A dead agent's connection is detected
+/// only by the next notice.
 const MAX_WATCHERS: usize = 4;
 
 /// The state that changes together with the stage.
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    /// The processors of the guest, and their state after a reset. `None` while the VM is empty.
+    /// The guest's processor model, and the KVM state after a reset. `None` while the VM is empty.
     pub(super) model_and_reset_state: Option<(ProcessorModel, KvmState)>,
-    /// The pages that have changed since they were sent, while the guest is being moved.
+    /// During a migration, the pages that have changed since they were sent.
     pub(super) unsent_pages: Option<PageBitmap>,
 }
 
@@ -51,9 +52,9 @@ impl Machine {
     }
 
     pub(crate) fn boot(&self) -> Result<()> {
-        let mut life = lock(&self.lifecycle);
-        ensure!(life.model_and_reset_state.is_none(), "the VM already has a guest");
-        life.model_and_reset_state = Some((self.vm.host_model.clone(), self.vm.apply_model(&self.vm.host_model)?));
+        let mut lifecycle = lock(&self.lifecycle);
+        ensure!(lifecycle.model_and_reset_state.is_none(), "the VM already has a guest");
+        lifecycle.model_and_reset_state = Some((self.vm.host_model.clone(), self.vm.apply_model(&self.vm.host_model)?));
         self.load_kernel()?;
         self.set_stage(Stage::Loaded);
         Ok(())
@@ -70,8 +71,8 @@ impl Machine {
     }
 
     pub(crate) fn resume(&self) -> Result<()> {
-        let mut life = lock(&self.lifecycle);
-        if life.unsent_pages.take().is_some() {
+        let mut lifecycle = lock(&self.lifecycle);
+        if lifecycle.unsent_pages.take().is_some() {
             self.vm.set_dirty_logging(false)?;
         }
         match self.stage() {
@@ -96,8 +97,8 @@ impl Machine {
         self.bus.halt();
     }
 
-    /// Pauses a VM that runs. The caller holds the lock.
-    pub(super) fn pause_without_flush(&self, _life: &Lifecycle) -> Result<()> {
+    /// Pauses a running VM. The parameter proves that the caller holds the lock of `lifecycle`.
+    pub(super) fn pause_without_flush(&self, _lifecycle: &Lifecycle) -> Result<()> {
         ensure!(self.stage() != Stage::Empty, "the VM has no guest");
         if self.stage() == Stage::Running {
             self.halt_threads();
@@ -116,11 +117,11 @@ impl Machine {
     }
 
     fn reboot(&self) -> Result<()> {
-        let life = lock(&self.lifecycle);
+        let lifecycle = lock(&self.lifecycle);
         self.halt_threads();
         self.vm.vcpus.has_requested_stop.store(false, SeqCst);
         self.bus.reset();
-        self.vm.restore(&life.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
+        self.vm.restore(&lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
         self.notify_watchers(Notice::Rebooted { agent_began: self.agent_started.take_started() });
         self.load_kernel()?;
         if self.stage() == Stage::Running {
@@ -143,27 +144,27 @@ impl Machine {
 
     /// Executes requests from the guest and its devices. Returns when the guest has powered off.
     pub(crate) fn supervise(&self, events: &Receiver<Event>) -> Result<()> {
-        let mut resets = VecDeque::new();
+        let mut reset_times = VecDeque::new();
         loop {
             match events.recv()? {
                 Event::PowerOff => {
-                    let _life = lock(&self.lifecycle);
+                    let _lifecycle = lock(&self.lifecycle);
                     self.halt_threads();
                     return self.flush_disks();
                 }
                 Event::Reset => {
-                    resets.retain(|at: &Instant| at.elapsed() < RESET_WINDOW);
-                    resets.push_back(Instant::now());
+                    reset_times.retain(|reset_at: &Instant| reset_at.elapsed() < RESET_WINDOW);
+                    reset_times.push_back(Instant::now());
                     ensure!(
-                        resets.len() < MAX_RESETS,
+                        reset_times.len() < MAX_RESETS,
                         "the guest has reset {MAX_RESETS} times in a row: its kernel cannot start"
                     );
                     self.reboot().context("the guest cannot reboot")?;
                 }
                 Event::Panic => self.notify_watchers(Notice::Panicked),
                 Event::StorageFull(problem) => {
-                    let life = lock(&self.lifecycle);
-                    self.pause_without_flush(&life)?;
+                    let lifecycle = lock(&self.lifecycle);
+                    self.pause_without_flush(&lifecycle)?;
                     lock(&self.stage).1 = Some(problem);
                     self.notify_watchers(Notice::Paused);
                 }

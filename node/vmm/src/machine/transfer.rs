@@ -1,4 +1,4 @@
-//! VMs that resume in another monitor: through a file, or over a connection.
+//! Transfers a VM to another monitor: through a file (save and restore), or over a connection (live migration).
 
 use std::fs::File;
 use std::os::unix::net::UnixStream;
@@ -16,51 +16,55 @@ use crate::layout::GENERATION_LINE;
 use crate::memory::{self, file, stream};
 use crate::protocol::{Round, Stage};
 
-/// The first byte of a state. Fields with a default can be added without changing it.
+/// The first byte of a serialized state. Fields with a default can be added without changing it.
 const FORMAT_VERSION: u8 = 1;
+/// The longest time for which `stall` halts the processors.
 const MAX_STALL: Duration = Duration::from_secs(1);
 
-/// Everything but the memory, in MessagePack with the names of the fields.
+/// A VM's state except for its memory. It is encoded in MessagePack, with field names.
 #[derive(Serialize, Deserialize)]
 struct SavedState {
+    /// The size of the memory in bytes.
     memory: u64,
+    /// The VM generation ID.
     generation: [u8; 16],
     model: ProcessorModel,
     vm: KvmState,
     devices: BusState,
+    /// Whether the guest agent has started.
     agent_began: bool,
 }
 
 impl Machine {
     /// The state of a paused VM.
-    fn serialize_state(&self, life: &Lifecycle) -> Result<Vec<u8>> {
-        // The request is not part of the state, so the restored guest would wait for it forever.
+    fn serialize_state(&self, lifecycle: &Lifecycle) -> Result<Vec<u8>> {
+        // A pending reset or power-off is not part of the state, so the restored guest would wait for it forever.
         ensure!(!self.vm.vcpus.has_requested_stop.load(SeqCst), "the guest is about to reboot or power off");
-        let saved = SavedState {
+        let saved_state = SavedState {
             memory: memory::size(self.memory),
             generation: self.generation_id,
-            model: life.model_and_reset_state.as_ref().context("the VM has no guest")?.0.clone(),
+            model: lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.0.clone(),
             vm: self.vm.save().context("read the state of the processors")?,
             devices: self.bus.save()?,
             agent_began: self.agent_started.has_started(),
         };
         let mut bytes = vec![FORMAT_VERSION];
-        rmp_serde::encode::write_named(&mut bytes, &saved)?;
+        rmp_serde::encode::write_named(&mut bytes, &saved_state)?;
         Ok(bytes)
     }
 
     /// Restores the processors and devices of an empty VM whose memory is already loaded.
-    fn restore_state(&self, life: &mut Lifecycle, state: &[u8]) -> Result<()> {
+    fn restore_state(&self, lifecycle: &mut Lifecycle, state: &[u8]) -> Result<()> {
         let state =
             state.strip_prefix(&[FORMAT_VERSION]).context("it was saved by a later release, or it is damaged")?;
-        let saved: SavedState = rmp_serde::from_slice(state).context("its state is damaged")?;
-        ensure!(saved.memory == memory::size(self.memory), "it had {} MiB of memory", saved.memory >> 20);
-        let reset_state = self.vm.apply_model(&saved.model)?;
-        life.model_and_reset_state = Some((saved.model, reset_state));
-        self.vm.restore(&saved.vm)?;
-        self.bus.restore(saved.devices)?;
-        self.agent_started.set_started(saved.agent_began);
-        if saved.generation != self.generation_id {
+        let saved_state: SavedState = rmp_serde::from_slice(state).context("its state is damaged")?;
+        ensure!(saved_state.memory == memory::size(self.memory), "it had {} MiB of memory", saved_state.memory >> 20);
+        let reset_state = self.vm.apply_model(&saved_state.model)?;
+        lifecycle.model_and_reset_state = Some((saved_state.model, reset_state));
+        self.vm.restore(&saved_state.vm)?;
+        self.bus.restore(saved_state.devices)?;
+        self.agent_started.set_started(saved_state.agent_began);
+        if saved_state.generation != self.generation_id {
             self.write_generation_id()?;
             self.vm.interrupts().pulse_line(GENERATION_LINE);
         }
@@ -70,57 +74,57 @@ impl Machine {
         Ok(())
     }
 
-    pub(crate) fn save(&self, to: &File, limit: Option<u64>) -> Result<()> {
-        let life = lock(&self.lifecycle);
-        self.pause_without_flush(&life)?;
+    pub(crate) fn save(&self, target_file: &File, max_bytes: Option<u64>) -> Result<()> {
+        let lifecycle = lock(&self.lifecycle);
+        self.pause_without_flush(&lifecycle)?;
         self.flush_disks()?;
-        file::write(self.memory, &self.serialize_state(&life)?, to, limit)
+        file::write(self.memory, &self.serialize_state(&lifecycle)?, target_file, max_bytes)
     }
 
-    pub(crate) fn restore(&self, from: &File) -> Result<()> {
-        let mut life = lock(&self.lifecycle);
-        ensure!(life.model_and_reset_state.is_none(), "the VM already has a guest");
-        self.restore_state(&mut life, &file::map(self.memory, from)?)
+    pub(crate) fn restore(&self, source_file: &File) -> Result<()> {
+        let mut lifecycle = lock(&self.lifecycle);
+        ensure!(lifecycle.model_and_reset_state.is_none(), "the VM already has a guest");
+        self.restore_state(&mut lifecycle, &file::map(self.memory, source_file)?)
     }
 
-    pub(crate) fn receive(&self, from: &UnixStream) -> Result<()> {
-        let mut life = lock(&self.lifecycle);
-        ensure!(life.model_and_reset_state.is_none(), "the VM already has a guest");
-        stream::receive(self.memory, from, |state| self.restore_state(&mut life, state))
+    pub(crate) fn receive(&self, connection: &UnixStream) -> Result<()> {
+        let mut lifecycle = lock(&self.lifecycle);
+        ensure!(lifecycle.model_and_reset_state.is_none(), "the VM already has a guest");
+        stream::receive(self.memory, connection, |state| self.restore_state(&mut lifecycle, state))
     }
 
-    /// Sends all memory in the first round, later what has changed. The lock is not held meanwhile: the move may be
-    /// ended at any time.
-    pub(crate) fn send_memory(&self, to: &UnixStream, is_first_round: bool) -> Result<Round> {
+    /// Sends all memory in the first round, and later the pages that have changed. The lock is not held meanwhile,
+    /// because the migration may be aborted at any time.
+    pub(crate) fn send_memory(&self, connection: &UnixStream, is_first_round: bool) -> Result<Round> {
         let pages = {
-            let mut life = lock(&self.lifecycle);
+            let mut lifecycle = lock(&self.lifecycle);
             if is_first_round {
                 self.vm.set_dirty_logging(true)?;
                 self.vm.take_dirty_pages()?;
-                life.unsent_pages = Some(memory::PageBitmap::default());
+                lifecycle.unsent_pages = Some(memory::PageBitmap::default());
             }
-            std::mem::take(life.unsent_pages.as_mut().context("the move has ended")?)
+            std::mem::take(lifecycle.unsent_pages.as_mut().context("the move has ended")?)
         };
         let selection = if is_first_round { None } else { Some(&pages) };
-        let sent = stream::send(self.memory, selection, to)?;
-        let mut life = lock(&self.lifecycle);
-        let unsent = life.unsent_pages.as_mut().context("the move has ended")?;
-        unsent.merge(&self.vm.take_dirty_pages()?);
-        Ok(Round { sent, left: unsent.total_bytes() })
+        let sent_bytes = stream::send(self.memory, selection, connection)?;
+        let mut lifecycle = lock(&self.lifecycle);
+        let unsent_pages = lifecycle.unsent_pages.as_mut().context("the move has ended")?;
+        unsent_pages.merge(&self.vm.take_dirty_pages()?);
+        Ok(Round { sent: sent_bytes, left: unsent_pages.total_bytes() })
     }
 
-    /// Halts the processors for a time. The lock is not held meanwhile: rounds continue, and the guest may be paused or
-    /// resumed.
-    pub(crate) fn stall(&self, time: Duration) {
+    /// Halts the processors for `duration`, to throttle a migrating guest. The lock is not held meanwhile: the memory
+    /// transfer continues, and the guest may be paused or resumed.
+    pub(crate) fn stall(&self, duration: Duration) {
         {
-            let life = lock(&self.lifecycle);
-            if life.unsent_pages.is_none() {
+            let lifecycle = lock(&self.lifecycle);
+            if lifecycle.unsent_pages.is_none() {
                 return;
             }
             self.vm.vcpus.halt();
         }
-        std::thread::sleep(time.min(MAX_STALL));
-        let _life = lock(&self.lifecycle);
+        std::thread::sleep(duration.min(MAX_STALL));
+        let _lifecycle = lock(&self.lifecycle);
         if self.stage() == Stage::Running && !self.vm.vcpus.has_requested_stop.load(SeqCst) {
             self.vm.vcpus.resume();
         }
@@ -128,25 +132,26 @@ impl Machine {
 
     /// Pauses the guest for the cutover. Fails if the move has ended meanwhile, so a late request does not pause it.
     pub(crate) fn pause_to_send(&self) -> Result<()> {
-        let life = lock(&self.lifecycle);
-        ensure!(life.unsent_pages.is_some(), "the move has ended");
-        self.pause_without_flush(&life)
+        let lifecycle = lock(&self.lifecycle);
+        ensure!(lifecycle.unsent_pages.is_some(), "the move has ended");
+        self.pause_without_flush(&lifecycle)
     }
 
-    pub(crate) fn send_rest(&self, to: &UnixStream) -> Result<()> {
+    /// Sends the last dirty pages and the state of a paused guest, and waits until the target has accepted them.
+    pub(crate) fn send_rest(&self, connection: &UnixStream) -> Result<()> {
         let (state, pages) = {
-            let mut life = lock(&self.lifecycle);
-            ensure!(life.unsent_pages.is_some() && self.stage() == Stage::Paused, "the move has ended");
+            let mut lifecycle = lock(&self.lifecycle);
+            ensure!(lifecycle.unsent_pages.is_some() && self.stage() == Stage::Paused, "the move has ended");
             // Save the state first, because KVM may write to guest memory while doing so.
-            let state = self.serialize_state(&life)?;
+            let state = self.serialize_state(&lifecycle)?;
             let mut pages = self.vm.take_dirty_pages()?;
-            pages.merge(&life.unsent_pages.replace(memory::PageBitmap::default()).unwrap_or_default());
+            pages.merge(&lifecycle.unsent_pages.replace(memory::PageBitmap::default()).unwrap_or_default());
             (state, pages)
         };
-        stream::send(self.memory, Some(&pages), to)?;
+        stream::send(self.memory, Some(&pages), connection)?;
         // If the guest has run meanwhile, the pages do not match the state.
         ensure!(lock(&self.lifecycle).unsent_pages.is_some(), "the move has ended");
-        stream::send_state_and_await_ack(&state, to)
+        stream::send_state_and_await_ack(&state, connection)
     }
 
     pub(crate) fn abort_migration(&self) -> Result<()> {
