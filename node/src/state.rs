@@ -36,29 +36,30 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes this member the only voter, and returns a message for the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
-    let replica = read(options)?;
-    let me = own_member(&replica)?.name.clone();
-    let others = other_members_advice(&replica);
+    let replica = read_replica(options)?;
+    let member_name = local_member_record(&replica)?.name.clone();
+    let advice = other_members_advice(&replica);
     if replica.voters.iter().eq([&replica.identity.node_id]) {
-        return Ok(format!("{me} is already the only voter: nothing was changed.\nStart basaltd.{others}"));
+        return Ok(format!("{member_name} is already the only voter: nothing was changed.\nStart basaltd.{advice}"));
     }
-    let running = running_voters(&replica);
-    let votes = running.len() + usize::from(replica.voters.contains(&replica.identity.node_id));
+    let reachable_voters = running_voters(&replica);
+    let vote_count = reachable_voters.len() + usize::from(replica.voters.contains(&replica.identity.node_id));
     ensure!(
-        votes * 2 <= replica.voters.len(),
+        vote_count * 2 <= replica.voters.len(),
         "the majority is not lost, as these voters respond: {}. Start basaltd as usual. If they have lost their \
          state, stop basaltd on them and retry",
-        running.join(", ")
+        reachable_voters.join(", ")
     );
     let position = log_position_text(&replica);
     replica.take_over_cluster(options)?;
-    Ok(format!("{me} is now the only voter, with the state up to {position}.\nStart basaltd.{others}"))
+    Ok(format!("{member_name} is now the only voter, with the state up to {position}.\nStart basaltd.{advice}"))
 }
 
 /// Writes a backup, and returns a message for the operator. The agent may be running.
 pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
-    let replica = read(options)?;
-    let message = format!("Saved the state of {} up to {}", own_member(&replica)?.name, log_position_text(&replica));
+    let replica = read_replica(options)?;
+    let message =
+        format!("Saved the state of {} up to {}", local_member_record(&replica)?.name, log_position_text(&replica));
     // Below level 9, volumes have no recovery records, and agents remove volumes that the cluster does not know.
     ensure!(
         replica.state.feature_level >= LEVEL_9,
@@ -70,12 +71,12 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
 }
 
 /// Restores this host as the member in a backup, and returns a message for the operator. The caller has locked the
-/// state directory. Of the other members, only the `confirmed` ones remain.
+/// state directory. Of the other members, only those named in `confirmed_members` remain.
 pub(crate) fn restore(
     state_dir: &Path,
     options: &Options,
     path: &Path,
-    confirmed: &[String],
+    confirmed_members: &[String],
 ) -> anyhow::Result<String> {
     ensure!(
         NodeIdentity::load(&options.identity_dir)?.is_none(),
@@ -83,45 +84,47 @@ pub(crate) fn restore(
          keep the rest",
         state_dir.display()
     );
-    let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
+    let backup = Backup::read_replica(path).with_context(|| format!("cannot restore {}", path.display()))?;
     let Backup { mut replica, storage } = backup;
-    let running = running_voters(&replica);
+    let reachable_voters = running_voters(&replica);
     ensure!(
-        running.len() * 2 <= replica.voters.len(),
+        reachable_voters.len() * 2 <= replica.voters.len(),
         "the backup would replace the state of a running cluster, as these voters respond: {}. Rejoin this host \
          to it. If they have lost their state, stop basaltd on them and retry",
-        running.join(", ")
+        reachable_voters.join(", ")
     );
     let mut message = format!(
         "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
          recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
          volume(s) at that time.\nAll other changes since the backup are reverted. Members keep the files of newer \
          images in `images/forgotten`.",
-        own_member(&replica)?.name,
+        local_member_record(&replica)?.name,
         log_position_text(&replica),
         replica.state.instances.len(),
         replica.state.volumes.len(),
     );
     forget::outdated(&mut replica.state);
-    message.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed)?);
+    message.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed_members)?);
     message.push_str(&other_members_advice(&replica));
-    let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
-    message.push_str(&credentials::advice(&disabled));
+    let disabled_identities = credentials::disable(&mut replica.state, basalt_port::clock::now());
+    message.push_str(&credentials::advice(&disabled_identities));
     message.push_str(&grants::withdraw(&mut replica.state));
     StorageHost::restore_name(state_dir, &storage)?;
     replica.restore(options)?;
     Ok(message)
 }
 
-fn read(options: &Options) -> anyhow::Result<Replica> {
-    Replica::read(options)?.context("this host is not a member of a cluster")
+fn read_replica(options: &Options) -> anyhow::Result<Replica> {
+    Replica::read_replica(options)?.context("this host is not a member of a cluster")
 }
 
-fn own_member(replica: &Replica) -> anyhow::Result<&Member> {
-    let me = replica.identity.node_id;
-    match replica.state.members.get(&me) {
+fn local_member_record(replica: &Replica) -> anyhow::Result<&Member> {
+    let local_member = replica.identity.node_id;
+    match replica.state.members.get(&local_member) {
         Some(member) => Ok(member),
-        None if me.0 < replica.state.next_node => bail!("this member was removed from its cluster: use another one"),
+        None if local_member.0 < replica.state.next_node => {
+            bail!("this member was removed from its cluster: use another one")
+        }
         None => bail!("this member has not received the state of its cluster yet: use another one"),
     }
 }
@@ -132,18 +135,22 @@ fn log_position_text(replica: &Replica) -> String {
 
 /// Returns the names of the other voters whose cluster port is open.
 fn running_voters(replica: &Replica) -> Vec<String> {
-    let answers = |member: &&Member| {
+    let accepts_connection = |member: &&Member| {
         let mut addresses = member.announced.cluster_address.to_socket_addrs().into_iter().flatten();
         addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
     };
-    let others = replica.voters.iter().filter(|id| **id != replica.identity.node_id);
-    others.filter_map(|id| replica.state.members.get(id)).filter(answers).map(|m| m.name.to_string()).collect()
+    let other_voters = replica.voters.iter().filter(|id| **id != replica.identity.node_id);
+    other_voters
+        .filter_map(|id| replica.state.members.get(id))
+        .filter(accepts_connection)
+        .map(|m| m.name.to_string())
+        .collect()
 }
 
 /// Returns the lines that say what to do about the other members, if there are any.
 fn other_members_advice(replica: &Replica) -> String {
-    let others = replica.state.members.values().filter(|member| member.id != replica.identity.node_id);
-    let names: Vec<&str> = others.map(|member| member.name.as_str()).collect();
+    let other_members = replica.state.members.values().filter(|member| member.id != replica.identity.node_id);
+    let names: Vec<&str> = other_members.map(|member| member.name.as_str()).collect();
     if names.is_empty() {
         return String::new();
     }

@@ -1,4 +1,5 @@
-//! Runs a node, from its first component to its last task: `build` is the composition root.
+//! Starts and shuts down a node, and provides the entry points of the other `basaltd` commands. `build` creates the
+//! components.
 
 mod build;
 mod control;
@@ -32,7 +33,8 @@ pub use doctor::doctor;
 
 /// How long running steps and requests may take to finish after shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The drain time if this member has guarded guests, which are killed unless the next agent starts in time.
+/// The drain time while the lease guard runs, because it kills the guests with failover unless the next agent starts in
+/// time.
 const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The extension of `TimeoutStopSec` that is repeatedly requested from the service manager while guests stop.
@@ -65,16 +67,16 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     // Order: accept nothing new, give up leadership and the vote, let running requests and steps finish, stop Raft. If the host shuts
     // down too, its guests stop last, when no task is left that would start them again.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-    let host_stops = host_is_stopping(&HostRunner).await;
-    tracing::info!("stopping; guests {}", if host_stops { "stop with their host" } else { "keep running" });
+    let is_host_stopping = host_is_stopping(&HostRunner).await;
+    tracing::info!("stopping; guests {}", if is_host_stopping { "stop with their host" } else { "keep running" });
     suspend_failover(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     tokio::join!(raft.announce_shutdown(), raft.transfer_leadership());
-    let drain = if guard::presence(&config.state_dir).await == guard::Presence::Alive {
+    let drain_timeout = if guard::presence(&config.state_dir).await == guard::Presence::Alive {
         SHORT_DRAIN_TIMEOUT
     } else {
         DRAIN_TIMEOUT
     };
-    if tokio::time::timeout(drain, api.wait_until_drained()).await.is_err() {
+    if tokio::time::timeout(drain_timeout, api.wait_until_drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }
     // Write the last volume records while Raft still runs: a shared pool may have to confirm that this member holds a
@@ -83,16 +85,16 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _ = records_shutdown.wait_until_finished(LAST_ROUND_TIMEOUT).await;
     let state = cluster.view();
     raft.shutdown().await;
-    if let Err(names) = supervisor.drain(drain).await {
+    if let Err(names) = supervisor.drain(drain_timeout).await {
         tracing::warn!(?names, "some tasks did not finish in time");
     }
-    if host_stops {
-        let stop = async {
+    if is_host_stopping {
+        let stop_sequence = async {
             stop_guests(&drivers, &state).await;
             basalt_shared::end_exports(&HostRunner, &config.state_dir).await;
         };
         tokio::select! {
-            () = stop => {}
+            () = stop_sequence => {}
             () = extend_stop_timeout() => {}
         }
     }
@@ -135,7 +137,7 @@ async fn stored_state(config: &Config) -> StateView {
 /// Runs the process that kills guests when this member's lease ends: see [`mod@guard`].
 ///
 /// # Errors
-/// Its settings are wrong, or the host cannot run guests.
+/// The settings in `arguments` are invalid, or the host cannot run guests.
 pub fn run_guard(arguments: &[String]) -> anyhow::Result<()> {
     let settings = arguments.first().context("its settings are missing")?;
     let settings: guard::Settings = serde_json::from_str(settings)?;
@@ -168,7 +170,7 @@ pub fn recover_log(config: &Config) -> anyhow::Result<basalt_raft::Recovered> {
 /// Makes this member the only voter of its cluster. Returns what was done, and what to do next.
 ///
 /// # Errors
-/// The agent runs, this is no member, or a majority answers.
+/// The agent is running, this host is not a member, or a majority of the voters answers.
 pub fn recover_majority(config: &Config) -> anyhow::Result<String> {
     let _lock = state_dir::create_and_lock(&config.state_dir)?;
     crate::state::recover_majority(&raft_options(config))
@@ -177,7 +179,7 @@ pub fn recover_majority(config: &Config) -> anyhow::Result<String> {
 /// Writes this member's state to `file`, also while the agent runs. Returns what was done.
 ///
 /// # Errors
-/// This is no member, its state is damaged, or the file cannot be written.
+/// This host is not a member, its state is damaged, or the file cannot be written.
 pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
     crate::state::save(&config.state_dir, &raft_options(config), file)
 }
@@ -185,29 +187,30 @@ pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
 /// Makes this host the member that saved `file`, and the only voter. Returns what was done, and what to do next.
 ///
 /// # Errors
-/// The agent runs, this is a member, the file is damaged, a majority answers, or `members` does not say which of the
-/// file's members remain.
+/// The agent is running, this host is already a member, the file is damaged, a majority of the voters answers, or
+/// `members` does not say which of the file's members remain.
 pub fn restore_state(config: &Config, file: &Path, members: &[String]) -> anyhow::Result<String> {
     let _lock = state_dir::create_and_lock(&config.state_dir)?;
     crate::state::restore(&config.state_dir, &raft_options(config), file, members)
 }
 
+/// Starts the task that transfers the leadership if the other voters cannot reach this member.
 fn hand_over_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Services) {
-    let watching = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
-    let stopping = services.supervisor.shutdown().token();
+    let watch_task = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
+    let shutdown_token = services.supervisor.shutdown().token();
     services.supervisor.spawn("unheard leader", OnPanic::Fatal, async move {
-        stopping.run_until_cancelled(watching).await;
+        shutdown_token.run_until_cancelled(watch_task).await;
     });
 }
 
 /// Stops the node when it is removed from its cluster, as it has nothing left to serve. Its guests keep running.
 fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
-    let mut removed = raft.removed();
+    let mut removal_receiver = raft.removed();
     let shutdown = supervisor.shutdown().clone();
     supervisor.spawn("removal", OnPanic::Log, async move {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            outcome = removed.wait_for(|removed| *removed) => {
+outcome = removal_receiver.wait_for(|is_removed| *is_removed) => {
                 if outcome.is_ok() {
                     tracing::error!(
                         "this member was removed from its cluster: basaltd exits, remaining guests keep running. \

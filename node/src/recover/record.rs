@@ -18,18 +18,18 @@ use basalt_storage::confined::Tree;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Format of new records. All lower ones can be read.
+/// Format version of new records. All lower versions can be read.
 const FORMAT: u32 = 1;
 /// Largest record, in bytes. Each snapshot of an instance takes about one KiB.
 const MAX_RECORD_SIZE: u64 = 64 << 20;
 /// Only the agent reads the record, and it may hold secrets of users.
 const FILE_MODE: u32 = 0o400;
 
-/// A volume with everything that it refers to, as the log encodes it.
+/// A volume with everything that it refers to, in the same types as the replicated state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     format: u32,
-    /// The cluster that it belongs to.
+    /// The id of the cluster that the volume belongs to.
     pub(super) cluster: Uuid,
     pub(super) of: Subject,
     pub(super) project: Project,
@@ -73,21 +73,22 @@ impl Subject {
 pub(super) struct ExpectedRecord {
     pub(super) pool: PoolName,
     pub(super) record: Record,
-    /// Number of the last request that has replaced the content, and with it the record.
+    /// Number of the last restore or refresh, which has replaced the volume's content and with it the record file.
     pub(super) replacement_number: u64,
 }
 
 impl Record {
-    /// Returns the record of a volume owned by `me`. `None` while it has no content, or its content is being replaced.
-    pub(super) fn expected(state: &ClusterState, me: NodeId, id: VolumeId) -> Option<ExpectedRecord> {
+    /// Returns the record that a volume should have, if `local_member` owns it. `None` while it has no content, or its
+    /// content is being replaced.
+    pub(super) fn expected(state: &ClusterState, local_member: NodeId, id: VolumeId) -> Option<ExpectedRecord> {
         match state.volumes.get(&id) {
-            Some(volume) => Self::of_volume(state, me, volume),
-            None => Self::of_instance(state, me, state.instances.get(&InstanceId(id.0))?),
+            Some(volume) => Self::of_volume(state, local_member, volume),
+            None => Self::of_instance(state, local_member, state.instances.get(&InstanceId(id.0))?),
         }
     }
 
-    fn of_instance(state: &ClusterState, me: NodeId, instance: &Instance) -> Option<ExpectedRecord> {
-        let is_local = matches!(instance.placement, Placement::On { node, .. } if node == me);
+    fn of_instance(state: &ClusterState, local_member: NodeId, instance: &Instance) -> Option<ExpectedRecord> {
+        let is_local = matches!(instance.placement, Placement::On { node, .. } if node == local_member);
         let pending = &instance.pending;
         if !is_local || !instance.has_root_volume() || instance.job().is_some() {
             return None;
@@ -96,13 +97,13 @@ impl Record {
         let profiles = instance.spec.profiles.iter();
         let profiles = profiles.filter_map(|name| state.profile_of(&instance.project, name)).cloned().collect();
         let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
-        let recorded = Instance { report: None, pending: Default::default(), ..instance.clone() };
+        let recorded_instance = Instance { report: None, pending: Default::default(), ..instance.clone() };
         let record = Record {
             format: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Instance { instance: Box::new(recorded), snapshots },
+            of: Subject::Instance { instance: Box::new(recorded_instance), snapshots },
             project: state.projects.get(&instance.project)?.clone(),
-            pool: pool_for_member(state.pools.get(&pool)?, me),
+            pool: pool_for_member(state.pools.get(&pool)?, local_member),
             profiles,
             networks: networks_of(state, instance),
             addresses: allocated_addresses(state, instance),
@@ -110,18 +111,18 @@ impl Record {
         Some(ExpectedRecord { pool, record, replacement_number: pending.restore.map_or(0, |restore| restore.request) })
     }
 
-    fn of_volume(state: &ClusterState, me: NodeId, volume: &CustomVolume) -> Option<ExpectedRecord> {
-        if volume.owner != me || !volume.is_ready() || volume.job.work.is_some() {
+    fn of_volume(state: &ClusterState, local_member: NodeId, volume: &CustomVolume) -> Option<ExpectedRecord> {
+        if volume.owner != local_member || !volume.is_ready() || volume.job.work.is_some() {
             return None;
         }
         let snapshots = state.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
-        let recorded = CustomVolume { job: Default::default(), ..volume.clone() };
+        let recorded_volume = CustomVolume { job: Default::default(), ..volume.clone() };
         let record = Record {
             format: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Volume { volume: Box::new(recorded), snapshots },
+            of: Subject::Volume { volume: Box::new(recorded_volume), snapshots },
             project: state.projects.get(&volume.project)?.clone(),
-            pool: pool_for_member(state.pools.get(&volume.pool)?, me),
+            pool: pool_for_member(state.pools.get(&volume.pool)?, local_member),
             profiles: Vec::new(),
             networks: Vec::new(),
             addresses: Vec::new(),
@@ -133,12 +134,13 @@ impl Record {
         serde_json::to_vec(self)
     }
 
-    /// Writes an encoded record into the volume's directory. Blocks.
+    /// Writes an encoded record into the volume's directory. Does blocking I/O.
     pub(super) fn write(directory: &Path, bytes: &[u8]) -> io::Result<()> {
         Tree::open(directory)?.replace(RECORD_FILE, bytes, FILE_MODE)
     }
 
-    /// Reads the record of a volume; `None` if it has none, or still has that of the volume it was copied from. Blocks.
+    /// Reads the record of a volume; `None` if it has none, or still has the record of the volume that it was copied
+    /// from. Does blocking I/O.
     pub(super) fn read(directory: &Path, id: VolumeId) -> io::Result<Option<Self>> {
         #[derive(Deserialize)]
         struct Format {
@@ -150,13 +152,13 @@ impl Record {
         };
         let mut bytes = Vec::new();
         file.take(MAX_RECORD_SIZE + 1).read_to_end(&mut bytes)?;
-        let wrong = |why: &str| io::Error::new(ErrorKind::InvalidData, format!("{RECORD_FILE} {why}"));
+        let invalid_data = |why: &str| io::Error::new(ErrorKind::InvalidData, format!("{RECORD_FILE} {why}"));
         if bytes.len() as u64 > MAX_RECORD_SIZE {
-            return Err(wrong("is too large"));
+            return Err(invalid_data("is too large"));
         }
         let Format { format } = serde_json::from_slice(&bytes)?;
         if format > FORMAT {
-            return Err(wrong("was written by a newer release"));
+            return Err(invalid_data("was written by a newer release"));
         }
         let record: Record = serde_json::from_slice(&bytes)?;
         Ok(Some(record).filter(|record| record.of.id() == id))
@@ -164,20 +166,20 @@ impl Record {
 }
 
 /// Returns the definition of a pool as far as it concerns one member.
-fn pool_for_member(pool: &Pool, me: NodeId) -> Pool {
+fn pool_for_member(pool: &Pool, member: NodeId) -> Pool {
     let mut member_config = pool.member_config.clone();
-    member_config.retain(|node, _| *node == me);
+    member_config.retain(|node, _| *node == member);
     Pool { status: BTreeMap::new(), member_config, ..pool.clone() }
 }
 
 fn allocated_addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
     let ports = port::addressed_ports_of(state, instance).into_iter().filter(|port| port.network.spans_cluster());
-    let held = ports.filter_map(|port| {
-        let held = port.address?;
+    let allocations = ports.filter_map(|port| {
+        let address = port.address?;
         let network = port.network.id();
-        Some(Allocation { instance: instance.id, device: port.device, network, ipv4: held.ipv4, ipv6: held.ipv6 })
+        Some(Allocation { instance: instance.id, device: port.device, network, ipv4: address.ipv4, ipv6: address.ipv6 })
     });
-    held.collect()
+    allocations.collect()
 }
 
 /// Returns the networks of an instance, each preceded by its uplink.
@@ -187,7 +189,7 @@ fn networks_of(state: &ClusterState, instance: &Instance) -> Vec<Network> {
         let network = device.nic().and_then(|nic| state.network_of_nic(&instance.project, nic));
         let uplink = network.and_then(Network::uplink).and_then(|uplink| state.networks.get(&uplink));
         for network in uplink.into_iter().chain(network) {
-            if !networks.iter().any(|known| known.is_same_network(network)) {
+            if !networks.iter().any(|listed_network| listed_network.is_same_network(network)) {
                 // Omit the network's allocations, which change with every interface.
                 networks.push(Network {
                     project: network.project.clone(),

@@ -43,11 +43,14 @@ pub struct SearchResult {
 pub struct UnknownVolume {
     pub pool: PoolName,
     pub id: VolumeId,
-    /// The epoch stamped on it. A shared volume that no member holds is claimed under this one.
+    /// The epoch in the volume's stamp. For a shared volume that no member holds, it is the epoch under which the
+    /// recovery will take ownership.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// The start count of its guest, if that is running: guests outlive their cluster, too.
+    /// If its guest is running, the number of that guest's start, as in the instance's `run.start`. Guests keep running
+    /// when the cluster's state is lost.
     pub running: Option<u64>,
+    /// The volume's recovery record.
     #[serde(rename = "told")]
     pub reported: RecordStatus,
 }
@@ -68,11 +71,12 @@ pub struct Search {
 }
 
 impl Search {
-    /// Looks for unknown volumes in the pools of the cluster, in those `named_pools` by the operator, and in those that an
-    /// earlier cluster has left in the state directory. Pools of a state directory that has gone are taken over.
+    /// Looks for unknown volumes in the cluster's pools, in the pools that the operator has named, and in pools that an
+    /// earlier cluster has left in the state directory. A pool whose previous state directory has been lost is taken
+    /// over.
     pub async fn run(&self, named_pools: &[NewPool]) -> SearchResult {
         let view = self.cluster.view();
-        let mut finds = SearchResult::default();
+        let mut result = SearchResult::default();
         let mut stores = self.pools.ready_pools();
         for pool in named_pools.iter().cloned().chain(self.leftover_pools(&view, named_pools).await) {
             if self.is_known(&view, &pool) {
@@ -82,63 +86,67 @@ impl Search {
                 Ok(store) => {
                     stores.retain(|(name, _)| *name != pool.name);
                     stores.push((pool.name.clone(), store));
-                    finds.pools.push(pool);
+                    result.pools.push(pool);
                 }
-                Err(why) => finds.refusals.push(format!("storage pool {}: {why}", pool.name)),
+                Err(why) => result.refusals.push(format!("storage pool {}: {why}", pool.name)),
             }
         }
         for (name, store) in stores {
             match store.volumes.list().await {
-                Ok(found) => {
-                    for volume in unknown_volumes(&view, found) {
-                        finds.volumes.push(self.inspect_volume(&name, &store, &volume).await);
+                Ok(volumes) => {
+                    for volume in unknown_volumes(&view, volumes) {
+                        result.volumes.push(self.inspect_volume(&name, &store, &volume).await);
                     }
                 }
-                Err(error) => finds.refusals.push(format!("storage pool {name}: {}", StepError::from(error))),
+                Err(error) => result.refusals.push(format!("storage pool {name}: {}", StepError::from(error))),
             }
         }
-        finds
+        result
     }
 
-    /// Adds the unknown volumes in shared pools to what this member has found, unless a member still holds them. Returns
-    /// those with records, which have to be [adopted](Self::adopt) before they are recovered.
+    /// Adds the unknown volumes in shared pools to this member's search result, unless a member still holds them.
+    /// Returns the added volumes that have records, which must be [adopted](Self::adopt) before they are recovered.
     pub(super) async fn add_shared(
         &self,
         view: &ClusterState,
-        finds: &mut BTreeMap<NodeId, SearchResult>,
+        search_results: &mut BTreeMap<NodeId, SearchResult>,
     ) -> Vec<UnknownVolume> {
-        let mut added = Vec::new();
+        let mut volumes_to_adopt = Vec::new();
         for (name, pool) in self.pools.shared_pools() {
-            let held = finds.values().flat_map(|finds| &finds.volumes).filter(|find| find.pool == name);
-            let held = held.map(|find| (find.id, find.epoch)).collect();
-            let own = finds.entry(self.cluster.raft_status().me).or_default();
-            match unheld_volumes(view, &name, &pool, &held).await {
-                Ok(found) => {
-                    added.extend(found.iter().filter(|find| matches!(find.reported, RecordStatus::Record(_))).cloned());
-                    own.volumes.extend(found);
+            let held_volumes =
+                search_results.values().flat_map(|result| &result.volumes).filter(|volume| volume.pool == name);
+            let held_volumes = held_volumes.map(|volume| (volume.id, volume.epoch)).collect();
+            let local_result = search_results.entry(self.cluster.raft_status().me).or_default();
+            match unheld_volumes(view, &name, &pool, &held_volumes).await {
+                Ok(volumes) => {
+                    volumes_to_adopt.extend(
+                        volumes.iter().filter(|volume| matches!(volume.reported, RecordStatus::Record(_))).cloned(),
+                    );
+                    local_result.volumes.extend(volumes);
                 }
-                Err(why) => own.refusals.push(format!("storage pool {name}: {why}")),
+                Err(why) => local_result.refusals.push(format!("storage pool {name}: {why}")),
             }
         }
-        added
+        volumes_to_adopt
     }
 
     /// Makes this member the holder of a shared volume. Otherwise its agent would treat the volume as not yet created.
-    pub(super) async fn adopt(&self, find: &UnknownVolume) -> Result<(), StepError> {
-        // If the volume was created during the search, a claim would fence its guest.
-        let fresh = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-        if fresh.may_remove_volume_data(find.id, Epoch::default()) {
+    pub(super) async fn adopt(&self, volume: &UnknownVolume) -> Result<(), StepError> {
+        // The volume may have been created during the search. Adopting it would then cut off its running guest from the
+        // storage.
+        let latest_state = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+        if latest_state.may_remove_volume_data(volume.id, Epoch::default()) {
             return Ok(());
         }
-        let pool = self.pools.shared_pools().remove(&find.pool).ok_or("its storage pool was deleted")?;
-        Ok(pool.adopt(find.id, find.epoch).await?)
+        let pool = self.pools.shared_pools().remove(&volume.pool).ok_or("its storage pool was deleted")?;
+        Ok(pool.adopt(volume.id, volume.epoch).await?)
     }
 
     /// Returns the pools in the state directory that neither the cluster nor the operator names.
     async fn leftover_pools(&self, view: &ClusterState, named_pools: &[NewPool]) -> Vec<NewPool> {
         let state_dir = self.pools.host().state_dir.clone();
-        let found = match spawn_blocking("look for pools", move || pools_in_state_dir(&state_dir)).await {
-            Ok(Ok(found)) => found,
+        let stored_pools = match spawn_blocking("look for pools", move || pools_in_state_dir(&state_dir)).await {
+            Ok(Ok(stored_pools)) => stored_pools,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot scan the state directory for pools");
                 Vec::new()
@@ -147,25 +155,29 @@ impl Search {
         };
         let is_new =
             |name: &PoolName| !view.pools.contains_key(name) && !named_pools.iter().any(|pool| pool.name == *name);
-        let pools = found.into_iter().filter(|(name, _)| is_new(name));
+        let pools = stored_pools.into_iter().filter(|(name, _)| is_new(name));
         pools.map(|(name, kind)| NewPool { name, kind, config: BTreeMap::new() }).collect()
     }
 
-    /// Whether the cluster has this pool at this place.
+    /// Whether the cluster already has this pool at this location.
     fn is_known(&self, view: &ClusterState, pool: &NewPool) -> bool {
-        let Some(known) = view.pools.get(&pool.name).filter(|known| known.kind == pool.kind) else { return false };
-        let own = known.member_config.get(&self.cluster.raft_status().me);
-        pool.config.iter().all(|(key, value)| own.and_then(|own| own.get(key)).or(known.config.get(key)) == Some(value))
+        let Some(cluster_pool) = view.pools.get(&pool.name).filter(|record| record.kind == pool.kind) else {
+            return false;
+        };
+        let member_config = cluster_pool.member_config.get(&self.cluster.raft_status().me);
+        pool.config.iter().all(|(key, value)| {
+            member_config.and_then(|config| config.get(key)).or(cluster_pool.config.get(key)) == Some(value)
+        })
     }
 
     async fn open(&self, view: &ClusterState, pool: &NewPool) -> Result<Store, StepError> {
-        let me = self.cluster.raft_status().me;
-        if let Some(known) = view.pools.get(&pool.name) {
-            let is_root = |i: &Instance| view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
+        let local_member = self.cluster.raft_status().me;
+        if let Some(cluster_pool) = view.pools.get(&pool.name) {
+            let has_root_in_pool = |i: &Instance| view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
             let mut volumes = view.volumes.values();
-            let is_used = view.assigned_to(me).any(is_root)
-                || volumes.any(|volume| volume.owner == me && volume.pool == pool.name);
-            if known.kind != pool.kind || is_used {
+            let is_used = view.assigned_to(local_member).any(has_root_in_pool)
+                || volumes.any(|volume| volume.owner == local_member && volume.pool == pool.name);
+            if cluster_pool.kind != pool.kind || is_used {
                 return Err("the cluster uses another pool of this name on this member".into());
             }
         }
@@ -176,8 +188,8 @@ impl Search {
 
     async fn inspect_volume(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> UnknownVolume {
         let id = volume.id;
-        let reported = match store.volumes.open(id).await {
-            Ok(Some(attached)) => read(attached.volume(), id).await,
+        let record_status = match store.volumes.open(id).await {
+            Ok(Some(attached_volume)) => read(attached_volume.volume(), id).await,
             Ok(None) => RecordStatus::Nothing { why: NO_RECORD.into() },
             Err(error) => RecordStatus::Nothing { why: StepError::from(error).to_string() },
         };
@@ -191,7 +203,7 @@ impl Search {
             epoch: volume.epoch,
             snapshots,
             running: self.running_start_count(id).await,
-            reported,
+            reported: record_status,
         }
     }
 
@@ -207,34 +219,36 @@ impl Search {
     }
 }
 
-/// Returns the unknown volumes in a shared pool, except those that are `held` with their present stamps.
+/// Returns the unknown volumes in a shared pool, except those that `held_volumes` lists with their current epoch.
 async fn unheld_volumes(
     view: &ClusterState,
     name: &PoolName,
     pool: &SharedPool,
-    held: &BTreeSet<(VolumeId, Epoch)>,
+    held_volumes: &BTreeSet<(VolumeId, Epoch)>,
 ) -> Result<Vec<UnknownVolume>, StepError> {
-    let mut found = Vec::new();
+    let mut volumes = Vec::new();
     for id in pool.stored_ids().await?.into_iter().filter(|id| !view.may_remove_volume_data(*id, Epoch::default())) {
-        let Some(stored) = pool.open_stored(id).await?.filter(|stored| !held.contains(&(id, stored.epoch))) else {
+        let Some(stored_volume) =
+            pool.open_stored(id).await?.filter(|stored_volume| !held_volumes.contains(&(id, stored_volume.epoch)))
+        else {
             continue;
         };
-        let reported = match stored.view {
-            Ok(view) => read(view.volume(), id).await,
+        let record_status = match stored_volume.view {
+            Ok(read_only_view) => read(read_only_view.volume(), id).await,
             Err(error) => RecordStatus::Nothing { why: StepError::from(error).to_string() },
         };
         let pool = name.clone();
-        let epoch = stored.next_epoch;
-        let snapshots = stored.snapshots;
-        found.push(UnknownVolume { pool, id, epoch, snapshots, running: None, reported });
+        let epoch = stored_volume.next_epoch;
+        let snapshots = stored_volume.snapshots;
+        volumes.push(UnknownVolume { pool, id, epoch, snapshots, running: None, reported: record_status });
     }
-    Ok(found)
+    Ok(volumes)
 }
 
-async fn read(volume: &Path, id: VolumeId) -> RecordStatus {
-    let directory = volume.to_owned();
-    let read = spawn_blocking("read record", move || Record::read(&directory, id)).await;
-    match read.map_err(|lost| lost.to_string()).and_then(|read| read.map_err(|error| error.to_string())) {
+async fn read(volume_directory: &Path, id: VolumeId) -> RecordStatus {
+    let directory = volume_directory.to_owned();
+    let task_result = spawn_blocking("read record", move || Record::read(&directory, id)).await;
+    match task_result.map_err(|panic| panic.to_string()).and_then(|result| result.map_err(|error| error.to_string())) {
         Ok(Some(record)) => RecordStatus::Record(Box::new(record)),
         Ok(None) => RecordStatus::Nothing { why: NO_RECORD.into() },
         Err(why) => RecordStatus::Nothing { why: StepError::Host(why).to_string() },

@@ -1,5 +1,5 @@
-//! Recovery as a service: on the unix socket for operators, as `incus admin recover` calls it, and on the cluster port
-//! for the member that they ask.
+//! The HTTP routes of the recovery. Operators use those on the unix socket, as `incus admin recover` does. The member
+//! that they ask calls the route on the cluster port of each other member, to search its pools.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::peer::client::{PeerClient, parse_json};
 const SEARCH_ROUTE: &str = "/internal/recover";
 /// How long another member may search. It may have to mount each volume.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
-/// Largest answer of another member, in bytes.
+/// Maximum size of another member's response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 512 << 20;
 
-/// Looks for unknown volumes on all members, and brings them back.
+/// Looks for unknown volumes on all members, and adds them to the cluster again.
 #[derive(Debug)]
 pub struct Recovery {
     pub search: Search,
@@ -42,7 +42,7 @@ pub struct Recovery {
     pub import_lock: tokio::sync::Mutex<()>,
 }
 
-/// Why nothing was recovered, or not everything.
+/// Why a recovery has failed, entirely or in part.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -65,9 +65,9 @@ impl Error {
     }
 }
 
-type Answer = (StatusCode, Json<Envelope<Findings>>);
+type FindingsResponse = (StatusCode, Json<Envelope<Findings>>);
 
-fn to_response(outcome: Result<Findings, Error>) -> Answer {
+fn to_response(outcome: Result<Findings, Error>) -> FindingsResponse {
     match outcome {
         Ok(findings) => (StatusCode::OK, Json(Envelope::sync(Some(findings)))),
         Err(error) => {
@@ -79,14 +79,14 @@ fn to_response(outcome: Result<Findings, Error>) -> Answer {
 
 /// Returns the routes of the unix socket.
 pub fn local_routes(recovery: Arc<Recovery>) -> Router {
-    async fn validate(State(recovery): State<Arc<Recovery>>, body: Bytes) -> Answer {
-        to_response(match read(&body) {
+    async fn validate(State(recovery): State<Arc<Recovery>>, body: Bytes) -> FindingsResponse {
+        to_response(match parse_request(&body) {
             Ok(request) => recovery.preview(&request).await,
             Err(error) => Err(error),
         })
     }
-    async fn import(State(recovery): State<Arc<Recovery>>, body: Bytes) -> Answer {
-        to_response(match read(&body) {
+    async fn import(State(recovery): State<Arc<Recovery>>, body: Bytes) -> FindingsResponse {
+        to_response(match parse_request(&body) {
             Ok(request) => recovery.import(request).await,
             Err(error) => Err(error),
         })
@@ -99,13 +99,16 @@ pub fn local_routes(recovery: Arc<Recovery>) -> Router {
 
 /// Returns the route of the cluster port.
 pub fn member_routes(recovery: Arc<Recovery>) -> Router {
-    async fn search(State(recovery): State<Arc<Recovery>>, Json(named): Json<Vec<NewPool>>) -> Json<SearchResult> {
-        Json(recovery.search.run(&named).await)
+    async fn search(
+        State(recovery): State<Arc<Recovery>>,
+        Json(named_pools): Json<Vec<NewPool>>,
+    ) -> Json<SearchResult> {
+        Json(recovery.search.run(&named_pools).await)
     }
     Router::new().route(SEARCH_ROUTE, post(search)).with_state(recovery)
 }
 
-fn read(body: &[u8]) -> Result<Post, Error> {
+fn parse_request(body: &[u8]) -> Result<Post, Error> {
     let body: &[u8] = if body.is_empty() { b"{}" } else { body };
     serde_json::from_slice(body).map_err(|error| Error::Invalid(format!("body: {error}")))
 }
@@ -132,62 +135,63 @@ impl Recovery {
         if !view.is_initialised() {
             return Err(Error::Unavailable("this host is not part of a cluster: run `basalt init` first".into()));
         }
-        let mut named: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();
+        let mut named_pools: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();
         // Clients also list the pools that the cluster already has, with an empty driver.
         for pool in request.pools.iter().filter(|pool| !pool.driver.is_empty()) {
             let (node, pool) = self.parse_named_pool(&view, pool)?;
-            named.entry(node).or_default().push(pool);
+            named_pools.entry(node).or_default().push(pool);
         }
         let state = &view;
         let searches = view.members.values().map(|member| {
-            let named = named.get(&member.id).map(Vec::as_slice).unwrap_or_default();
-            async move { (member, self.search_member(state, member, named).await) }
+            let named_pools = named_pools.get(&member.id).map(Vec::as_slice).unwrap_or_default();
+            async move { (member, self.search_member(state, member, named_pools).await) }
         });
-        let mut finds = BTreeMap::new();
-        let mut silent_members = Vec::new();
-        for (member, answer) in join_all(searches).await {
-            let found = answer.unwrap_or_else(|why| {
-                silent_members.push(format!("An answer from member {}, which may have newer copies", member.name));
+        let mut search_results = BTreeMap::new();
+        let mut missing_answers = Vec::new();
+        for (member, result) in join_all(searches).await {
+            let search_result = result.unwrap_or_else(|why| {
+                missing_answers.push(format!("An answer from member {}, which may have newer copies", member.name));
                 let refusal = format!("the pools of member {} could not be searched: {why}", member.name);
                 SearchResult { refusals: vec![refusal], ..SearchResult::default() }
             });
-            finds.insert(member.id, found);
+            search_results.insert(member.id, search_result);
         }
-        let unheld = self.search.add_shared(&view, &mut finds).await;
-        let mut plan = plan(&self.search.cluster.view(), &finds, request.start);
+        let unheld_volumes = self.search.add_shared(&view, &mut search_results).await;
+        let mut plan = plan(&self.search.cluster.view(), &search_results, request.start);
         if !plan.volumes.is_empty() {
-            plan.missing.extend(silent_members);
+            plan.missing.extend(missing_answers);
         }
         // An empty result would suggest that the named pools are empty, and can be formatted.
-        let is_unsearched = |node| finds.get(node).is_some_and(|finds: &SearchResult| !finds.refusals.is_empty());
-        if plan.volumes.is_empty() && named.keys().any(is_unsearched) {
+        let is_unsearched =
+            |node| search_results.get(node).is_some_and(|result: &SearchResult| !result.refusals.is_empty());
+        if plan.volumes.is_empty() && named_pools.keys().any(is_unsearched) {
             return Err(Error::Invalid(format!("not all pools could be searched: {}", plan.notes.join("; "))));
         }
-        Ok((plan, unheld))
+        Ok((plan, unheld_volumes))
     }
 
     fn parse_named_pool(&self, view: &StateView, pool: &Pool) -> Result<(NodeId, NewPool), Error> {
-        let invalid = |field: &str, why: String| Error::Invalid(format!("pools.{field}: {why}"));
-        let name = PoolName::new(pool.name.as_str()).map_err(|error| invalid("name", error.to_string()))?;
+        let invalid_field = |field: &str, why: String| Error::Invalid(format!("pools.{field}: {why}"));
+        let name = PoolName::new(pool.name.as_str()).map_err(|error| invalid_field("name", error.to_string()))?;
         let kind = PoolKind::from_name(&pool.driver);
-        let kind = kind.ok_or_else(|| invalid("driver", format!("there is no driver {:?}", pool.driver)))?;
+        let kind = kind.ok_or_else(|| invalid_field("driver", format!("there is no driver {:?}", pool.driver)))?;
         if kind.is_shared() && !view.is_shared_pool(&name) {
-            return Err(invalid(
+            return Err(invalid_field(
                 "driver",
                 format!("create the shared pool {name} first: it is then searched like all others"),
             ));
         }
         let mut config = pool.config.clone();
         config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_none_or(|entry| entry.local));
-        if let Err(wrong) = keys::validate(keys::pool::TABLE, &config, view.feature_level) {
-            return Err(invalid("config", wrong.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")));
+        if let Err(errors) = keys::validate(keys::pool::TABLE, &config, view.feature_level) {
+            return Err(invalid_field("config", errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")));
         }
         let mut members = view.members.values();
         let node = match pool.location.as_str() {
             "" => self.search.cluster.raft_status().me,
             location => {
                 let member = members.find(|member| member.name.as_str() == location);
-                member.ok_or_else(|| invalid("location", format!("there is no member {location:?}")))?.id
+                member.ok_or_else(|| invalid_field("location", format!("there is no member {location:?}")))?.id
             }
         };
         Ok((node, NewPool { name, kind, config }))
@@ -197,40 +201,43 @@ impl Recovery {
         &self,
         view: &StateView,
         member: &Member,
-        named: &[NewPool],
+        named_pools: &[NewPool],
     ) -> Result<SearchResult, PortError> {
         if member.id == self.search.cluster.raft_status().me {
-            return Ok(self.search.run(named).await);
+            return Ok(self.search.run(named_pools).await);
         }
         if !view.is_online(member.id) {
             return Err(PortError::Unavailable("it is offline".into()));
         }
-        let answer =
-            tokio::time::timeout(SEARCH_TIMEOUT, self.peers.post(member.id, SEARCH_ROUTE, &named, MAX_RESPONSE_SIZE))
-                .await;
-        let answer = answer.map_err(|_| PortError::Unavailable("it took too long".into()))??;
-        match answer.status() {
-            StatusCode::OK => parse_json(&answer),
+        let response = tokio::time::timeout(
+            SEARCH_TIMEOUT,
+            self.peers.post(member.id, SEARCH_ROUTE, &named_pools, MAX_RESPONSE_SIZE),
+        )
+        .await;
+        let response = response.map_err(|_| PortError::Unavailable("it took too long".into()))??;
+        match response.status() {
+            StatusCode::OK => parse_json(&response),
             status => Err(PortError::Unavailable(format!("it answered {status}"))),
         }
     }
 
-    /// Recovers what it can. Continues even if the client does not wait.
+    /// Recovers the unknown volumes. The recovery continues even if the client disconnects.
     ///
     /// # Errors
-    /// As for [`Recovery::preview`]; something is missing, and `partial` is not set; or a part has failed.
+    /// As for [`Recovery::preview`]; a prerequisite is missing and the request does not set `partial`; or a step has
+    /// failed.
     pub async fn import(self: Arc<Self>, request: Post) -> Result<Findings, Error> {
-        let (done, outcome) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         let recovery = Arc::clone(&self);
         self.supervisor.spawn("recovery", OnPanic::Log, async move {
-            let _ = done.send(recovery.import_now(&request).await);
+            let _ = result_sender.send(recovery.run_import(&request).await);
         });
-        outcome.await.unwrap_or_else(|_| Err(Error::Failed(vec!["see this member's log".into()])))
+        result_receiver.await.unwrap_or_else(|_| Err(Error::Failed(vec!["see this member's log".into()])))
     }
 
-    async fn import_now(&self, request: &Post) -> Result<Findings, Error> {
-        let _one = self.import_lock.lock().await;
-        let (plan, unheld) = self.plan(request).await?;
+    async fn run_import(&self, request: &Post) -> Result<Findings, Error> {
+        let _import_guard = self.import_lock.lock().await;
+        let (plan, unheld_volumes) = self.plan(request).await?;
         let findings = findings(&plan);
         if !findings.missing.is_empty() && !request.partial {
             return Err(Error::Missing(findings.missing));
@@ -238,9 +245,10 @@ impl Recovery {
         for note in &findings.notes {
             tracing::warn!(%note, "recovery");
         }
-        for find in &unheld {
-            let failed = |why| Error::Failed(vec![format!("volume {} in pool {}: {why}", find.id, find.pool)]);
-            self.search.adopt(find).await.map_err(failed)?;
+        for volume in &unheld_volumes {
+            let adoption_error =
+                |why| Error::Failed(vec![format!("volume {} in pool {}: {why}", volume.id, volume.pool)]);
+            self.search.adopt(volume).await.map_err(adoption_error)?;
         }
         let failures = execute(&*self.search.cluster, plan.steps).await;
         if failures.is_empty() { Ok(findings) } else { Err(Error::Failed(failures)) }

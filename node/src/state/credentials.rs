@@ -1,5 +1,5 @@
-//! Credentials in a restored state. Any of them may have been revoked since the backup, so none works until an
-//! administrator confirms it.
+//! Disables the credentials in a state that is restored from a backup. Any of them may have been revoked since the
+//! backup, so none works until an administrator enables it again.
 
 use std::collections::BTreeSet;
 
@@ -21,22 +21,25 @@ pub(super) fn disable(state: &mut ClusterState, now: Timestamp) -> Vec<(Identity
         });
         state.access.identities.insert(id, Identity { name: certificate.name.clone(), ..record });
     }
-    let enabled = state.access.identities.values().filter(|identity| !identity.disabled);
-    let enabled: Vec<_> = enabled.map(|identity| (identity.id.clone(), identity.name.clone())).collect();
-    for (id, _) in &enabled {
+    let enabled_identities = state.access.identities.values().filter(|identity| !identity.disabled);
+    let enabled_identities: Vec<_> =
+        enabled_identities.map(|identity| (identity.id.clone(), identity.name.clone())).collect();
+    for (id, _) in &enabled_identities {
         if let Some(identity) = state.access.identities.get_mut(id) {
             identity.disabled = true;
         }
     }
-    enabled
+    enabled_identities
 }
 
-/// Returns the lines that say how to confirm these identities, if there are any.
-pub(super) fn advice(disabled: &[(IdentityId, String)]) -> String {
-    if disabled.is_empty() {
+/// Returns the lines that tell the operator how to enable these identities, each given with its name. Empty if there
+/// are none.
+pub(super) fn advice(disabled_identities: &[(IdentityId, String)]) -> String {
+    if disabled_identities.is_empty() {
         return String::new();
     }
-    let commands = disabled.iter().map(|(id, name)| format!("\n  basalt auth identity enable {id}  # {name:?}"));
+    let commands =
+        disabled_identities.iter().map(|(id, name)| format!("\n  basalt auth identity enable {id}  # {name:?}"));
     format!(
         "\nAll certificates, users and API tokens are disabled, as they may have been revoked since. On this host, \
          enable those that should still have the rights that they had then:{}",

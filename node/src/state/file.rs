@@ -1,4 +1,4 @@
-//! The file of a backup of the state.
+//! Reads and writes the file that holds a backup of the replicated state.
 //!
 //! ```text
 //!   magic (8 bytes)  format (4 bytes)  SHA-256 of the rest (32 bytes)  backup (named MessagePack, like a snapshot)
@@ -24,7 +24,7 @@ const NEWER_RELEASE_MESSAGE: &str = "it was written by a newer release";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) replica: Replica,
-    /// The identity of the state directory. Pools outside that directory can only be opened under this name.
+    /// The name that identifies the state directory. Pools outside that directory can only be opened under this name.
     pub(super) storage: MemberName,
 }
 
@@ -32,15 +32,15 @@ impl Backup {
     /// Replaces the file atomically.
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
         // The rename would replace a device or a link, not write to it.
-        ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
+        ensure!(fs::symlink_metadata(path).ok().is_none_or(|metadata| metadata.is_file()), "it is not a regular file");
         let bytes = add_header(&rmp_serde::to_vec_named(self)?);
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // A random name, with mode 0600: the directory is the user's, and may have files of any other name.
-        let mut temporary = tempfile::NamedTempFile::with_prefix_in(".basalt-state-", directory)?;
-        temporary.write_all(&bytes)?;
-        temporary.as_file().sync_all()?;
-        temporary.persist(path)?;
+        // Use a random name, with mode 0600: the directory is the user's, and any fixed name may be in use.
+        let mut temporary_file = tempfile::NamedTempFile::with_prefix_in(".basalt-state-", directory)?;
+        temporary_file.write_all(&bytes)?;
+        temporary_file.as_file().sync_all()?;
+        temporary_file.persist(path)?;
         Ok(File::open(directory)?.sync_all()?)
     }
 

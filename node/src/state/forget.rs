@@ -3,17 +3,18 @@
 use basalt_model::access::{Access, IdentityId, Method};
 use basalt_model::{ClusterState, Table};
 
-/// Drops all instances and volumes, and leaves no tombstones: their records in the pools bring them back as they are now.
+/// Drops all instances and volumes, and leaves no tombstones, so that `basalt recover` can recreate them from the
+/// current records in the pools.
 ///
-/// Agents would act on the old entries. They would repeat a restore or a refresh over newer data, or abort a move that has
-/// ended and remove the only copy. Later snapshots would stay nameless, and deleting an instance that seems lost would
-/// remove it where it has moved to.
+/// Agents would otherwise act on the old entries. They would repeat a restore or a refresh over newer data, or abort a
+/// move that has ended and remove the only copy. Snapshots taken after the backup would have no names. Deleting an
+/// instance that seems lost would remove it from the member that it has moved to.
 pub(super) fn outdated(state: &mut ClusterState) {
-    let old = std::mem::take(state);
+    let old_state = std::mem::take(state);
     // Logins may have ended since, and login links may have been used. Pending certificates are dropped with their
     // tokens.
-    let mut access = Access { logins: Default::default(), ..old.access };
-    old.tokens.keys().for_each(|token| access.remove_identity(&IdentityId::new(Method::Tls, token)));
+    let mut access = Access { logins: Default::default(), ..old_state.access };
+    old_state.tokens.keys().for_each(|token| access.remove_identity(&IdentityId::new(Method::Tls, token)));
     // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it.
     *state = ClusterState {
         instances: Default::default(),
@@ -37,37 +38,37 @@ pub(super) fn outdated(state: &mut ClusterState) {
         tokens: Table::default(),
         access,
 
-        cluster_id: old.cluster_id,
-        secrets: old.secrets,
-        feature_level: old.feature_level,
-        next_node: old.next_node,
-        config: old.config,
-        config_generation: old.config_generation,
-        members: old.members,
-        groups: old.groups,
-        certificates: old.certificates,
-        projects: old.projects,
-        profiles: old.profiles,
-        tombstones: old.tombstones,
-        instances_removed: old.instances_removed,
-        images: old.images,
-        aliases: old.aliases,
-        networks: old.networks,
-        networks_numbered: old.networks_numbered,
-        acls: old.acls,
-        acls_numbered: old.acls_numbered,
-        zones: old.zones,
-        address_sets: old.address_sets,
-        address_sets_numbered: old.address_sets_numbered,
-        pools: old.pools,
-        pending_objects: old.pending_objects,
-        failover: old.failover,
-        leftovers: old.leftovers,
-        snapshot_tombstones: old.snapshot_tombstones,
-        snapshots_removed: old.snapshots_removed,
-        volume_tombstones: old.volume_tombstones,
-        volumes_removed: old.volumes_removed,
-        lost_volumes: old.lost_volumes,
-        backup_targets: old.backup_targets,
+        cluster_id: old_state.cluster_id,
+        secrets: old_state.secrets,
+        feature_level: old_state.feature_level,
+        next_node: old_state.next_node,
+        config: old_state.config,
+        config_generation: old_state.config_generation,
+        members: old_state.members,
+        groups: old_state.groups,
+        certificates: old_state.certificates,
+        projects: old_state.projects,
+        profiles: old_state.profiles,
+        tombstones: old_state.tombstones,
+        instances_removed: old_state.instances_removed,
+        images: old_state.images,
+        aliases: old_state.aliases,
+        networks: old_state.networks,
+        networks_numbered: old_state.networks_numbered,
+        acls: old_state.acls,
+        acls_numbered: old_state.acls_numbered,
+        zones: old_state.zones,
+        address_sets: old_state.address_sets,
+        address_sets_numbered: old_state.address_sets_numbered,
+        pools: old_state.pools,
+        pending_objects: old_state.pending_objects,
+        failover: old_state.failover,
+        leftovers: old_state.leftovers,
+        snapshot_tombstones: old_state.snapshot_tombstones,
+        snapshots_removed: old_state.snapshots_removed,
+        volume_tombstones: old_state.volume_tombstones,
+        volumes_removed: old_state.volumes_removed,
+        lost_volumes: old_state.lost_volumes,
+        backup_targets: old_state.backup_targets,
     };
 }

@@ -1,5 +1,6 @@
-//! Withdraws access that needs no stored credential from a restored state, since disabling identities does not end it.
-//! Any of it may have been revoked since the backup.
+//! Withdraws, from a restored state, the access that needs no stored credential: group mappings of the identity
+//! provider, public images and unauthenticated metrics. Any of it may have been revoked since the backup, and disabling
+//! identities does not end it.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster::CORE_METRICS_AUTHENTICATION;
@@ -7,14 +8,15 @@ use basalt_model::keys::cluster::CORE_METRICS_AUTHENTICATION;
 /// Withdraws this access. Returns the lines that say how to grant it again, if there was any.
 pub(super) fn withdraw(state: &mut ClusterState) -> String {
     let mut commands = Vec::new();
-    // A user who first logs in after the backup gets a new identity, which is not disabled.
+    // Without this, a user who first logs in after the backup would get a new, enabled identity with the mapped groups.
     for (name, mapping) in std::mem::take(&mut state.access.provider_groups).iter() {
         let groups: String =
             mapping.groups.iter().map(|group| format!(" --group {}", quoted(group.as_str()))).collect();
         commands.push(format!("auth identity-provider-group create{groups} -- {}", quoted(name)));
     }
-    let public: Vec<_> = state.images.iter().filter(|(_, image)| image.public).map(|(key, _)| key.clone()).collect();
-    for key in public {
+    let public_images: Vec<_> =
+        state.images.iter().filter(|(_, image)| image.public).map(|(key, _)| key.clone()).collect();
+    for key in public_images {
         if let Some(image) = state.images.get_mut(&key) {
             image.public = false;
             commands.push(format!("image edit {} --project {}  # public: true", image.fingerprint, image.project));

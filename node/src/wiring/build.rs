@@ -84,7 +84,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let links = diagnostics.connections.clone();
+    let ovn_connections = diagnostics.connections.clone();
     let missing_facilities = facts.missing_facilities.clone();
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
@@ -101,10 +101,10 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
-    let own_guests = Arc::new(CorrectedCluster::new(cluster.clone()));
-    let watching = own_guests.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
-    supervisor.spawn("own guests", basalt_runtime::OnPanic::Fatal, watching);
-    let corrected_cluster: Arc<dyn Cluster> = own_guests;
+    let corrector = Arc::new(CorrectedCluster::new(cluster.clone()));
+    let watch_task = corrector.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
+    supervisor.spawn("own guests", basalt_runtime::OnPanic::Fatal, watch_task);
+    let corrected_cluster: Arc<dyn Cluster> = corrector;
     let tasks = tasks(&corrected_cluster, &pools, &peers, &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
@@ -156,7 +156,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         abilities,
         missing_facilities,
         https: remotes,
-        ovn_connections: links,
+        ovn_connections,
         backup_targets,
     };
     Ok(BuiltNode { raft, api, services, identity })
@@ -165,8 +165,8 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 /// Starts the API's background tasks.
 fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
-    let trials = basalt_service::backup_target::verify_schedule::run(api.service());
-    spawner.spawn("trial restores", level_guard::run_after_level_rise(api.tasks.cluster.clone(), trials));
+    let backup_verifications = basalt_service::backup_target::verify_schedule::run(api.service());
+    spawner.spawn("trial restores", level_guard::run_after_level_rise(api.tasks.cluster.clone(), backup_verifications));
     let recorder = Recorder::new(api.service(), api.history(), peers.clone());
     spawner.spawn("usage history", level_guard::run_after_level_rise(api.tasks.cluster.clone(), recorder.run()));
 }
@@ -174,7 +174,7 @@ fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
 /// Builds the source of measurements, from what the agent and the heartbeats keep current.
 fn telemetry(
     config: &Config,
-    others: Arc<PeerLiveStates>,
+    peer_live_states: Arc<PeerLiveStates>,
     standbys: PeerStandbys,
     networks: &Arc<Networks>,
     samples: &Arc<Samples>,
@@ -183,7 +183,7 @@ fn telemetry(
 ) -> Arc<NodeTelemetry> {
     Arc::new(NodeTelemetry {
         samples: samples.clone(),
-        peer_live_states: others,
+        peer_live_states,
         traffic: PeerTraffic::new(standbys.peers.clone()),
         standbys,
         networks: networks.clone(),
@@ -204,7 +204,7 @@ fn membership(
     facts: HostFacts,
     abilities: &HostCapabilities,
 ) -> (Arc<NodeMembership>, IdentityReceiver) {
-    let (identified, identity) = tokio::sync::watch::channel(raft.identity());
+    let (identity_sender, identity_receiver) = tokio::sync::watch::channel(raft.identity());
     let membership = NodeMembership {
         raft: raft.clone(),
         peers: peers.clone(),
@@ -215,36 +215,30 @@ fn membership(
         listen: config.listen,
         cluster_listen: config.cluster_listen,
         attempt_lock: tokio::sync::Mutex::default(),
-        identity_sender: identified,
+        identity_sender,
     };
-    (Arc::new(membership), identity)
+    (Arc::new(membership), identity_receiver)
 }
 
-/// Builds this host's networking: bridges, its part in logical networks if it has a switch, and diagnostics.
+/// Builds this host's networking: bridges, the connection to logical networks if the host has Open vSwitch, and
+/// diagnostics.
 fn networking(
     config: &Config,
     cluster: &Arc<dyn Cluster>,
-    host_network: bool,
+    manages_host_network: bool,
     runner: Arc<dyn CommandRunner>,
 ) -> anyhow::Result<(Arc<Networks>, Option<Arc<Overlay>>, Diagnostics)> {
     let host = Arc::new(basalt_net::Host::new(runner.clone(), config.state_dir.join("networks")));
     let networks = Arc::new(Networks::new(host.clone()));
-    let switch = engine::connect_switch(config, host_network)?;
+    let switch = engine::connect_switch(config, manages_host_network)?;
     let options = config.ovn.clone();
-    let links = Arc::new(OvnConnections::default());
+    let connections = Arc::new(OvnConnections::default());
     let overlay = switch.clone().map(|switch| Overlay::new(switch, options.clone(), host, runner.clone()));
     let overlay = overlay.map(Arc::new);
     let cluster = cluster.clone();
-    let directory = config.state_dir.join("ovn-trace");
-    let diagnostics = Diagnostics {
-        cluster,
-        options,
-        switch,
-        overlay: overlay.clone(),
-        connections: links,
-        runner,
-        trace_directory: directory,
-    };
+    let trace_directory = config.state_dir.join("ovn-trace");
+    let diagnostics =
+        Diagnostics { cluster, options, switch, overlay: overlay.clone(), connections, runner, trace_directory };
     Ok((networks, overlay, diagnostics))
 }
 
@@ -330,11 +324,11 @@ fn backup_targets(
     peers: &Arc<PeerClient>,
     clock: &Clock,
 ) -> Arc<BackupTargets> {
-    let stores = S3Client::new(cluster.clone(), config.image_ca_file.clone());
+    let s3_client = S3Client::new(cluster.clone(), config.image_ca_file.clone());
     let cluster = cluster.clone();
     let peers = peers.clone();
-    let keys = config.backup_keys.clone();
-    Arc::new(BackupTargets { cluster, peers, s3: stores, key_directory: keys, started_at: clock.now() })
+    let key_directory = config.backup_keys.clone();
+    Arc::new(BackupTargets { cluster, peers, s3: s3_client, key_directory, started_at: clock.now() })
 }
 
 fn stored_backups(

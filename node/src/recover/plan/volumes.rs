@@ -17,98 +17,104 @@ const MAX_SNAPSHOTS_JSON_SIZE: usize = 600 << 10;
 impl Planner {
     pub(super) fn plan_volume(
         &mut self,
-        chosen: ChosenCopy<'_>,
+        copy: ChosenCopy<'_>,
         volume: &CustomVolume,
         snapshots: &[Snapshot<VolumeSpec>],
     ) {
-        let what = describe_subject(&chosen.record.of);
-        let recovered = CustomVolume {
-            pool: chosen.find.pool.clone(),
-            owner: chosen.node,
-            epoch: chosen.find.epoch,
+        let description = describe_subject(&copy.record.of);
+        let recovered_volume = CustomVolume {
+            pool: copy.find.pool.clone(),
+            owner: copy.node,
+            epoch: copy.find.epoch,
             origin: volume::Origin::Recovered,
-            config: self.without_invalid_keys(&what, keys::volume::TABLE, &volume.config),
+            config: self.without_invalid_keys(&description, keys::volume::TABLE, &volume.config),
             ..volume.clone()
         };
-        let existing = snapshots.iter().filter(|s| s.volume == volume.id && chosen.find.snapshots.contains(&s.id));
-        let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
-        let create = VolumeCommand::Create { volume: Box::new(recovered), snapshots: incoming };
-        if !self.plan_recovery(chosen, Command::Volume(create)) {
+        let existing_snapshots =
+            snapshots.iter().filter(|s| s.volume == volume.id && copy.find.snapshots.contains(&s.id));
+        let (remaining_snapshots, included_snapshots) = split_by_command_size(existing_snapshots.cloned().collect());
+        let create = VolumeCommand::Create { volume: Box::new(recovered_volume), snapshots: included_snapshots };
+        if !self.plan_recovery(copy, Command::Volume(create)) {
             return;
         }
-        let overflow = overflow.into_iter().map(|s| Command::Volume(VolumeCommand::AddSnapshot(Box::new(s))));
-        self.plan.steps.extend(overflow.map(|command| Step::Propose(Box::new(command))));
+        let remaining_snapshots =
+            remaining_snapshots.into_iter().map(|s| Command::Volume(VolumeCommand::AddSnapshot(Box::new(s))));
+        self.plan.steps.extend(remaining_snapshots.map(|command| Step::Propose(Box::new(command))));
     }
 
-    pub(super) fn plan_instance(&mut self, chosen: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
-        let what = describe_subject(&chosen.record.of);
-        let find = chosen.find;
-        let should_run = find.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
+    pub(super) fn plan_instance(&mut self, copy: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
+        let description = describe_subject(&copy.record.of);
+        let root_volume = copy.find;
+        let should_run = root_volume.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
         let target = match &instance.target {
             Target::Member(name) if self.state.member_named(name).is_none() => Target::Any,
             Target::Group(name) if !self.state.groups.contains_key(name) => Target::Any,
-            known => known.clone(),
+            valid_target => valid_target.clone(),
         };
-        let config = self.without_invalid_keys(&what, keys::instance::TABLE, &instance.spec.config);
+        let config = self.without_invalid_keys(&description, keys::instance::TABLE, &instance.spec.config);
         let mut spec = Spec { origin: Origin::External, config, ..instance.spec.clone() };
-        self.pin_root_device(chosen, &instance.project, &mut spec);
-        let recovered = Instance {
+        self.pin_root_device(copy, &instance.project, &mut spec);
+        let recovered_instance = Instance {
             spec,
             target,
             // Use a running guest's own start count: the record may be older, and a different count would restart the
             // guest.
-            run: Run { intent, start: find.running.unwrap_or(instance.run.start), ..Run::stopped() },
-            placement: Placement::On { node: chosen.node, epoch: find.epoch },
+            run: Run { intent, start: root_volume.running.unwrap_or(instance.run.start), ..Run::stopped() },
+            placement: Placement::On { node: copy.node, epoch: root_volume.epoch },
             ..instance.clone()
         };
-        let existing = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
-        let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
-        let import = InstanceCommand::Recover { instance: Box::new(recovered), snapshots: incoming };
-        if !self.plan_recovery(chosen, Command::Instance(import)) {
+        let existing_snapshots =
+            snapshots.iter().filter(|s| s.instance() == instance.id && root_volume.snapshots.contains(&s.id));
+        let (remaining_snapshots, included_snapshots) = split_by_command_size(existing_snapshots.cloned().collect());
+        let recover_command =
+            InstanceCommand::Recover { instance: Box::new(recovered_instance), snapshots: included_snapshots };
+        if !self.plan_recovery(copy, Command::Instance(recover_command)) {
             return;
         }
         self.plan.steps.push(Step::Instance(instance.id));
         // The remaining snapshots are proposed one by one. The owner finds that they already exist.
-        let overflow = overflow.into_iter().map(|s| SnapshotCommand::Create {
+        let remaining_snapshots = remaining_snapshots.into_iter().map(|s| SnapshotCommand::Create {
             instance: instance.id,
             id: s.id,
             name: s.name,
             at: s.created_at,
             expires_at: s.expires_at,
         });
-        self.plan.steps.extend(overflow.map(|command| Step::Propose(Box::new(Command::Snapshot(command)))));
+        self.plan.steps.extend(remaining_snapshots.map(|command| Step::Propose(Box::new(Command::Snapshot(command)))));
     }
 
-    /// Gives the instance its own root disk device if its profiles now have another root disk, or none.
-    fn pin_root_device(&self, chosen: ChosenCopy<'_>, project: &ProjectName, spec: &mut Spec) {
-        if self.state.root_pool(project, spec).as_ref() == Some(&chosen.find.pool) {
+    /// Gives the instance its own root disk device if its current profiles put the root disk in another pool, or have
+    /// none.
+    fn pin_root_device(&self, copy: ChosenCopy<'_>, project: &ProjectName, spec: &mut Spec) {
+        if self.state.root_pool(project, spec).as_ref() == Some(&copy.find.pool) {
             return;
         }
-        let recorded = chosen.record.profiles.iter().rev().flat_map(|profile| &profile.devices);
-        let recorded = spec.devices.iter().chain(recorded);
-        let mut roots = recorded.filter(|(_, device)| is_root(device));
-        let root = roots.next().map(|(name, device)| (name.clone(), device.clone()));
+        let recorded_devices = copy.record.profiles.iter().rev().flat_map(|profile| &profile.devices);
+        let recorded_devices = spec.devices.iter().chain(recorded_devices);
+        let mut root_devices = recorded_devices.filter(|(_, device)| is_root(device));
+        let recorded_root = root_devices.next().map(|(name, device)| (name.clone(), device.clone()));
         // Reuse the name of the profile's root device, so that this device overrides it.
         let name = self.state.root_device(project, spec).map(|(name, _)| name);
-        let (own, mut device) = root.unwrap_or_else(|| {
+        let (recorded_name, mut device) = recorded_root.unwrap_or_else(|| {
             let device = [(keys::disk::TYPE.name(), "disk"), (keys::disk::PATH.name(), "/")];
             ("root".to_owned(), device.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
         });
-        device.insert(keys::disk::POOL.name().to_owned(), chosen.find.pool.to_string());
-        spec.devices.insert(name.unwrap_or(own), device);
+        device.insert(keys::disk::POOL.name().to_owned(), copy.find.pool.to_string());
+        spec.devices.insert(name.unwrap_or(recorded_name), device);
     }
 }
 
-/// Splits snapshots, ordered by age, into the oldest, which do not fit in a command, and the rest.
+/// Splits snapshots, ordered by age. Returns the oldest snapshots, which do not fit in one command, and the newest,
+/// which do.
 fn split_by_command_size<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
-    let mut space = MAX_SNAPSHOTS_JSON_SIZE;
-    let fits = |snapshot: &&T| {
+    let mut remaining_bytes = MAX_SNAPSHOTS_JSON_SIZE;
+    let take_if_fits = |snapshot: &&T| {
         let size = serde_json::to_vec(snapshot).map_or(MAX_SNAPSHOTS_JSON_SIZE, |text| text.len());
-        space = space.saturating_sub(size);
-        space > 0
+        remaining_bytes = remaining_bytes.saturating_sub(size);
+        remaining_bytes > 0
     };
-    let count = snapshots.iter().rev().take_while(fits).count();
-    let incoming = snapshots.split_off(snapshots.len() - count);
-    (snapshots, incoming)
+    let count = snapshots.iter().rev().take_while(take_if_fits).count();
+    let included_snapshots = snapshots.split_off(snapshots.len() - count);
+    (snapshots, included_snapshots)
 }
