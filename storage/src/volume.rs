@@ -1,4 +1,5 @@
-//! Volumes as the ports see them: their content, how they are attached, and their state at some point.
+//! The types that describe volumes in the storage traits: their content, how they are attached, and their state (a
+//! snapshot or the current content).
 
 use std::fmt::{self, Debug};
 use std::path::{Path, PathBuf};
@@ -15,13 +16,13 @@ use crate::shift::IdMap;
 /// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
-/// Returns a larger size limit for files that exceed their limit. It leaves free space, without which a guest cannot
-/// start, or on Btrfs delete anything.
-pub fn raised_size(used: u64) -> u64 {
-    used.saturating_add((used / 10).max(16 << 20)).next_multiple_of(1 << 20)
+/// Returns a larger size limit in bytes for files that exceed their limit. The result leaves some free space, without
+/// which a guest cannot start, or on Btrfs delete anything.
+pub fn raised_size(used_bytes: u64) -> u64 {
+    used_bytes.saturating_add((used_bytes / 10).max(16 << 20)).next_multiple_of(1 << 20)
 }
 
-/// Owner of a volume.
+/// Whether a volume belongs to an instance, or is an independent storage volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Owner {
     /// The root volume of this instance.
@@ -65,8 +66,8 @@ pub struct Guid(pub Uuid);
 
 impl From<SnapshotId> for Guid {
     /// A new state is identified by the id of the first snapshot that holds it.
-    fn from(first: SnapshotId) -> Self {
-        Guid(first.0)
+    fn from(snapshot_id: SnapshotId) -> Self {
+        Guid(snapshot_id.0)
     }
 }
 
@@ -92,20 +93,21 @@ pub struct NewVolume {
     /// The epoch to be stamped on the volume.
     pub epoch: Epoch,
     pub content: Content,
-    /// Files: the limit in bytes, [`Unsupported`](crate::Error::Unsupported) if the pool does not
-    /// [limit files](crate::Volumes::can_limit_files). Block: the size of the disk; by default that of its origin, and at
-    /// least 10 GiB unless the origin is a volume. ISO: its exact length, by default that of its origin.
+    /// Size in bytes. For a file system it is the limit, which is [`Unsupported`](crate::Error::Unsupported) if the
+    /// pool does not [limit files](crate::Volumes::can_limit_files). For a disk it defaults to the size of its origin,
+    /// and to at least 10 GiB unless the origin is a volume. For an ISO image it is the exact length, by default that
+    /// of its origin.
     pub size: Option<u64>,
     pub accounting: Accounting,
     /// Owner and mode of the top directory, for a volume of files that begins empty.
     pub initial: InitialPermissions,
     /// Size of the blocks in which the pool stores the volume, where that can be chosen. By default the pool's.
     pub block_size: Option<u64>,
-    /// Whether the volume may take the place of a complete one with a lower epoch. That one stays as it is until the
-    /// new one is complete; then it is removed with its snapshots.
+    /// Whether the volume may replace a complete volume with a lower epoch. The old volume is unchanged until the new
+    /// one is complete, and is then removed with its snapshots.
     pub may_replace: bool,
-    /// Whether the volume is not in use yet, so that a refresh may change it in place if a copy is expensive. An
-    /// interrupted refresh then loses the volume.
+    /// Whether the volume is not in use yet, so that a refresh (an update from its source) may change it in place if a
+    /// copy is expensive. An interrupted refresh then loses the volume.
     pub is_idle: bool,
     /// Whether the volume is only a replica that receives the later states of another volume. If each refresh would
     /// leave old data behind, states are received in place, and only the last snapshot is certain to be complete.
@@ -157,7 +159,7 @@ pub struct FoundVolume {
     pub owner: Owner,
     /// The epoch stamped on it; `Epoch(0)` for an incomplete volume without a stamp.
     pub epoch: Epoch,
-    /// Number of bytes in use, if the driver knows it without effort.
+    /// Number of bytes in use, if the driver knows it without extra I/O.
     pub bytes_used: Option<u64>,
     /// False for a volume that a crashed run left incomplete: `ensure` makes it again, `destroy` removes it.
     pub complete: bool,
@@ -170,11 +172,11 @@ pub enum Attached {
     Directory(Root),
     /// A disk, or an ISO image.
     Device {
-        /// A raw image or a block device, unless the volume is [layered](NewVolume::layered). The states of a
-        /// [`Build`](crate::Build) never are.
+        /// A raw image or a block device, unless the volume is [layered](NewVolume::layered). The disk of a
+        /// [`Build`](crate::Build) is never layered.
         disk: PathBuf,
-        /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams include it with the
-        /// disk.
+        /// A directory for the VM driver's small files, such as NVRAM. Snapshots, copies and streams include it with
+        /// the disk.
         state: PathBuf,
         /// Bytes that the guest sees.
         size: u64,
@@ -210,8 +212,8 @@ pub struct Root {
 }
 
 impl Root {
-    /// The volume's own directory. It is closed (0700) to everybody but its owner, so that set-uid programs of a guest
-    /// cannot be reached by users of the host.
+    /// The volume's own directory. Only its owner can access it (mode 0700), so that users of the host cannot reach the
+    /// set-uid programs of a guest.
     pub fn volume(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
@@ -226,7 +228,7 @@ pub enum Point {
     Snapshot(SnapshotId),
 }
 
-/// A volume's files at one point, for reading. Valid as long as this value exists.
+/// Read access to the files of a volume or snapshot. The paths are valid as long as this value exists.
 #[derive(Debug)]
 pub struct TreeView {
     volume: PathBuf,
@@ -235,20 +237,20 @@ pub struct TreeView {
     started_at: Option<i64>,
     changed_blocks: Option<ChangedBlocks>,
     /// Resources that the driver holds for the view.
-    _lease: Option<Box<dyn Debug + Send + Sync>>,
+    _resources: Option<Box<dyn Debug + Send + Sync>>,
 }
 
 impl TreeView {
     /// For drivers: the volume's directory, the id map of its tree, and resources to hold as long as the view exists.
-    pub fn new(volume: PathBuf, map: Option<IdMap>, lease: Option<Box<dyn Debug + Send + Sync>>) -> Self {
-        TreeView { volume, id_map: map, device: None, started_at: None, changed_blocks: None, _lease: lease }
+    pub fn new(volume: PathBuf, id_map: Option<IdMap>, resources: Option<Box<dyn Debug + Send + Sync>>) -> Self {
+        TreeView { volume, id_map, device: None, started_at: None, changed_blocks: None, _resources: resources }
     }
 
-    /// For drivers whose snapshots share their files with the volume: sets the second in which the snapshot was
-    /// started.
+    /// For drivers whose snapshots share their files with the volume: sets when the snapshot was started, in seconds
+    /// since the Unix epoch.
     #[must_use]
-    pub fn with_start_time(self, second: Option<i64>) -> Self {
-        TreeView { started_at: second, ..self }
+    pub fn with_start_time(self, started_at: Option<i64>) -> Self {
+        TreeView { started_at, ..self }
     }
 
     /// For drivers: a view of a volume whose disk is this block device, or an export of its layers.
@@ -276,8 +278,8 @@ impl TreeView {
         }
     }
 
-    /// The volume's own directory: its root, with files from the image (`metadata.yaml`, `templates`) and small files
-    /// of ours next to it. Its disk may be there or [elsewhere](crate::disk_of).
+    /// The volume's own directory. It contains the root, files from the image (`metadata.yaml`, `templates`) and small
+    /// files of the agent. The disk may be there or [elsewhere](crate::disk_of).
     pub fn volume(&self) -> &Path {
         &self.volume
     }

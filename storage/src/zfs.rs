@@ -1,4 +1,4 @@
-//! Pools on ZFS: kernel OpenZFS, or zfs-fuse where the host has no module.
+//! The storage driver for ZFS: kernel OpenZFS, or zfs-fuse where the host has no module.
 //!
 //! ```text
 //! <root>                       stamped: basalt:member, basalt:pool, basalt:state-dir; never mounted
@@ -16,20 +16,21 @@
 //!                              the pool is opened
 //! ```
 //!
-//! Data is never copied here. The newest snapshot is restored by `rollback`. Any other is restored by making the volume
-//! a clone of it, while the old dataset stays as a branch with all its snapshots. A copy is a clone, and so is each
-//! snapshot that is copied along (a branch of the new volume). A snapshot that is removed while clones need it is
-//! renamed to `@kept-*`, and destroyed with the last of them. zfs-fuse has no `.zfs` directory, so snapshots are also
-//! read through clones. So is a volume that is sent in its current state: the receiver gets the state of one moment,
-//! whatever is written meanwhile.
+//! This driver never copies data. The newest snapshot is restored by `rollback`. Any other snapshot is restored by
+//! making the volume a clone of it. The old dataset is then kept for its snapshots, and is called a branch. A copy of a
+//! volume is a clone, and each snapshot that is copied with it is a clone too (a branch of the new volume). A snapshot
+//! that is removed while clones need it is renamed to `@kept-*`, and destroyed with the last clone. zfs-fuse has no
+//! `.zfs` directory, so snapshots are read through temporary clones, called views. A volume whose current content is
+//! sent is also read through a view, so the receiver gets a point-in-time copy.
 //!
-//! `<root>` is a zpool of our own on a sparse file (the default) or on a given file or block device, or an existing
-//! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are mounted on
-//! demand. Our zpools are in no cache file: after a reboot they are imported when the pool is opened, and by nothing
-//! else.
+//! `<root>` is either a zpool that Basalt creates on a sparse file (the default) or on a given file or block device, or
+//! an existing dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are
+//! mounted on demand. Basalt's zpools are in no cache file, so after a reboot they are imported only when the pool is
+//! opened.
 //!
-//! Only commands and options that zfs-fuse 0.7 (2011) also supports are used, except in [`zvol`] and [`native`], which
-//! it does not support; [`Flavour`] covers the other differences. [`argv`] and [`parse`] are pure.
+//! The driver uses only commands and options that zfs-fuse 0.7 (2011) also supports. The exceptions are [`zvol`] and
+//! [`native`], which need the kernel module. [`Flavour`] covers the other differences. [`argv`] and [`parse`] do no
+//! I/O.
 
 mod argv;
 mod bases;
@@ -86,18 +87,19 @@ pub(crate) async fn open(
 pub(crate) struct ZfsStore {
     zfs: Zfs,
     names: Names,
-    /// Locked for reading to create clones, for writing to move or remove datasets without clones.
+    /// Locked for reading to create a clone. Locked for writing to move or remove datasets that must have no clones.
     origins_lock: Arc<RwLock<()>>,
-    /// Volumes with an unfinished change of an earlier call.
+    /// Volumes on which an earlier call has left a multi-step change unfinished.
     unfinished_volumes: Arc<parking_lot::Mutex<BTreeSet<VolumeId>>>,
     /// Held while a volume's dataset is exchanged for another one.
     exchange_lock: Arc<Mutex<()>>,
-    /// Datasets of views that are no longer used and can be destroyed.
+    /// Temporary clones that are not read any more and can be destroyed.
     released_views: Arc<parking_lot::Mutex<Vec<Dataset>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
     unpack_lock: Arc<Mutex<()>>,
-    /// Set while the pool is known to have no bases, which saves listing its snapshots.
+    /// True while the pool is known to have no backup bases (snapshots kept for incremental backups), which saves
+    /// listing its snapshots.
     lacks_bases: Arc<Mutex<bool>>,
-    /// Size of the blocks of new volumes and images, unless they have one of their own.
+    /// Block size in bytes of new volumes and images, unless they specify their own.
     block_size: Option<u64>,
 }

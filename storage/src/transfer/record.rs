@@ -1,14 +1,15 @@
-//! The stream's inner layer: records. All numbers are little-endian.
+//! The inner layer of a volume stream: records, which describe the entries of a directory tree. All numbers are
+//! little-endian.
 //!
 //! ```text
 //! stream  entries, E count Z                 the changes to the tree that the receiver has; see `delta`
-//! entry   D attributes ... U                 a directory, what is in it, and up again
-//!         F attributes size (offset length data)* 0 0      what no run covers is a hole
+//! entry   D attributes ... U                 a directory, its entries, and its end
+//!         F attributes size (offset length data)* 0 0      a file; ranges without a run are holes
 //!         L attributes target | S attributes kind device | H name path-of-an-earlier-entry
-//!         K name                             it stays as it is
+//!         K name                             an unchanged entry
 //!         P attributes size run* 0 0         a file of which only these parts have changed
-//!         B size run* 0 0                    the same of the disk, which has no entry in the tree
-//!         M bytes                            progress: so much of the volume has been compared
+//!         B size run* 0 0                    the changed parts of the disk, which has no entry in the tree
+//!         M bytes                            progress: this many more bytes were found unchanged
 //! attributes  name mode uid gid seconds nanos (xattr-name value)*
 //! run     offset length data                 marked offsets come without data: see `RunKind`
 //! ```
@@ -23,11 +24,12 @@ use std::os::unix::ffi::OsStrExt;
 use super::block::{Reader, Writer, malformed_error};
 use crate::confined::NodeKind;
 
+/// Maximum lengths in bytes.
 const MAX_NAME: usize = 255;
 const MAX_PATH: usize = crate::confined::MAX_PATH;
 const MAX_LINK_TARGET: usize = 4095;
 const MAX_XATTRS: usize = 1024;
-/// The kernel's limit.
+/// The kernel's limit for the value of an extended attribute, in bytes.
 const MAX_XATTR_VALUE: usize = 64 << 10;
 const MAX_XATTRS_BYTES: usize = 1 << 20;
 
@@ -38,27 +40,41 @@ pub(super) struct Meta {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
+    /// Modification time: seconds since the Unix epoch, and nanoseconds.
     pub(super) modified: (i64, u32),
+    /// Extended attributes: name and value.
     pub(super) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
+    /// The end of the tree, with the number of its entries.
     End { entries: u64 },
+    /// The end of the stream.
     Last,
+    /// The start of a directory. Its entries follow.
     Dir(Meta),
+    /// The end of the current directory.
     Up,
+    /// A file and its size in bytes. Its data follows as runs.
     File(Meta, u64),
+    /// A symbolic link and its target.
     Symlink(Meta, Vec<u8>),
+    /// A FIFO, socket or device node, and its device number.
     Special(Meta, NodeKind, u64),
+    /// A hard link to the earlier entry with the path `existing`.
     HardLink { name: Vec<u8>, existing: Vec<u8> },
+    /// The name of an entry that is unchanged.
     Keep(Vec<u8>),
+    /// An existing file and its new size in bytes. Its changed parts follow as runs.
     Patch(Meta, u64),
+    /// The size of the disk in bytes. Its changed parts follow as runs.
     Disk(u64),
+    /// A number of unchanged bytes, for progress reporting.
     Mark(u64),
 }
 
-/// A run of a file's data; an empty one ends the file.
+/// A byte range of a file. `Run::END`, which is empty, ends the file's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Run {
     pub(super) offset: u64,
@@ -76,7 +92,7 @@ pub(super) enum RunKind {
     Same,
 }
 
-/// Marks the offset of a hole. No file is that long.
+/// Set in the offset of a run that is a hole. No real offset is that large.
 const HOLE_FLAG: u64 = 1 << 63;
 const UNCHANGED_OFFSET: u64 = u64::MAX;
 
@@ -93,17 +109,18 @@ impl Run {
 
     /// Splits a run into its plain offset and length, and the kind that its offset encodes.
     pub(super) fn split_kind(self) -> (Self, RunKind) {
-        let part = match self.offset {
+        let kind = match self.offset {
             UNCHANGED_OFFSET => RunKind::Same,
             offset if offset & HOLE_FLAG != 0 => RunKind::Hole,
             _ => RunKind::Data,
         };
-        (Run { offset: self.offset & !HOLE_FLAG, ..self }, part)
+        (Run { offset: self.offset & !HOLE_FLAG, ..self }, kind)
     }
 
-    /// Returns the end of an unmarked run, which must lie in the remaining range of its file.
-    pub(super) fn checked_end(self, rest: Range<u64>) -> io::Result<u64> {
-        let is_inside = |end: &u64| self.length > 0 && self.offset >= rest.start && *end <= rest.end;
+    /// Returns the end offset of a run from `split_kind`. The run must lie in `remaining_range` of its file.
+    pub(super) fn checked_end(self, remaining_range: Range<u64>) -> io::Result<u64> {
+        let is_inside =
+            |end: &u64| self.length > 0 && self.offset >= remaining_range.start && *end <= remaining_range.end;
         self.offset
             .checked_add(self.length)
             .filter(is_inside)
@@ -210,7 +227,7 @@ const SPECIAL_CODES: [(u8, NodeKind); 4] =
     [(0, NodeKind::Fifo), (1, NodeKind::Socket), (2, NodeKind::CharDevice), (3, NodeKind::BlockDevice)];
 
 fn special_code(kind: NodeKind) -> Option<u8> {
-    SPECIAL_CODES.iter().find(|(_, known)| *known == kind).map(|(code, _)| *code)
+    SPECIAL_CODES.iter().find(|(_, special_kind)| *special_kind == kind).map(|(code, _)| *code)
 }
 
 impl Meta {
@@ -266,8 +283,8 @@ fn read_name(input: &mut Reader) -> io::Result<Vec<u8>> {
 }
 
 fn is_name(name: &[u8]) -> bool {
-    let plain = !name.is_empty() && name.len() <= MAX_NAME && name != b"." && name != b"..";
-    plain && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
+    let has_valid_form = !name.is_empty() && name.len() <= MAX_NAME && name != b"." && name != b"..";
+    has_valid_form && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
 fn write_text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {

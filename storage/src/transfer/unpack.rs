@@ -1,7 +1,7 @@
-//! Applies the records of a stream to a tree. Does blocking I/O.
+//! Applies the records of a volume stream to a directory tree, which then equals the sender's tree. Does blocking I/O.
 //!
-//! Directories stay open on the way down and get their attributes on the way up: each new entry changes their times,
-//! and would inherit a default ACL or a set-gid bit.
+//! Each directory stays open while its entries are created, and gets its attributes afterwards, because each new entry
+//! changes its modification time and would inherit a default ACL or a set-gid bit.
 
 mod content;
 mod former;
@@ -33,18 +33,18 @@ pub(super) fn check_end(mut input: Reader) -> io::Result<()> {
     }
 }
 
-/// Applies the changes in a stream to a state. Entries that the stream does not name are removed.
+/// Applies the changes in a stream to a volume under construction. Entries that the stream does not name are removed.
 pub(super) fn apply_changes(
     error_context: &str,
-    into: &Attached,
+    target: &Attached,
     mut input: Reader,
     progress: &Progress,
 ) -> Result<(), Error> {
-    let failed = |error| Error::io(error_context, "open directory", error);
-    let root = Tree::open(into.volume()).map_err(failed)?.clearing_protection();
-    let mut unvisited = entry_names(&root).map_err(failed)?;
-    unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|apart| name == apart));
-    let disk = match into {
+    let io_error = |error| Error::io(error_context, "open directory", error);
+    let root = Tree::open(target.volume()).map_err(io_error)?.clearing_protection();
+    let mut unvisited = entry_names(&root).map_err(io_error)?;
+    unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|excluded_name| name == excluded_name));
+    let disk = match target {
         Attached::Directory(_) => None,
         Attached::Device { disk, size, .. } => Some((disk.as_path(), *size)),
     };
@@ -74,10 +74,12 @@ struct Unpacker<'a> {
     entries: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     xattr_refused: bool,
-    /// Hard-linked files that a record has kept. A second `Keep` record for the same inode gets a separate copy.
+    /// Device and inode numbers of the hard-linked files that a `Keep` record has named. A second `Keep` record for the
+    /// same inode gets a separate copy.
     kept_inodes: HashSet<(u64, u64)>,
+    /// Limits the number of Btrfs subvolumes that are created.
     subvolumes: SubvolumeBudget,
-    /// The disk or ISO image of the state, and its size.
+    /// Path of the volume's disk or ISO image, and its size in bytes.
     disk: Option<(&'a Path, u64)>,
     progress: &'a Progress,
 }
@@ -116,14 +118,14 @@ impl<'a> Unpacker<'a> {
     }
 
     fn current_directory(&self) -> &Tree {
-        self.open_directories.last().map_or(self.root, |open| &open.tree)
+        self.open_directories.last().map_or(self.root, |directory| &directory.tree)
     }
 
     /// The path of an entry of the current directory.
     fn path(&self, name: &[u8]) -> PathBuf {
         self.open_directories
             .iter()
-            .map(|open| open.meta.name.as_slice())
+            .map(|directory| directory.meta.name.as_slice())
             .chain([name])
             .map(OsStr::from_bytes)
             .collect()
@@ -138,15 +140,15 @@ impl<'a> Unpacker<'a> {
                 self.leave_directory()
             }
             Record::File(meta, size) => {
-                let file = self.make(&meta.name, |tree, name| tree.create(name, 0o600))?;
+                let file = self.create_entry(&meta.name, |tree, name| tree.create(name, 0o600))?;
                 self.write_file(&meta, Target { file: &file, size, is_new: true }, input)
             }
             Record::Symlink(meta, target) => {
-                self.make(&meta.name, |tree, name| tree.symlink(OsStr::from_bytes(&target), name))?;
+                self.create_entry(&meta.name, |tree, name| tree.symlink(OsStr::from_bytes(&target), name))?;
                 self.set_attributes(&meta, NodeKind::Symlink)
             }
             Record::Special(meta, kind, device) => {
-                self.make(&meta.name, |tree, name| tree.mknod(name, kind, 0o600, device))?;
+                self.create_entry(&meta.name, |tree, name| tree.mknod(name, kind, 0o600, device))?;
                 self.set_attributes(&meta, kind)
             }
             Record::HardLink { name, existing } => self.create_hard_link(&name, &existing),
@@ -176,7 +178,7 @@ impl<'a> Unpacker<'a> {
         self.remove_unvisited(self.root, &self.unvisited)
     }
 
-    /// Removes what the new state of a directory does not have.
+    /// Removes the entries of a directory that the stream has not named.
     fn remove_unvisited(&self, directory: &Tree, unvisited: &BTreeSet<OsString>) -> Result<(), Error> {
         unvisited
             .iter()
@@ -224,36 +226,43 @@ impl<'a> Unpacker<'a> {
         self.set_attributes(&meta, NodeKind::Dir)
     }
 
-    fn create_hard_link(&mut self, name: &[u8], existing: &[u8]) -> Result<(), Error> {
-        let new = self.path(name);
+    fn create_hard_link(&mut self, name: &[u8], target_path: &[u8]) -> Result<(), Error> {
+        let link_path = self.path(name);
         self.check_not_stamp(name)?;
-        let existing = Path::new(OsStr::from_bytes(existing));
-        // The state contains this host's stamp files, and a hard link would expose one to the guest.
-        if STAMPS.iter().any(|stamp| existing == Path::new(stamp)) {
+        let target_path = Path::new(OsStr::from_bytes(target_path));
+        // The volume contains this host's stamp files, and a hard link would expose one to the guest.
+        if STAMPS.iter().any(|stamp| target_path == Path::new(stamp)) {
             return self.stream_context(Err(malformed_error("contains a hard link to a stamp")));
         }
         if self.take_unvisited(name) {
-            let identity = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.identity);
-            if self.entry_context(name, identity(&new))? == self.entry_context(name, identity(existing))? {
+            let identity_of = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.identity);
+            if self.entry_context(name, identity_of(&link_path))?
+                == self.entry_context(name, identity_of(target_path))?
+            {
                 return Ok(());
             }
-            self.entry_context(name, properties::remove_all(self.root, &new))?;
+            self.entry_context(name, properties::remove_all(self.root, &link_path))?;
         }
         self.entry_context(
             name,
             self.root
-                .node(existing)
-                .and_then(|node| node.with_protection_suspended(|| self.root.hard_link(existing, &new))),
+                .node(target_path)
+                .and_then(|node| node.with_protection_suspended(|| self.root.hard_link(target_path, &link_path))),
         )
     }
 
-    fn make<T>(&mut self, name: &[u8], make: impl FnOnce(&Tree, &OsStr) -> io::Result<T>) -> Result<T, Error> {
+    /// Creates an entry in the current directory by calling `create`, after removing an existing entry of that name.
+    fn create_entry<T>(
+        &mut self,
+        name: &[u8],
+        create: impl FnOnce(&Tree, &OsStr) -> io::Result<T>,
+    ) -> Result<T, Error> {
         self.check_not_stamp(name)?;
         let has_existed = self.take_unvisited(name);
         let directory = self.current_directory();
-        let new = OsStr::from_bytes(name);
-        let removed = if has_existed { properties::remove_all(directory, new) } else { Ok(()) };
-        self.entry_context(name, removed.and_then(|()| make(directory, new)))
+        let file_name = OsStr::from_bytes(name);
+        let remove_result = if has_existed { properties::remove_all(directory, file_name) } else { Ok(()) };
+        self.entry_context(name, remove_result.and_then(|()| create(directory, file_name)))
     }
 
     /// Refuses the name of a stamp file, which a stream must not contain.
@@ -262,7 +271,8 @@ impl<'a> Unpacker<'a> {
         if is_stamp { self.stream_context(Err(malformed_error("contains a stamp"))) } else { Ok(()) }
     }
 
-    /// Sets the attributes of a new entry. The owner first: changing it clears set-uid bits and capabilities.
+    /// Sets the attributes of a new entry. The owner is set first, because changing it clears set-uid bits and
+    /// capabilities.
     fn set_attributes(&mut self, meta: &Meta, kind: NodeKind) -> Result<(), Error> {
         let node = self.current_directory().node(OsStr::from_bytes(&meta.name));
         let node = self.entry_context(&meta.name, node)?;
@@ -275,9 +285,14 @@ impl<'a> Unpacker<'a> {
         self.check_protection(meta, Properties::decode(&meta.xattrs).apply(&node))
     }
 
-    /// Checks the result of setting an entry's flags, which is `false` if its protection could not be stored.
-    fn check_protection(&mut self, meta: &Meta, stored: io::Result<bool>) -> Result<(), Error> {
-        if self.entry_context(&meta.name, stored)? { Ok(()) } else { self.handle_loss(meta, Loss::Protection) }
+    /// Checks the result of setting an entry's flags, which is `false` if the immutable or append-only flag could not
+    /// be stored.
+    fn check_protection(&mut self, meta: &Meta, set_flags_result: io::Result<bool>) -> Result<(), Error> {
+        if self.entry_context(&meta.name, set_flags_result)? {
+            Ok(())
+        } else {
+            self.handle_loss(meta, Loss::Protection)
+        }
     }
 
     /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
@@ -292,10 +307,14 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Sets the extended attributes of an entry. Returns its mode, restricted if an ACL could not be stored.
-    fn set_xattrs(&mut self, meta: &Meta, set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>) -> Result<u32, Error> {
+    fn set_xattrs(
+        &mut self,
+        meta: &Meta,
+        set_xattr: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
+    ) -> Result<u32, Error> {
         let mut mode = meta.mode;
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
-            match set(OsStr::from_bytes(name), value) {
+            match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     self.handle_loss(meta, Loss::Xattr(name))?;
                     mode &= acl::mode_limit(name, value);
@@ -306,11 +325,12 @@ impl<'a> Unpacker<'a> {
         Ok(mode)
     }
 
-    /// Classifies an error of creating an entry: if only a wrong stream can cause it, the stream is at fault.
+    /// Classifies an error from creating an entry. The stream is at fault if only an invalid stream can cause the
+    /// error.
     fn entry_context<T, E: Into<io::Error>>(&self, name: &[u8], result: Result<T, E>) -> Result<T, Error> {
         result.map_err(|error| {
             let error = error.into();
-            let shown: String = String::from_utf8_lossy(name).chars().take(100).collect();
+            let display_name: String = String::from_utf8_lossy(name).chars().take(100).collect();
             let stream_errors = [
                 Errno::EXIST,
                 Errno::INVAL,
@@ -325,17 +345,19 @@ impl<'a> Unpacker<'a> {
                 Errno::OVERFLOW,
             ];
             match Errno::from_io_error(&error) {
-                Some(errno) if stream_errors.contains(&errno) => {
-                    Error::invalid("volume refused", format!("the stream's entry {shown:?} cannot be made: {error}"))
-                }
+                Some(errno) if stream_errors.contains(&errno) => Error::invalid(
+                    "volume refused",
+                    format!("the stream's entry {display_name:?} cannot be made: {error}"),
+                ),
                 None if error.kind() == io::ErrorKind::InvalidInput => {
-                    Error::invalid("volume refused", format!("the stream's entry {shown:?}: {error}"))
+                    Error::invalid("volume refused", format!("the stream's entry {display_name:?}: {error}"))
                 }
-                Some(_) | None => Error::io(self.error_context, format!("unpack {shown:?}"), error),
+                Some(_) | None => Error::io(self.error_context, format!("unpack {display_name:?}"), error),
             }
         })
     }
 
+    /// Classifies an error from reading the stream.
     fn stream_context<T>(&self, result: io::Result<T>) -> Result<T, Error> {
         result.map_err(|error| stream_read_error(self.error_context, error))
     }

@@ -1,4 +1,5 @@
-//! All commands of this driver, as pure functions. The golden test lists them.
+//! Builds the `zfs` and `zpool` command lines of the ZFS driver, without running them. A golden-file test lists them
+//! all.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,10 +28,10 @@ fn zpool(verb: &str) -> Invocation {
 }
 
 fn with_properties(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> Invocation {
-    properties.iter().fold(invocation, |all, (name, value)| all.arg(flag).arg(format!("{name}={value}")))
+    properties.iter().fold(invocation, |command, (name, value)| command.arg(flag).arg(format!("{name}={value}")))
 }
 
-/// Whether the command may mount or remove a dataset, which zfs-fuse cannot do safely beside other commands.
+/// Whether the command may mount or remove a dataset. zfs-fuse cannot safely do that concurrently with other commands.
 pub(super) fn must_run_alone(command: &Invocation) -> bool {
     let verb = command.args.first().map(String::as_str);
     // zfs-fuse mounts a new clone even with `canmount=noauto`.
@@ -46,9 +47,10 @@ pub(super) fn health(pool: &str) -> Invocation {
     Invocation::new("zpool").args(["list", "-H", "-o", "health", pool]).deadline(QUICK_DEADLINE)
 }
 
+/// Creates a zpool. `stamps` are the user properties that mark it as belonging to this member and pool.
 pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[Property<'_>]) -> Invocation {
     let mut command = zpool("create").args(["-o", "cachefile=none"]);
-    let common = [("canmount", "off"), ("mountpoint", "none"), ("devices", "off"), ("atime", "off")];
+    let common_properties = [("canmount", "off"), ("mountpoint", "none"), ("devices", "off"), ("atime", "off")];
     let flavour_properties: &[Property<'_>] = match flavour {
         Flavour::Kernel => {
             command = command.args(["-o", "ashift=12", "-o", "autotrim=on"]);
@@ -56,7 +58,7 @@ pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[P
         }
         Flavour::Fuse => &[("xattr", "on")],
     };
-    for properties in [&common[..], flavour_properties, stamps] {
+    for properties in [&common_properties[..], flavour_properties, stamps] {
         command = with_properties(command, "-O", properties);
     }
     command.arg(pool).arg(path_text(vdev))
@@ -69,7 +71,7 @@ pub(super) fn import_pool(flavour: Flavour, pool: &str, directory: &Path, force:
         zpool("import").args(force.then_some("-f")).args(["-o", "cachefile=none", "-d"]).arg(path_text(directory));
     match flavour {
         Flavour::Kernel => command.args(["-N", pool]),
-        // zfs-fuse has no `-N`, but mounts none of our datasets by itself, because all are `noauto`.
+        // zfs-fuse has no `-N`, but it mounts no dataset of this driver automatically, because all are `noauto`.
         Flavour::Fuse => command.arg(pool),
     }
 }
@@ -129,10 +131,10 @@ pub(super) fn clone_unmounted(snapshot: &str, dataset: &str, properties: &[Prope
 }
 
 /// Creates a sparse zvol. `volmode=dev` hides the guest's partitions from the host.
-pub(super) fn create_disk(name: &str, size: u64, block: Option<u64>) -> Invocation {
+pub(super) fn create_disk(name: &str, size: u64, block_size: Option<u64>) -> Invocation {
     let command = zfs("create").args(["-s", "-V"]).arg(size.to_string()).args(["-o", "volmode=dev"]);
-    let command = match block {
-        Some(block) => command.arg("-o").arg(format!("volblocksize={block}")),
+    let command = match block_size {
+        Some(block_size) => command.arg("-o").arg(format!("volblocksize={block_size}")),
         None => command,
     };
     command.arg(name)
@@ -143,8 +145,8 @@ pub(super) fn clone_disk(snapshot: &str, name: &str) -> Invocation {
 }
 
 fn with_mount_point(command: Invocation, dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
-    let mount = path_text(&dataset.mount);
-    let command = with_properties(command, "-o", &[("canmount", "noauto"), ("mountpoint", &mount)]);
+    let mount_point = path_text(&dataset.mount);
+    let command = with_properties(command, "-o", &[("canmount", "noauto"), ("mountpoint", &mount_point)]);
     with_properties(command, "-o", properties)
 }
 
@@ -156,7 +158,7 @@ pub(super) fn inherit(dataset: &str, property: &str) -> Invocation {
     zfs("inherit").args([property, dataset])
 }
 
-/// Takes a snapshot of a dataset, and of its disk if it has one, at the same moment.
+/// Atomically takes a snapshot of a dataset, and of its zvol if it has one.
 pub(super) fn snapshot(snapshot: &str) -> Invocation {
     zfs("snapshot").args(["-r", snapshot])
 }
@@ -170,7 +172,7 @@ pub(super) fn rollback(snapshot: &str) -> Invocation {
     zfs("rollback").arg(snapshot).deadline(DESTROY_DEADLINE)
 }
 
-/// Renames a dataset with all below it, or a snapshot with that of the disk.
+/// Renames a dataset with its descendants, or a snapshot together with the zvol's snapshot of the same name.
 pub(super) fn rename(from: &str, to: &str) -> Invocation {
     let command = if from.contains('@') { zfs("rename").arg("-r") } else { zfs("rename") };
     command.args([from, to])
@@ -189,19 +191,20 @@ pub(super) fn destroy(dataset: &str) -> Invocation {
     zfs("destroy").args(["-r", dataset]).deadline(DESTROY_DEADLINE)
 }
 
-/// Sends a snapshot, or the changes since an earlier one. Data stay compressed. Those of an encrypted dataset are sent
-/// in clear text, as the receiver has another key.
-pub(super) fn send(base: Option<&str>, point: &str) -> Invocation {
+/// Sends a snapshot, or the changes since the snapshot `base`. Data stays compressed. An encrypted dataset is sent
+/// decrypted, because the receiver has another key.
+pub(super) fn send(base: Option<&str>, snapshot: &str) -> Invocation {
     let command = zfs("send").arg("-c").deadline(STREAM_DEADLINE);
     match base {
-        Some(base) => command.args(["-i", base, point]),
-        None => command.arg(point),
+        Some(base) => command.args(["-i", base, snapshot]),
+        None => command.arg(snapshot),
     }
 }
 
-/// Sends the changes since an earlier snapshot without optional features, so with the fewest kinds of records.
-pub(super) fn send_plain(base: &str, point: &str) -> Invocation {
-    zfs("send").args(["-i", base, point]).deadline(STREAM_DEADLINE)
+/// Sends the changes since the snapshot `base` without optional stream features, so that the stream has the fewest
+/// record types.
+pub(super) fn send_plain(base: &str, snapshot: &str) -> Invocation {
+    zfs("send").args(["-i", base, snapshot]).deadline(STREAM_DEADLINE)
 }
 
 /// Sends the rest of a stream that was cut off.

@@ -1,11 +1,13 @@
-//! Backup bases: snapshots of disks at their last backup, which ZFS needs to report what has changed since.
+//! Backup bases. A base is the snapshot of a disk from its last backup, which ZFS needs to report what has changed
+//! since. Each series of backups has its own base. When the user removes that snapshot, it is hidden instead of
+//! destroyed.
 //!
 //! ```text
 //!   <id>@snap-S --keep--> with basalt:base=<series> --remove--> <id>@kept-* --release--> no property --> destroyed
 //! ```
 //! **Failure.** Each step is one command. A hidden snapshot without the property, or outside `instances`, is removed by
-//! the next sweep. A missing or outdated base only costs a complete read, because an extent map is used only with the
-//! snapshot that it was made from.
+//! the next garbage collection. A missing or outdated base only costs a complete read of the disk, because the
+//! checksums of a backup are reused only with the snapshot that they were computed from.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,12 +28,13 @@ use crate::{Error, Space, TreeView, disk};
 
 /// The number of the ZFS object that holds a zvol's data. For a file, it is the inode number.
 const ZVOL_OBJECT: u64 = 1;
-/// Bases are released if less than one part in this many of the pool is free, so that guests get the space.
+/// Bases are released when less than 1/`MIN_FREE_DIVISOR` of the pool is free, so that guests get the space.
 const MIN_FREE_DIVISOR: u64 = 10;
 
 #[derive(Debug)]
 struct BackupBase {
     name: String,
+    /// Id of the backup series that the snapshot is the base of.
     series: Option<VolumeId>,
     /// Creation time, as a transaction number of the pool.
     transaction: u64,
@@ -40,26 +43,27 @@ struct BackupBase {
 }
 
 impl ZfsStore {
-    /// The bases of a dataset and of all below it.
+    /// The bases of a dataset and of its descendants.
     async fn list_bases(&self, dataset: &str) -> Result<Vec<BackupBase>, Error> {
-        let all = self.zfs.get_all(dataset, &[BASE, "createtxg", "used"]).await?;
-        let used = |name: &str| all.get(name).and_then(|properties| properties.number("used")).unwrap_or(0);
-        let snapshots = all.iter().filter(|(name, _)| name.contains('@'));
+        let datasets = self.zfs.get_all(dataset, &[BASE, "createtxg", "used"]).await?;
+        let used_bytes_of =
+            |name: &str| datasets.get(name).and_then(|properties| properties.number("used")).unwrap_or(0);
+        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@'));
         let bases = snapshots.filter_map(|(name, properties)| {
             let series = properties.local(BASE)?.parse().ok();
-            let at = properties.number("createtxg")?;
+            let transaction = properties.number("createtxg")?;
             Some(BackupBase {
                 name: name.clone(),
                 series,
-                transaction: at,
-                used: used(name) + used(&names::disk(name)),
+                transaction,
+                used: used_bytes_of(name) + used_bytes_of(&names::disk(name)),
             })
         });
         Ok(bases.collect())
     }
 
     async fn list_volume_bases(&self, id: VolumeId) -> Result<Vec<BackupBase>, Error> {
-        let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|lacks| *lacks);
+        let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|flag| *flag);
         if lacks_bases { Ok(Vec::new()) } else { self.list_bases(&self.names.volume(id).name).await }
     }
 
@@ -74,6 +78,7 @@ impl ZfsStore {
             .sum())
     }
 
+    /// Implements `Snapshots::changed_blocks`.
     pub(super) async fn compare_with_base(
         &self,
         id: VolumeId,
@@ -84,27 +89,29 @@ impl ZfsStore {
         let Some((object, size)) = self.disk_object(view).await? else { return Ok(None) };
         let user_snapshot = self.find_snapshot(id, snapshot).await?;
         let part = if view.device().is_some() { StreamPart::Disk } else { StreamPart::Volume };
-        let point = part.dataset_name(&user_snapshot.name());
-        let to = self.zfs_guid(&point).await?;
+        let snapshot_name = part.dataset_name(&user_snapshot.name());
+        let snapshot_guid = self.zfs_guid(&snapshot_name).await?;
         let bases = self.list_bases(&user_snapshot.dataset).await?.into_iter();
         let base = bases
             .filter(|base| base.series == Some(series) && base.transaction < user_snapshot.transaction)
             .max_by_key(|base| base.transaction);
-        let compare = async {
+        let comparison = async {
             let Some(base) = base.map(|base| part.dataset_name(&base.name)) else { return Ok(None) };
-            let from = self.zfs_guid(&base).await?;
-            let touched = self.read_changed_pieces(&base, &point, Increment { from, to, object }).await?;
-            // The map of the base matches only if its disk was the same object, and had the same size.
-            Ok::<_, Error>(Some(([from, object, size], touched)))
+            let base_guid = self.zfs_guid(&base).await?;
+            let changed_pieces = self
+                .read_changed_pieces(&base, &snapshot_name, Increment { from: base_guid, to: snapshot_guid, object })
+                .await?;
+            // The checksums from the base are valid only if its disk was the same ZFS object, and had the same size.
+            Ok::<_, Error>(Some(([base_guid, object, size], changed_pieces)))
         };
-        let since = compare.await.unwrap_or_else(|error| {
+        let changes_since_base = comparison.await.unwrap_or_else(|error| {
             tracing::warn!(volume = %id, error = chain(&error), "cannot tell what has changed; reading the whole disk");
             None
         });
-        Ok(Some(ChangedBlocks::new([to, object, size], since)))
+        Ok(Some(ChangedBlocks::new([snapshot_guid, object, size], changes_since_base)))
     }
 
-    /// The object number and the size of the disk in a view.
+    /// The ZFS object number of the disk in `view`, and its size in bytes.
     async fn disk_object(&self, view: &TreeView) -> Result<Option<(u64, u64)>, Error> {
         let device = view.device().map(Path::to_owned);
         let file = view.volume().join(disk::DISK_FILE);
@@ -112,7 +119,7 @@ impl ZfsStore {
             Some(device) => disk::length(&device).map(|size| Some((ZVOL_OBJECT, size))),
             None => match file.symlink_metadata() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                found => found.map(|found| found.is_file().then(|| (found.ino(), found.len()))),
+                result => result.map(|metadata| metadata.is_file().then(|| (metadata.ino(), metadata.len()))),
             },
         };
         spawn_blocking("look for disk", inspect).await?.map_err(|error| self.io_error("look for disk", error))
@@ -120,23 +127,29 @@ impl ZfsStore {
 
     /// Returns ZFS's own `guid` property of a snapshot.
     async fn zfs_guid(&self, snapshot: &str) -> Result<u64, Error> {
-        let found = self.zfs.get(snapshot, &["guid"]).await?.and_then(|found| found.number("guid"));
-        found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
+        let guid = self.zfs.get(snapshot, &["guid"]).await?.and_then(|properties| properties.number("guid"));
+        guid.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
-    async fn read_changed_pieces(&self, base: &str, point: &str, increment: Increment) -> Result<ChangedPieces, Error> {
-        let failed = |error| self.zfs.command_error("list changes", error);
-        let mut running = self.zfs.runner.stream(argv::send_plain(base, point)).await.map_err(failed)?;
-        let touched = match running.stdout.take() {
+    /// Finds the changed blocks of a disk by parsing the incremental send stream between two snapshots.
+    async fn read_changed_pieces(
+        &self,
+        base: &str,
+        snapshot: &str,
+        increment: Increment,
+    ) -> Result<ChangedPieces, Error> {
+        let command_error = |error| self.zfs.command_error("list changes", error);
+        let mut process = self.zfs.runner.stream(argv::send_plain(base, snapshot)).await.map_err(command_error)?;
+        let parse_result = match process.stdout.take() {
             Some(pipe) => increment.read(pipe).await,
             None => Err(io::ErrorKind::BrokenPipe.into()),
         };
-        match (touched, running.wait().await) {
-            // A stream that is refused makes the command fail, too: report the cause.
+        match (parse_result, process.wait().await) {
+            // A parse error closes the pipe, which makes the command fail too. Report the parse error.
             (Err(error), _) if error.kind() == io::ErrorKind::InvalidData => Err(self.io_error("list changes", error)),
-            (touched, ended) => {
-                ended.map_err(failed).and(touched.map_err(|error| self.io_error("list changes", error)))
-            }
+            (parse_result, exit_result) => exit_result
+                .map_err(command_error)
+                .and(parse_result.map_err(|error| self.io_error("list changes", error))),
         }
     }
 
@@ -154,6 +167,7 @@ impl ZfsStore {
         Ok(())
     }
 
+    /// Releases all bases, except those of the pairs of volume id and series id in `except`.
     pub(super) async fn release_other_bases(&self, except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
         let mut lacks_bases = self.lacks_bases.lock().await;
         if *lacks_bases {
@@ -164,11 +178,11 @@ impl ZfsStore {
             let volume: Option<VolumeId> = dataset.and_then(|dataset| dataset.rsplit('/').next()?.parse().ok());
             volume.zip(base.series).is_some_and(|key| except.contains(&key))
         };
-        let all = self.list_bases(&self.names.directory("instances")).await?;
-        for base in all.iter().filter(|base| !is_wanted(base)) {
+        let bases = self.list_bases(&self.names.directory("instances")).await?;
+        for base in bases.iter().filter(|base| !is_wanted(base)) {
             self.release_base(base).await?;
         }
-        *lacks_bases = !all.iter().any(is_wanted);
+        *lacks_bases = !bases.iter().any(is_wanted);
         Ok(())
     }
 

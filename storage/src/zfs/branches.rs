@@ -1,7 +1,7 @@
-//! The datasets of a volume, and removed datasets that clones of other volumes still need.
+//! Manages the datasets of a volume, and deleted datasets that clones of other volumes still need.
 //!
-//! A branch is a former dataset of a volume that is kept for its snapshots. The next branch is a dataset that is about to
-//! replace the volume's current one.
+//! A branch is a former dataset of a volume that is kept for its snapshots, after a restore to an older snapshot. The
+//! next branch is a dataset that is about to replace the volume's current dataset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,7 @@ pub(super) struct UserSnapshot {
     pub(super) dataset: String,
     /// Creation time, as a transaction number of the pool.
     pub(super) transaction: u64,
+    /// Bytes that only this snapshot references.
     pub(super) used: u64,
     /// Whether this is the newest snapshot of the volume's current dataset.
     pub(super) is_newest: bool,
@@ -37,8 +38,8 @@ impl UserSnapshot {
     }
 }
 
-/// Marks a volume while it is changed in several steps. Unless the change is reported as finished, the next call for
-/// the volume cleans up after it; after a crash, opening the pool does.
+/// Marks a volume while it is changed in several steps. Unless `finish` is called, the next call for the volume
+/// completes or reverts the change. After a crash, that happens when the pool is opened.
 pub(super) struct UnfinishedChange<'a> {
     store: &'a ZfsStore,
     id: VolumeId,
@@ -58,7 +59,7 @@ impl ZfsStore {
         UnfinishedChange { store: self, id, _guard: None }
     }
 
-    /// Like [`begin_change`](Self::begin_change), for a change that makes another dataset the volume.
+    /// Like [`begin_change`](Self::begin_change), for a change that replaces the volume's dataset with another one.
     pub(super) async fn begin_exchange(&self, id: VolumeId) -> UnfinishedChange<'_> {
         let lock = self.exchange_lock.lock().await;
         UnfinishedChange { _guard: Some(lock), ..self.begin_change(id) }
@@ -76,14 +77,14 @@ impl ZfsStore {
             return Ok(());
         }
         let has_volume = self.zfs.exists(&self.names.volume(id).name).await?;
-        let next = self.zfs.exists(&self.names.next_branch(id).name).await?;
-        match (has_volume, next) {
+        let has_next_branch = self.zfs.exists(&self.names.next_branch(id).name).await?;
+        match (has_volume, has_next_branch) {
             // The old volume was moved away, and the new one has not taken its place yet.
             (false, true) => self.install_next_branch(id).await?,
             (true, true) => self.remove(&self.names.next_branch(id)).await?,
             (true | false, false) => {}
         }
-        if has_volume || next {
+        if has_volume || has_next_branch {
             self.unfinished_volumes.lock().remove(&id);
         }
         Ok(())
@@ -96,9 +97,9 @@ impl ZfsStore {
 
     /// Gives an unmounted dataset the name and the mount point of `target`, which must not exist.
     pub(super) async fn move_into_place(&self, dataset: &Dataset, target: &Dataset) -> Result<(), Error> {
-        let mount = names::path_text(&target.mount);
-        self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await?;
-        // zfs-fuse may have mounted it.
+        let mount_point = names::path_text(&target.mount);
+        self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount_point))).await?;
+        // zfs-fuse may have mounted the dataset when its mount point was set.
         self.zfs.unmount_only(&dataset.name).await?;
         self.zfs.rename("put volume into place", &dataset.name, &target.name).await
     }
@@ -122,103 +123,108 @@ impl ZfsStore {
         Ok(())
     }
 
-    /// Volume and number of each branch, newest first: one that is about to become the volume has no number.
+    /// The volume id and the number of each branch, newest first. The next branch has no number.
     async fn all_branches(&self) -> Result<Vec<(VolumeId, Option<u64>)>, Error> {
         let directory = self.names.directory("branches");
-        let all = self.zfs.get_children(&directory, &["used"]).await?;
-        let mut all: Vec<_> =
-            parse::children(&all, &directory).filter_map(|found| names::parse_branch(found.0)).collect();
-        all.sort_by_key(|(_, number)| std::cmp::Reverse(number.unwrap_or(u64::MAX)));
-        Ok(all)
+        let datasets = self.zfs.get_children(&directory, &["used"]).await?;
+        let mut branches: Vec<_> =
+            parse::children(&datasets, &directory).filter_map(|(name, _)| names::parse_branch(name)).collect();
+        branches.sort_by_key(|(_, number)| std::cmp::Reverse(number.unwrap_or(u64::MAX)));
+        Ok(branches)
     }
 
     /// Branches of a volume, newest first: each may be a clone of an earlier one.
     pub(super) async fn list_branches(&self, id: VolumeId) -> Result<Vec<Dataset>, Error> {
-        let own = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
-        let dataset = |(_, number): (VolumeId, Option<u64>)| match number {
+        let volume_branches = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
+        let to_dataset = |(_, number): (VolumeId, Option<u64>)| match number {
             Some(number) => self.names.branch(id, number),
             None => self.names.next_branch(id),
         };
-        Ok(own.map(dataset).collect())
+        Ok(volume_branches.map(to_dataset).collect())
     }
 
     /// A branch number that is higher than all others of the volume.
     pub(super) async fn unused_branch_number(&self, id: VolumeId) -> Result<u64, Error> {
-        let own = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
-        Ok(own.filter_map(|(_, number)| number).max().map_or(1, |number| number + 1))
+        let volume_branches = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
+        Ok(volume_branches.filter_map(|(_, number)| number).max().map_or(1, |number| number + 1))
     }
 
     /// All snapshots that users have taken of a volume, oldest first.
     pub(super) async fn user_snapshots(&self, id: VolumeId) -> Result<Vec<UserSnapshot>, Error> {
         const PROPERTIES: [&str; 5] = ["createtxg", "used", EPOCH, GUID, BASE];
         let volume = self.names.volume(id).name;
-        let mut all = self.zfs.get_all(&volume, &PROPERTIES).await?;
-        let at = |properties: &Properties| properties.number("createtxg").unwrap_or(0);
-        let last = all.iter().filter(|(name, _)| name.contains('@')).map(|(_, properties)| at(properties)).max();
-        all.extend(self.zfs.get_all(&self.names.directory("branches"), &PROPERTIES).await?);
-        let branch = format!("{}/{id}.", self.names.directory("branches"));
-        let epoch = |dataset: &str| all.get(dataset).and_then(|properties| properties.local(EPOCH));
-        let mut snapshots: Vec<_> = all
+        let mut datasets = self.zfs.get_all(&volume, &PROPERTIES).await?;
+        let creation_txg = |properties: &Properties| properties.number("createtxg").unwrap_or(0);
+        let newest_txg = datasets
+            .iter()
+            .filter(|(name, _)| name.contains('@'))
+            .map(|(_, properties)| creation_txg(properties))
+            .max();
+        datasets.extend(self.zfs.get_all(&self.names.directory("branches"), &PROPERTIES).await?);
+        let branch_prefix = format!("{}/{id}.", self.names.directory("branches"));
+        let epoch_of = |dataset: &str| datasets.get(dataset).and_then(|properties| properties.local(EPOCH));
+        let mut snapshots: Vec<_> = datasets
             .iter()
             .filter_map(|(name, properties)| {
                 let dataset = name.split('@').next()?.to_owned();
                 let is_on_volume = name.starts_with(&format!("{volume}@"));
-                let newest = is_on_volume && Some(at(properties)) == last;
-                let disk = all.get(&names::disk(name));
-                let used: u64 = [Some(properties), disk]
+                let is_newest = is_on_volume && Some(creation_txg(properties)) == newest_txg;
+                let disk = datasets.get(&names::disk(name));
+                let used_bytes: u64 = [Some(properties), disk]
                     .into_iter()
                     .flatten()
                     .filter_map(|properties| properties.number("used"))
                     .sum();
                 // Branches with another epoch belong to a volume that replaces this one, or was replaced by it.
-                let valid = is_on_volume || (name.starts_with(&branch) && epoch(&dataset) == epoch(&volume));
+                let belongs_to_volume =
+                    is_on_volume || (name.starts_with(&branch_prefix) && epoch_of(&dataset) == epoch_of(&volume));
                 let id = names::parse_user_snapshot(name)?;
                 if names::is_disk(name) {
                     return None;
                 }
                 let guid: Guid = properties.local(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
-                valid.then_some(UserSnapshot {
+                belongs_to_volume.then_some(UserSnapshot {
                     id,
                     dataset,
-                    transaction: at(properties),
-                    used,
-                    is_newest: newest,
+                    transaction: creation_txg(properties),
+                    used: used_bytes,
+                    is_newest,
                     has_zvol: disk.is_some(),
                     is_base: is_on_volume && properties.local(BASE).is_some(),
                     guid,
                 })
             })
             .collect();
-        snapshots.sort_by_key(|snapshots| (snapshots.transaction, snapshots.id));
+        snapshots.sort_by_key(|snapshot| (snapshot.transaction, snapshot.id));
         Ok(snapshots)
     }
 
     pub(super) async fn find_snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<UserSnapshot, Error> {
-        let found = self.user_snapshots(id).await?.into_iter().find(|taken| taken.id == snapshot);
-        found.ok_or_else(|| {
+        let user_snapshot = self.user_snapshots(id).await?.into_iter().find(|candidate| candidate.id == snapshot);
+        user_snapshot.ok_or_else(|| {
             Error::not_found(format!("snapshot {snapshot} of volume {id} in {}", self.zfs.error_context))
         })
     }
 
-    /// Removes the volume's dataset and its branches. Those that clones of other volumes need are moved to `deleted`;
-    /// returns whether there were any, for a sweep to remove later.
+    /// Removes the volume's dataset and its branches. Datasets that clones of other volumes need are moved to
+    /// `deleted`, for a later garbage collection. Returns whether any dataset was moved.
     pub(super) async fn remove_datasets(&self, id: VolumeId) -> Result<bool, Error> {
         let volume = self.names.volume(id);
         let mut has_deferred = false;
         self.zfs.unmount(&volume).await?;
         let branches = self.list_branches(id).await?;
-        let (next, old): (Vec<_>, Vec<_>) =
+        let (next_branches, old_branches): (Vec<_>, Vec<_>) =
             branches.into_iter().partition(|branch| *branch == self.names.next_branch(id));
-        for dataset in &next {
+        for dataset in &next_branches {
             self.zfs.unmount(dataset).await?;
         }
-        for dataset in next.iter().chain([&volume]).chain(&old) {
+        for dataset in next_branches.iter().chain([&volume]).chain(&old_branches) {
             has_deferred |= self.destroy_or_defer(dataset).await?;
         }
         Ok(has_deferred)
     }
 
-    /// Destroys one dataset, or moves it to `deleted` if it has clones.
+    /// Destroys one dataset, or moves it to `deleted` if it has clones. Returns whether it was moved.
     async fn destroy_or_defer(&self, dataset: &Dataset) -> Result<bool, Error> {
         match self.zfs.try_destroy(&dataset.name).await {
             Ok(()) => Ok(false),
@@ -232,16 +238,16 @@ impl ZfsStore {
         }
     }
 
-    /// Removes everything that was only needed by clones which no longer exist: deleted images and volumes, branches
-    /// without snapshots, hidden snapshots. Branches without a volume of their epoch are removed too: a copy that
-    /// failed has left them, or a volume that was replaced.
+    /// Removes everything that was kept only for clones that have since been destroyed: deleted images and volumes,
+    /// branches without snapshots, and hidden snapshots. Also removes branches for which no volume with the same epoch
+    /// exists. Those are left by a failed copy or by a replaced volume.
     pub(super) async fn collect_garbage(&self) -> Result<(), Error> {
-        let _writing = self.origins_lock.write().await;
+        let _guard = self.origins_lock.write().await;
         loop {
-            let mut all = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
+            let mut datasets = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
             // Ignore zvols, which are cloned and destroyed together with their volumes.
-            all.retain(|name, _| !names::is_disk(name));
-            let garbage = Garbage::find(&all, &self.names.root);
+            datasets.retain(|name, _| !names::is_disk(name));
+            let garbage = Garbage::find(&datasets, &self.names.root);
             if garbage.datasets.is_empty() && garbage.snapshots.is_empty() {
                 return Ok(());
             }
@@ -268,43 +274,49 @@ struct Garbage {
 }
 
 impl Garbage {
-    fn find(all: &BTreeMap<String, Properties>, root: &str) -> Self {
-        let origins: BTreeSet<&str> = all.values().filter_map(|found| found.get("origin")).collect();
-        let cloned: BTreeSet<&str> = origins.iter().filter_map(|origin| origin.split('@').next()).collect();
-        let with_snapshots: BTreeSet<&str> = all
+    fn find(all_datasets: &BTreeMap<String, Properties>, root: &str) -> Self {
+        let origins: BTreeSet<&str> = all_datasets.values().filter_map(|properties| properties.get("origin")).collect();
+        let cloned_datasets: BTreeSet<&str> = origins.iter().filter_map(|origin| origin.split('@').next()).collect();
+        let datasets_with_snapshots: BTreeSet<&str> = all_datasets
             .keys()
             .filter(|name| names::parse_user_snapshot(name).is_some())
             .filter_map(|name| name.split('@').next())
             .collect();
         // While a volume is restored or replaced, the next branch counts as the volume too. Branches with another epoch
         // belong to a volume that was replaced or was never completed.
-        let epoch = |name: &str| all.get(name).map(|found| found.local(EPOCH));
+        let epoch_of = |name: &str| all_datasets.get(name).map(|properties| properties.local(EPOCH));
         let has_volume = |branch: &str, id: VolumeId| {
             [format!("{root}/instances/{id}"), format!("{root}/branches/{id}.next")]
                 .iter()
-                .any(|name| all.contains_key(name) && epoch(name) == epoch(branch))
+                .any(|name| all_datasets.contains_key(name) && epoch_of(name) == epoch_of(branch))
         };
-        let deleted = format!("{root}/deleted");
-        let branches = format!("{root}/branches");
-        let aside = parse::children(all, &deleted).map(|(name, _)| format!("{deleted}/{name}"));
-        let branches = parse::children(all, &branches)
-            // The next branch of a restore in progress must not be swept.
-            .filter_map(|(name, _)| Some((format!("{branches}/{name}"), names::parse_branch(name)?)))
+        let deleted_directory = format!("{root}/deleted");
+        let branches_directory = format!("{root}/branches");
+        let deleted_datasets =
+            parse::children(all_datasets, &deleted_directory).map(|(name, _)| format!("{deleted_directory}/{name}"));
+        let branches = parse::children(all_datasets, &branches_directory)
+            // The next branch of a restore in progress must not be removed.
+            .filter_map(|(name, _)| Some((format!("{branches_directory}/{name}"), names::parse_branch(name)?)))
             .filter(|(name, (id, number))| {
-                number.is_some() && !(has_volume(name, *id) && with_snapshots.contains(name.as_str()))
+                number.is_some() && !(has_volume(name, *id) && datasets_with_snapshots.contains(name.as_str()))
             })
             .map(|(name, _)| name);
-        let datasets: Vec<_> = aside.chain(branches).filter(|name| !cloned.contains(name.as_str())).collect();
-        let hidden = |name: &&String| {
+        let datasets: Vec<_> =
+            deleted_datasets.chain(branches).filter(|name| !cloned_datasets.contains(name.as_str())).collect();
+        let is_unused_snapshot = |name: &&String| {
             let parent_dataset = name.split('@').next().unwrap_or(name);
-            let aside =
-                parent_dataset.starts_with(&format!("{deleted}/")) && !name.ends_with(&names::image_snapshot(""));
-            let cloned = origins.contains(name.as_str());
+            let is_of_deleted_dataset = parent_dataset.starts_with(&format!("{deleted_directory}/"))
+                && !name.ends_with(&names::image_snapshot(""));
+            let is_cloned = origins.contains(name.as_str());
             let is_in_garbage = datasets.iter().any(|dataset| dataset == parent_dataset);
-            let is_base = name.starts_with(&format!("{root}/instances/")) && all[*name].local(BASE).is_some();
-            name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !is_in_garbage && !is_base
+            let is_base = name.starts_with(&format!("{root}/instances/")) && all_datasets[*name].local(BASE).is_some();
+            name.contains('@')
+                && (names::is_hidden(name) || is_of_deleted_dataset)
+                && !is_cloned
+                && !is_in_garbage
+                && !is_base
         };
-        let snapshots = all.keys().filter(hidden).cloned().collect();
+        let snapshots = all_datasets.keys().filter(is_unused_snapshot).cloned().collect();
         Garbage { datasets, snapshots }
     }
 }

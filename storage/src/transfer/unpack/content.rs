@@ -1,4 +1,5 @@
-//! The content of files, in runs.
+//! Writes the data of files and disks from a volume stream. The data arrives as runs: byte ranges that are either data
+//! or holes.
 
 use std::fs::File;
 use std::io;
@@ -29,8 +30,7 @@ impl Unpacker<'_> {
         let Target { file, size, is_new } = target;
         self.entry_context(&meta.name, file.set_len(size))?;
         self.apply_runs(&meta.name, target, input)?;
-        let owner = (Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid)));
-        self.entry_context(&meta.name, fs::fchown(file, owner.0, owner.1))?;
+        self.entry_context(&meta.name, fs::fchown(file, Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid))))?;
         let mode =
             self.set_xattrs(meta, &mut |name, value| Ok(fs::fsetxattr(file, name, value, XattrFlags::empty())?))?;
         self.entry_context(&meta.name, fs::fchmod(file, Mode::from_raw_mode(mode)))?;
@@ -55,37 +55,37 @@ impl Unpacker<'_> {
     }
 
     fn apply_runs(&self, name: &[u8], target: Target<'_>, input: &mut Reader) -> Result<(), Error> {
-        let mut at = 0;
+        let mut offset = 0;
         loop {
             let run = self.stream_context(Run::read(input))?;
             if run == Run::END {
                 return Ok(());
             }
-            let (run, part) = run.split_kind();
-            if part == RunKind::Same {
+            let (run, run_kind) = run.split_kind();
+            if run_kind == RunKind::Same {
                 self.progress.add(run.length);
                 continue;
             }
-            let end = self.stream_context(run.checked_end(at..target.size))?;
-            if part == RunKind::Hole {
+            let end = self.stream_context(run.checked_end(offset..target.size))?;
+            if run_kind == RunKind::Hole {
                 self.entry_context(name, sparse::punch_hole(target.file, run.offset, run.length))?;
             } else {
                 self.write_run(name, target, run, input)?;
             }
-            at = end;
+            offset = end;
         }
     }
 
     fn write_run(&self, name: &[u8], target: Target<'_>, run: Run, input: &mut Reader) -> Result<(), Error> {
         // On a block device, punching a hole is slow and blocks are larger, so use a coarser granularity.
         let granularity = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE_BYTES } else { PAGE_BYTES };
-        let mut to = run.offset;
+        let mut offset = run.offset;
         let mut write_error = None;
-        let read = input.for_each_part(run.length, &mut |part| {
-            let written = write(target, to, part, granularity);
-            to += part.len() as u64;
+        let read_result = input.for_each_part(run.length, &mut |part| {
+            let write_result = write_sparse(target, offset, part, granularity);
+            offset += part.len() as u64;
             self.progress.add(part.len() as u64);
-            written.map_err(|error| {
+            write_result.map_err(|error| {
                 write_error = Some(error);
                 malformed_error("could not be written")
             })
@@ -93,15 +93,15 @@ impl Unpacker<'_> {
         if let Some(error) = write_error {
             return self.entry_context(name, Err(error));
         }
-        self.stream_context(read)
+        self.stream_context(read_result)
     }
 }
 
 /// Writes a part of a file, in which zeros become holes.
-fn write(target: Target<'_>, at: u64, part: &[u8], granularity: usize) -> io::Result<()> {
-    sparse::split_at_zeros(at, part, granularity).try_for_each(|(at, run, zeros)| match zeros {
+fn write_sparse(target: Target<'_>, offset: u64, part: &[u8], granularity: usize) -> io::Result<()> {
+    sparse::split_at_zeros(offset, part, granularity).try_for_each(|(run_offset, run, is_zeros)| match is_zeros {
         true if target.is_new => Ok(()),
-        true => sparse::punch_hole(target.file, at, run.len() as u64),
-        false => sparse::write_data(target.file, at, run),
+        true => sparse::punch_hole(target.file, run_offset, run.len() as u64),
+        false => sparse::write_data(target.file, run_offset, run),
     })
 }

@@ -1,7 +1,8 @@
-//! Entries that already exist in the previous state, and are kept or patched.
+//! Handles the records of a volume stream that refer to files which the receiver already has: `Keep` leaves a file
+//! unchanged, and `Patch` changes parts of it.
 //!
-//! Hard links stay shared only if the new state links them too. A record that changes a hard-linked file under one name
-//! therefore gets a copy, and so does the second record that keeps it.
+//! Hard links stay shared only if the sender's tree links them too. So a hard-linked file is copied before a `Patch`
+//! record changes it, and also when a second `Keep` record names the same inode.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,10 +18,12 @@ use crate::transfer::is_sent_xattr;
 use crate::{Error, properties};
 
 impl Unpacker<'_> {
-    /// Marks an entry as named by a record. Returns whether the previous state has it and it was not named before.
+    /// Marks an entry as named by a record. Returns whether the entry existed before the transfer and no earlier record
+    /// has named it.
     pub(super) fn take_unvisited(&mut self, name: &[u8]) -> bool {
-        let left = self.open_directories.last_mut().map_or(&mut self.unvisited, |open| &mut open.unvisited);
-        left.remove(OsStr::from_bytes(name))
+        let unvisited_names =
+            self.open_directories.last_mut().map_or(&mut self.unvisited, |directory| &mut directory.unvisited);
+        unvisited_names.remove(OsStr::from_bytes(name))
     }
 
     /// Leaves an entry as it is.
@@ -33,8 +36,8 @@ impl Unpacker<'_> {
         if attributes.kind != NodeKind::File {
             return self.stream_context(Err(malformed_error("keeps one entry twice")));
         }
-        let copied = self.replace_by_copy(name, &node);
-        self.entry_context(name, copied)?;
+        let copy_result = self.replace_by_copy(name, &node);
+        self.entry_context(name, copy_result)?;
         let copy = self.current_directory().node(OsStr::from_bytes(name));
         self.entry_context(name, copy.and_then(|copy| copy_attributes(&node, &copy)))
     }
@@ -45,12 +48,12 @@ impl Unpacker<'_> {
         if node.attributes().kind != NodeKind::File {
             return self.stream_context(Err(malformed_error("changes an entry that is not a file")));
         }
-        let opened = if node.attributes().links > 1 {
+        let open_result = if node.attributes().links > 1 {
             self.replace_by_copy(name, &node)
         } else {
             node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
         };
-        self.entry_context(name, opened)
+        self.entry_context(name, open_result)
     }
 
     fn open_old_entry(&mut self, name: &[u8]) -> Result<Node, Error> {
@@ -66,7 +69,8 @@ impl Unpacker<'_> {
         }
     }
 
-    /// Replaces a file by a copy of its content. Nobody sees the state yet, so it may be missing for a moment.
+    /// Replaces a file by a copy of its content. This need not be atomic, because the volume is still under
+    /// construction.
     fn replace_by_copy(&self, name: &[u8], node: &Node) -> io::Result<File> {
         let directory = self.current_directory();
         let name = OsStr::from_bytes(name);
@@ -78,10 +82,10 @@ impl Unpacker<'_> {
         node.set_flags(flags)?;
         let to = directory.create(name, 0o600)?;
         to.set_len(size)?;
-        let mut at = 0;
-        while let Some((start, end)) = next_data_extent(&from, at, size)? {
+        let mut offset = 0;
+        while let Some((start, end)) = next_data_extent(&from, offset, size)? {
             copy_extent(&from, &to, start, end)?;
-            at = end;
+            offset = end;
         }
         Ok(to)
     }
@@ -101,6 +105,6 @@ fn clear_xattrs(node: &Node) -> io::Result<()> {
     let mut names = node.xattrs()?.into_iter().filter(|name| is_sent_xattr(name.as_bytes()));
     names.try_for_each(|name| match node.remove_xattr(&name) {
         Err(error) if name == SELINUX_LABEL && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        removed => removed,
+        result => result,
     })
 }
