@@ -1,4 +1,5 @@
-//! The ports that the cluster itself uses. A forward, a load balancer or a proxy on one of them would cut members off.
+//! The TCP and UDP ports that the cluster itself uses. A forward, a load balancer or a proxy on one of them would
+//! disconnect members.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +24,7 @@ pub struct ClusterPort {
     pub host: String,
     pub transport: Transport,
     pub port: u16,
-    /// Who uses it, such as `the API of member node1`.
+    /// Description of the service that uses the port, such as `the API of member node1`.
     pub user: String,
 }
 
@@ -33,7 +34,7 @@ impl ClusterPort {
         self.host.parse().ok()
     }
 
-    /// Whether it is in this range of ports.
+    /// Whether the port has this transport and is between `first` and `last`, inclusive.
     pub fn is_within(&self, transport: Transport, first: u16, last: u16) -> bool {
         self.transport == transport && (first..=last).contains(&self.port)
     }
@@ -58,11 +59,12 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
         }
     }
     let mut ports: Vec<ClusterPort> =
-        state.members.values().flat_map(|member| of_member(member, &tunnel_ports)).collect();
-    // Each is `tcp:HOST:PORT` or `ssl:HOST:PORT`.
-    for (host, own_port) in northbound.split(',').filter_map(|remote| split_host_port(remote.trim().split_once(':')?.1))
+        state.members.values().flat_map(|member| ports_of_member(member, &tunnel_ports)).collect();
+    // Each remote is `tcp:HOST:PORT` or `ssl:HOST:PORT`.
+    for (host, configured_port) in
+        northbound.split(',').filter_map(|remote| split_host_port(remote.trim().split_once(':')?.1))
     {
-        for port in OVN_DATABASE_PORTS.into_iter().chain([own_port]) {
+        for port in OVN_DATABASE_PORTS.into_iter().chain([configured_port]) {
             let user = "the databases of OVN".to_owned();
             ports.push(ClusterPort { host: host.to_owned(), transport: Transport::Tcp, port, user });
         }
@@ -70,23 +72,24 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     ports
 }
 
-fn of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> {
+fn ports_of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> {
     let mut ports = Vec::new();
-    let mut add = |host: &str, transport, port, purpose: &str| {
+    let mut add_port = |host: &str, transport, port, purpose: &str| {
         let user = format!("{purpose} of member {}", member.name);
         ports.push(ClusterPort { host: host.to_owned(), transport, port, user });
     };
     let mut hosts = BTreeSet::new();
-    let announced = &member.announced;
-    for (address, purpose) in [(&announced.api_address, "the API"), (&announced.cluster_address, "the cluster traffic")]
+    let announcement = &member.announced;
+    for (address, purpose) in
+        [(&announcement.api_address, "the API"), (&announcement.cluster_address, "the cluster traffic")]
     {
         let Some((host, port)) = split_host_port(address) else { continue };
-        add(host, Transport::Tcp, port, purpose);
+        add_port(host, Transport::Tcp, port, purpose);
         hosts.insert(host.to_owned());
     }
     for host in &hosts {
         for port in tunnel_ports {
-            add(host, Transport::Udp, *port, "the tunnels");
+            add_port(host, Transport::Udp, *port, "the tunnels");
         }
     }
     let services = [
@@ -96,13 +99,13 @@ fn of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> 
         (CORE_WEB_ADDRESS.name(), WEB_PORT, Transport::Tcp),
     ];
     for (key, default_port, transport) in services {
-        let Some(listen) = member.config.get(key).and_then(|text| parse_listen(text, default_port).ok()) else {
+        let Some(listen_address) = member.config.get(key).and_then(|text| parse_listen(text, default_port).ok()) else {
             continue;
         };
-        if listen.ip().is_unspecified() {
-            hosts.iter().for_each(|host| add(host, transport, listen.port(), key));
+        if listen_address.ip().is_unspecified() {
+            hosts.iter().for_each(|host| add_port(host, transport, listen_address.port(), key));
         } else {
-            add(&listen.ip().to_string(), transport, listen.port(), key);
+            add_port(&listen_address.ip().to_string(), transport, listen_address.port(), key);
         }
     }
     ports

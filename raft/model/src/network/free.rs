@@ -18,7 +18,7 @@ pub(crate) struct FreeAddresses<'a> {
     network: &'a Network,
     subnet: Ipv4Net,
     /// Addresses that this search has returned, which may not be in the state yet.
-    taken: BTreeSet<Ipv4Addr>,
+    returned_addresses: BTreeSet<Ipv4Addr>,
     /// Addresses still to be tried.
     candidates: Box<dyn Iterator<Item = u32>>,
 }
@@ -31,19 +31,26 @@ impl<'a> FreeAddresses<'a> {
         };
         let mut ranges: Vec<(u32, u32)> = ranges.into_iter().map(|(first, last)| (first.into(), last.into())).collect();
         ranges.sort_unstable();
-        let first_candidate = network.given.map_or(0, |given| u32::from(given).saturating_add(1));
-        let upper = ranges.clone().into_iter().flat_map(move |(first, last)| first.max(first_candidate)..=last);
-        let all = ranges.into_iter().flat_map(|(first, last)| first..=last);
-        FreeAddresses { network, subnet, taken: BTreeSet::new(), candidates: Box::new(upper.chain(all)) }
+        let first_candidate = network.given.map_or(0, |last_assigned| u32::from(last_assigned).saturating_add(1));
+        let after_last_assigned =
+            ranges.clone().into_iter().flat_map(move |(first, last)| first.max(first_candidate)..=last);
+        let all_addresses = ranges.into_iter().flat_map(|(first, last)| first..=last);
+        FreeAddresses {
+            network,
+            subnet,
+            returned_addresses: BTreeSet::new(),
+            candidates: Box::new(after_last_assigned.chain(all_addresses)),
+        }
     }
 
     /// Returns the next address that no interface has.
     pub(crate) fn take(&mut self, state: &ClusterState) -> Option<Ipv4Addr> {
         let network = self.network;
         let subnet = self.subnet;
-        let taken = &mut self.taken;
+        let returned_addresses = &mut self.returned_addresses;
         let is_held = |ip: Ipv4Addr| state.address_holders.contains_key(&(network.id(), IpAddr::V4(ip)));
         let mut candidates = self.candidates.by_ref().map(Ipv4Addr::from);
-        candidates.find(|ip| subnet::is_usable4(network, subnet, *ip) && !is_held(*ip) && taken.insert(*ip))
+        candidates
+            .find(|ip| subnet::is_usable4(network, subnet, *ip) && !is_held(*ip) && returned_addresses.insert(*ip))
     }
 }

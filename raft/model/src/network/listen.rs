@@ -1,5 +1,5 @@
-//! Listen addresses for targets inside a network. Logical networks listen on addresses of the uplink, bridges on
-//! addresses of members.
+//! Checks of the listen addresses of forwards and load balancers. Logical networks listen on addresses of the uplink,
+//! bridges on addresses of members.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -25,22 +25,22 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
     if !is_in_router_range && !uplink.routes().iter().any(|net| net.contains(&ip)) {
         return Err(format!("{ip} is neither in the ranges for routers nor in the routes of network {name}"));
     }
-    let bridge = |n: &&Network| n.kind == NetworkKind::Bridge && n.forwards.contains_key(&ip);
-    if let Some(other) = state.networks.values().find(bridge) {
+    let is_listening_bridge = |n: &&Network| n.kind == NetworkKind::Bridge && n.forwards.contains_key(&ip);
+    if let Some(other) = state.networks.values().find(is_listening_bridge) {
         return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
     }
-    let behind = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
-    for other in behind {
-        let router = [other.router.ipv4.map(IpAddr::V4), other.router.ipv6.map(IpAddr::V6)];
-        if router.contains(&Some(ip)) {
+    let networks_on_uplink = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
+    for other in networks_on_uplink {
+        let router_addresses = [other.router.ipv4.map(IpAddr::V4), other.router.ipv6.map(IpAddr::V6)];
+        if router_addresses.contains(&Some(ip)) {
             return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
         }
         if !other.is_same_network(network) && listens_on(other, ip) {
             return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
         }
     }
-    let has = |n: &&Network| n.kind == NetworkKind::Ovn && n.subnets().any(|net| net.contains(&ip));
-    if let Some(other) = state.networks.values().find(has) {
+    let contains_address = |n: &&Network| n.kind == NetworkKind::Ovn && n.subnets().any(|net| net.contains(&ip));
+    if let Some(other) = state.networks.values().find(contains_address) {
         return Err(format!("{ip} is in the subnet of {}", other.describe_for(network)));
     }
     for instance in state.instances.values() {
@@ -87,7 +87,7 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
     let ip = forward.listen;
     for other in state.networks.values().filter(|other| !other.is_same_network(network)) {
         let name = other.describe_for(network);
-        let routers = match ip {
+        let is_for_routers = match ip {
             IpAddr::V4(ip) => subnet::check_router_address4(other, ip).is_ok(),
             IpAddr::V6(ip) => {
                 !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::check_router_address6(other, ip).is_ok()
@@ -96,7 +96,7 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
         if listens_on(other, ip) {
             return Err(format!("{ip} is listened on by {name}"));
         }
-        if routers {
+        if is_for_routers {
             return Err(format!("{ip} is for routers of networks behind {name}"));
         }
         // Members have addresses in the subnet of an uplink, but only the gateway address in other subnets.
@@ -105,12 +105,14 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
         }
     }
     for member in state.members.values() {
-        for own in member.addresses() {
-            let port = |(transport, listen, ..): &(Transport, u16, IpAddr, u16)| {
-                *transport == Transport::Tcp && *listen == own.port()
+        for member_address in member.addresses() {
+            let uses_member_port = |(transport, listen_port, ..): &(Transport, u16, IpAddr, u16)| {
+                *transport == Transport::Tcp && *listen_port == member_address.port()
             };
-            if own.ip() == ip && (forward.default_target().is_some() || forward.port_mappings().iter().any(port)) {
-                return Err(format!("{own} is an address of member {}", member.name));
+            if member_address.ip() == ip
+                && (forward.default_target().is_some() || forward.port_mappings().iter().any(uses_member_port))
+            {
+                return Err(format!("{member_address} is an address of member {}", member.name));
             }
         }
     }
@@ -128,12 +130,12 @@ pub const MAX_PROXIED_HOST_BITS: u8 = 6;
 
 /// Returns every address of an external route, or none if the route is too large to answer for.
 pub fn proxied_addresses(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> {
-    let bits = route.max_prefix_len() - route.prefix_len();
-    let count: u32 = if bits <= MAX_PROXIED_HOST_BITS { 1 << bits } else { 0 };
+    let host_bits = route.max_prefix_len() - route.prefix_len();
+    let count: u32 = if host_bits <= MAX_PROXIED_HOST_BITS { 1 << host_bits } else { 0 };
     let first = route.network();
-    (0..count).map(move |at| match first {
-        IpAddr::V4(ip) => Ipv4Addr::from(u32::from(ip) | at).into(),
-        IpAddr::V6(ip) => Ipv6Addr::from(u128::from(ip) | u128::from(at)).into(),
+    (0..count).map(move |offset| match first {
+        IpAddr::V4(ip) => Ipv4Addr::from(u32::from(ip) | offset).into(),
+        IpAddr::V6(ip) => Ipv6Addr::from(u128::from(ip) | u128::from(offset)).into(),
     })
 }
 

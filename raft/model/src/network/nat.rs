@@ -13,7 +13,8 @@ use crate::{ClusterState, ProjectName};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     pub ip: IpAddr,
-    /// The addresses that reach the interface without being routed by the member: its bridge's subnet, or only its own.
+    /// The addresses that reach the interface without being routed by the member: the subnet of its bridge, or else
+    /// only the interface's own address.
     pub subnet: IpNet,
 }
 
@@ -30,9 +31,10 @@ pub fn target(
         return Ok(None);
     }
     let Some(ip) = proxy.connect.ports().map(|ports| ports.ip) else { return Ok(None) };
-    let mut all = devices.iter().filter_map(|(_, device)| fixed_target(state, project, device.nic()?, ip.is_ipv4()));
-    if let Some(found) = all.find(|found| ip.is_unspecified() || found.ip == ip) {
-        return Ok(Some(found));
+    let mut targets =
+        devices.iter().filter_map(|(_, device)| fixed_target(state, project, device.nic()?, ip.is_ipv4()));
+    if let Some(target) = targets.find(|target| ip.is_unspecified() || target.ip == ip) {
+        return Ok(Some(target));
     }
     let key = if ip.is_ipv4() { nic::IPV4_ADDRESS.name() } else { nic::IPV6_ADDRESS.name() };
     let why = if ip.is_unspecified() {
@@ -44,8 +46,8 @@ pub fn target(
 }
 
 /// Returns the fixed address of an interface, if the member reaches it.
-fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, ipv4: bool) -> Option<Target> {
-    let ip = if ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
+fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, is_ipv4: bool) -> Option<Target> {
+    let ip = if is_ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
     let network = match &nic.parent {
         Parent::Network(_) => Some(state.network_of_nic(project, nic)?),
         Parent::Bridge(_) => state.network_of_nic(project, nic),

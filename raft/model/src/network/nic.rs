@@ -42,7 +42,7 @@ pub(crate) fn check_on_network(
     properties: &Properties,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
-    let bad = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
+    let key_error = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
     let name = &network.name;
     match network.kind {
         NetworkKind::Bridge => {
@@ -50,36 +50,36 @@ pub(crate) fn check_on_network(
             return check_bridge_acls(state, network, device);
         }
         NetworkKind::Physical => {
-            return bad("network", format!("{name} is an uplink: use a network of type ovn on it, or a bridge"));
+            return key_error("network", format!("{name} is an uplink: use a network of type ovn on it, or a bridge"));
         }
         NetworkKind::Ovn => check_keys_unset(BRIDGED_KEYS, properties, "only works on bridges")?,
     }
     if let Some(key) = device.filter.disabled_address_key() {
-        return bad(key, "none only works on bridges: use a network without such addresses".into());
+        return key_error(key, "none only works on bridges: use a network without such addresses".into());
     }
     check_fixed_addresses(network, device.ipv4, device.ipv6)?;
-    let logical = &device.managed;
-    if let Some(missing) =
-        logical.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
+    let settings = &device.managed;
+    if let Some(missing_acl) =
+        settings.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
     {
-        return bad(KEYS[0], format!("there is no network ACL {missing}"));
+        return key_error(KEYS[0], format!("there is no network ACL {missing_acl}"));
     }
-    check_routes(state, network, logical)
+    check_routes(state, network, settings)
 }
 
 /// Checks that fixed addresses are ones that the network can assign.
 fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<(), InvalidKey> {
-    let bad = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
+    let key_error = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
     let name = &network.name;
     if let Some(ip) = ipv4 {
         match network.subnet4() {
-            None => return bad(nic::IPV4_ADDRESS.name(), format!("network {name} has no IPv4")),
+            None => return key_error(nic::IPV4_ADDRESS.name(), format!("network {name} has no IPv4")),
             Some(subnet) if is_usable4(network, subnet, ip) => {}
             Some(subnet) if subnet.addr() == ip => {
-                return bad(nic::IPV4_ADDRESS.name(), format!("{ip} is the gateway of network {name}"));
+                return key_error(nic::IPV4_ADDRESS.name(), format!("{ip} is the gateway of network {name}"));
             }
             Some(subnet) => {
-                return bad(
+                return key_error(
                     nic::IPV4_ADDRESS.name(),
                     format!("{ip} is not for an instance in {} of network {name}", subnet.trunc()),
                 );
@@ -88,10 +88,10 @@ fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option
     }
     if let Some(ip) = ipv6 {
         match network.subnet6() {
-            None => return bad(nic::IPV6_ADDRESS.name(), format!("network {name} has no IPv6")),
+            None => return key_error(nic::IPV6_ADDRESS.name(), format!("network {name} has no IPv6")),
             Some(subnet) if is_usable6(subnet, ip) => {}
             Some(subnet) => {
-                return bad(
+                return key_error(
                     nic::IPV6_ADDRESS.name(),
                     format!("{ip} is not for an instance in {} of network {name}", subnet.trunc()),
                 );
@@ -139,18 +139,18 @@ fn check_bridged(
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let filter = device.filter;
-    let logical = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
-    check_keys_unset(logical, properties, "only works on networks of type ovn")?;
+    let ovn_only_keys = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
+    check_keys_unset(ovn_only_keys, properties, "only works on networks of type ovn")?;
     if network.is_none() {
         check_keys_unset(&KEYS, properties, "only works on managed networks")?;
     }
-    let bad = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
+    let key_error = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
     let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
     if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) {
-        return bad(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
+        return key_error(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
     }
     if filter.ipv6 && !device.fixes_ipv6() && !has_derived_ipv6 {
-        return bad(
+        return key_error(
             nic::SECURITY_IPV6_FILTERING.name(),
             "needs ipv6.address, or a network with an IPv6 subnet of up to /64",
         );
@@ -161,37 +161,37 @@ fn check_bridged(
 /// Checks the ACLs of an interface on a bridge. Rules identify the interface by its addresses, so these must not
 /// change.
 fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
-    let Nic { filter, managed: logical, .. } = device;
-    let bad = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
-    if !logical.has_acls() {
+    let Nic { filter, managed: settings, .. } = device;
+    let acl_error = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
+    if !settings.has_acls() {
         return Ok(());
     }
-    for name in &logical.acls {
+    for name in &settings.acls {
         let Some(acl) = state.acls.get(&network.in_same_project(name.clone())) else {
-            return bad(format!("there is no network ACL {name}"));
+            return acl_error(format!("there is no network ACL {name}"));
         };
         if let Some(field) = acl.ovn_only_field() {
-            return bad(format!("{field} of network ACL {name} is about more than addresses: {OVN_ONLY_REASON}"));
+            return acl_error(format!("{field} of network ACL {name} is about more than addresses: {OVN_ONLY_REASON}"));
         }
     }
-    let derived = network.subnet6().is_none_or(|net| net.prefix_len() <= 64);
+    let has_derived_ipv6 = network.subnet6().is_none_or(|net| net.prefix_len() <= 64);
     if filter.mac == Some(false) {
-        return bad("needs security.mac_filtering".into());
+        return acl_error("needs security.mac_filtering".into());
     }
     if network.subnet4().is_some() && !device.fixes_ipv4() && !network.assigns_ipv4() {
-        return bad("needs ipv4.address, on a bridge".into());
+        return acl_error("needs ipv4.address, on a bridge".into());
     }
-    if !device.fixes_ipv6() && !derived {
-        return bad("needs ipv6.address, on a bridge with this subnet".into());
+    if !device.fixes_ipv6() && !has_derived_ipv6 {
+        return acl_error("needs ipv6.address, on a bridge with this subnet".into());
     }
     Ok(())
 }
 
 /// Checks subnets behind an instance: they must not overlap the subnet of any network, and external routes must be
 /// within the subnets that are routed to the uplink.
-fn check_routes(state: &ClusterState, network: &Network, logical: &ManagedSettings) -> Result<(), InvalidKey> {
-    let key = |net: &IpNet, external: bool| {
-        let key = match (net.addr().is_ipv4(), external) {
+fn check_routes(state: &ClusterState, network: &Network, settings: &ManagedSettings) -> Result<(), InvalidKey> {
+    let route_key = |net: &IpNet, is_external: bool| {
+        let key = match (net.addr().is_ipv4(), is_external) {
             (true, false) => nic::IPV4_ROUTES,
             (true, true) => nic::IPV4_ROUTES_EXTERNAL,
             (false, false) => nic::IPV6_ROUTES,
@@ -199,36 +199,38 @@ fn check_routes(state: &ClusterState, network: &Network, logical: &ManagedSettin
         };
         key.name().to_owned()
     };
-    let all = logical.routes.iter().map(|n| (n, false)).chain(logical.external_routes.iter().map(|n| (n, true)));
-    for (route, external) in all {
+    let routes = settings.routes.iter().map(|n| (n, false)).chain(settings.external_routes.iter().map(|n| (n, true)));
+    for (route, is_external) in routes {
         let overlaps =
             |n: &&Network| n.subnets().any(|net| net.contains(&route.network()) || route.contains(&net.network()));
         if let Some(other) = state.networks.values().find(overlaps) {
             let why = format!("{route} overlaps the subnet of {}", other.describe_for(network));
-            return Err(InvalidKey { key: key(route, external), why });
+            return Err(InvalidKey { key: route_key(route, is_external), why });
         }
     }
-    if logical.external_routes.is_empty() {
+    if settings.external_routes.is_empty() {
         return Ok(());
     }
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
     let uplink_routes = uplink.map(Network::routes).unwrap_or_default();
     let uses_proxy = uplink.is_some_and(listen::uses_l2_proxy);
-    for route in &logical.external_routes {
-        let bad = |why: String| Err(InvalidKey { key: key(route, true), why });
+    for route in &settings.external_routes {
+        let route_error = |why: String| Err(InvalidKey { key: route_key(route, true), why });
         if !uplink_routes.iter().any(|net| net.contains(route)) {
             let name = &network.name;
-            return bad(format!("{route} is not within ipv4.routes or ipv6.routes of the uplink of network {name}"));
-        }
-        if uses_proxy && listen::proxied_addresses(route).next().is_none() {
-            let least = route.max_prefix_len() - listen::MAX_PROXIED_HOST_BITS;
-            return bad(format!(
-                "{route} is too large: at most /{least}, unless the uplink has ovn.ingress_mode=routed"
+            return route_error(format!(
+                "{route} is not within ipv4.routes or ipv6.routes of the uplink of network {name}"
             ));
         }
-        let listens = |n: &Network| n.listen_addresses().find(|ip| route.contains(ip));
-        if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
-            return bad(format!("{route} contains {ip}, on which {} listens", other.describe_for(network)));
+        if uses_proxy && listen::proxied_addresses(route).next().is_none() {
+            let min_prefix_len = route.max_prefix_len() - listen::MAX_PROXIED_HOST_BITS;
+            return route_error(format!(
+                "{route} is too large: at most /{min_prefix_len}, unless the uplink has ovn.ingress_mode=routed"
+            ));
+        }
+        let listen_address_in_route = |n: &Network| n.listen_addresses().find(|ip| route.contains(ip));
+        if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listen_address_in_route(n)?))) {
+            return route_error(format!("{route} contains {ip}, on which {} listens", other.describe_for(network)));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! Networks of projects. A project has its own networks, access control lists and address sets, or uses those of the
-//! default project. Names in its instances, its profiles and these objects resolve there and nowhere else. Only uplinks
-//! always belong to the default project, because traffic of all projects leaves through them.
+//! Networks of projects. A project either has its own networks, access control lists and address sets, or uses those of
+//! the default project. The names that its instances, profiles and network objects refer to are resolved only in that
+//! one project. Uplinks always belong to the default project, because traffic of all projects leaves through them.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl ClusterState {
     /// project.
     pub fn network_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if has_own_networks(project, &found.config) => project.clone(),
+            Some(record) if has_own_networks(project, &record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }
@@ -53,15 +53,15 @@ impl ClusterState {
         }
     }
 
-    /// Checks that a project exists and has its own networks, so that it may own objects of the kind `what`.
-    pub(crate) fn check_has_own_networks(&self, project: &ProjectName, what: &str) -> Outcome {
+    /// Checks that a project exists and has its own networks, so that it may own objects of the kind `object_type`.
+    pub(crate) fn check_has_own_networks(&self, project: &ProjectName, object_type: &str) -> Outcome {
         if !self.projects.contains_key(project) {
             return Err(not_found("project", project));
         }
         if self.network_project(project) == *project {
             Ok(())
         } else {
-            Err(invalid("project", format!("{project} has no {what} of its own: {FEATURE} is not set")))
+            Err(invalid("project", format!("{project} has no {object_type} of its own: {FEATURE} is not set")))
         }
     }
 }

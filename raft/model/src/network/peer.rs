@@ -20,6 +20,6 @@ pub struct Peer {
 
 /// Returns the network on the other side, if it has a peer that points back.
 pub fn established_target<'a>(state: &'a ClusterState, network: &Network, peer: &Peer) -> Option<&'a Network> {
-    let other = state.networks.get(&peer.target)?;
-    other.peers.values().any(|back| network.has_id(&back.target)).then_some(other)
+    let target_network = state.networks.get(&peer.target)?;
+    target_network.peers.values().any(|reverse_peer| network.has_id(&reverse_peer.target)).then_some(target_network)
 }

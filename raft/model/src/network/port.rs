@@ -1,4 +1,5 @@
-//! Instance interfaces whose addresses are in the state: on logical networks, and on bridges that span the cluster.
+//! Ports: the interfaces of instances whose addresses are stored in the cluster state, which are those on logical
+//! networks and on bridges that span the cluster.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -11,7 +12,7 @@ use crate::keys::bridge;
 use crate::keys::instance::guest_name_key;
 use crate::{ClusterState, Mac, ProfileName, ProjectName};
 
-/// An instance interface on such a network.
+/// An instance's interface on a logical network, or on a bridge that spans the cluster.
 #[derive(Debug, Clone)]
 pub struct Port<'a> {
     pub instance: &'a Instance,
@@ -25,6 +26,7 @@ pub struct Port<'a> {
     pub fixed: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     pub rates: Rates,
     pub filter: Filter,
+    /// Routes and access control lists of the interface.
     pub logical: ManagedSettings,
     /// Allocated addresses.
     pub address: Option<&'a NicAddress>,
@@ -39,7 +41,7 @@ impl Port<'_> {
     /// Returns the port's addresses. On a bridge, an IPv6 address that is not fixed follows from the hardware address,
     /// and is not stored.
     pub fn addresses(&self) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
-        let (ipv4, ipv6) = self.address.map_or((None, None), |held| (held.ipv4, held.ipv6));
+        let (ipv4, ipv6) = self.address.map_or((None, None), |address| (address.ipv4, address.ipv6));
         let is_derived =
             self.network.spans_cluster() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
         if !is_derived {
@@ -77,11 +79,15 @@ pub fn addressed_ports_of<'a>(state: &'a ClusterState, instance: &'a Instance) -
     instance_ports_on(state, instance, has_stored_addresses)
 }
 
-fn instance_ports_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: NetworkFilter) -> Vec<Port<'a>> {
+fn instance_ports_on<'a>(
+    state: &'a ClusterState,
+    instance: &'a Instance,
+    network_filter: NetworkFilter,
+) -> Vec<Port<'a>> {
     let devices = state.expanded_devices(&instance.project, &instance.spec);
     devices
         .into_iter()
-        .filter_map(|(name, p)| build_port(state, instance, &name, &device::parse(&p).ok()?, on))
+        .filter_map(|(name, p)| build_port(state, instance, &name, &device::parse(&p).ok()?, network_filter))
         .collect()
 }
 
@@ -96,28 +102,32 @@ pub fn all_spanning_ports(state: &ClusterState) -> Vec<Port<'_>> {
     all_ports_on(state, Network::spans_cluster)
 }
 
-/// Most instances take their interfaces from the same few profiles, so each combination of profiles is parsed only once.
-fn all_ports_on(state: &ClusterState, on: NetworkFilter) -> Vec<Port<'_>> {
+/// Returns the ports of all placed instances on the networks that `network_filter` selects. Most instances take their
+/// interfaces from the same few profiles, so each combination of profiles is parsed only once.
+fn all_ports_on(state: &ClusterState, network_filter: NetworkFilter) -> Vec<Port<'_>> {
     let mut devices_by_profiles: BTreeMap<(&ProjectName, &[ProfileName]), BTreeMap<String, Device>> = BTreeMap::new();
     let mut ports = Vec::new();
-    if !state.networks.values().any(on) {
+    if !state.networks.values().any(network_filter) {
         return ports;
     }
-    let placed = |i: &&Instance| i.placement.owner().is_some() && i.run.intent != Intent::Deleted;
-    for instance in state.instances.values().filter(placed) {
-        let shared = devices_by_profiles.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
-            let spec = crate::instance::Spec { devices: Devices::new(), ..instance.spec.clone() };
-            state.parsed_devices(&instance.project, &spec).into_iter().collect()
-        });
-        let mut own = instance.spec.devices.clone();
-        state.impose_project_limits(&instance.project, &mut own);
-        let mut instance_ports: Vec<Port<'_>> = shared
+    let is_placed = |i: &&Instance| i.placement.owner().is_some() && i.run.intent != Intent::Deleted;
+    for instance in state.instances.values().filter(is_placed) {
+        let profile_devices =
+            devices_by_profiles.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
+                let spec = crate::instance::Spec { devices: Devices::new(), ..instance.spec.clone() };
+                state.parsed_devices(&instance.project, &spec).into_iter().collect()
+            });
+        let mut instance_devices = instance.spec.devices.clone();
+        state.impose_project_limits(&instance.project, &mut instance_devices);
+        let mut instance_ports: Vec<Port<'_>> = profile_devices
             .iter()
-            .filter(|(name, _)| !own.contains_key(*name))
-            .filter_map(|(name, device)| build_port(state, instance, name, device, on))
+            .filter(|(name, _)| !instance_devices.contains_key(*name))
+            .filter_map(|(name, device)| build_port(state, instance, name, device, network_filter))
             .collect();
-        let parsed = own.iter().filter_map(|(name, p)| Some((name, device::parse(p).ok()?)));
-        instance_ports.extend(parsed.filter_map(|(name, device)| build_port(state, instance, name, &device, on)));
+        let parsed_devices = instance_devices.iter().filter_map(|(name, p)| Some((name, device::parse(p).ok()?)));
+        instance_ports.extend(
+            parsed_devices.filter_map(|(name, device)| build_port(state, instance, name, &device, network_filter)),
+        );
         instance_ports.sort_by(|a, b| a.device.cmp(&b.device));
         ports.append(&mut instance_ports);
     }
@@ -129,7 +139,7 @@ fn build_port<'a>(
     instance: &'a Instance,
     name: &str,
     device: &Device,
-    on: NetworkFilter,
+    network_filter: NetworkFilter,
 ) -> Option<Port<'a>> {
     let nic = device.nic()?;
     let network = state.network_of_nic(&instance.project, nic).filter(|network| on(network))?;

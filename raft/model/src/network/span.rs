@@ -28,12 +28,12 @@ pub fn has_cluster_scope(config: &std::collections::BTreeMap<String, String>) ->
 }
 
 impl Network {
-    /// Whether it is a bridge that spans the cluster.
+    /// Whether the network is a bridge that spans the cluster.
     pub fn spans_cluster(&self) -> bool {
         self.kind == NetworkKind::Bridge && has_cluster_scope(&self.config)
     }
 
-    /// Whether it is a bridge on which the state has an IPv4 address for every interface.
+    /// Whether the network is a bridge on which the cluster state assigns an IPv4 address to every interface.
     pub fn assigns_ipv4(&self) -> bool {
         self.spans_cluster() && self.has_dhcp() && self.subnet4().is_some()
     }
@@ -45,11 +45,12 @@ pub(super) fn check(network: &Network) -> Outcome {
         return Ok(());
     }
     let keys = [bridge::BRIDGE_EXTERNAL_INTERFACES.name(), bridge::IPV4_OVN_RANGES.name()];
-    let tunnels = || (!super::tunnel::of(network).is_empty()).then_some("a tunnel");
-    match keys.into_iter().find(|key| network.config_value(key).is_some()).or_else(tunnels) {
-        Some(what) => {
-            Err(invalid(bridge::BRIDGE_SCOPE.name(), format!("cluster does not work with {what}: use another bridge")))
-        }
+    let describe_tunnel = || (!super::tunnel::of(network).is_empty()).then_some("a tunnel");
+    match keys.into_iter().find(|key| network.config_value(key).is_some()).or_else(describe_tunnel) {
+        Some(conflict) => Err(invalid(
+            bridge::BRIDGE_SCOPE.name(),
+            format!("cluster does not work with {conflict}: use another bridge"),
+        )),
         None => Ok(()),
     }
 }
@@ -57,10 +58,10 @@ pub(super) fn check(network: &Network) -> Outcome {
 /// Parses the text of `/proc/net/route` into interfaces and their subnets. Routes to a /8 or a larger subnet are left
 /// out, because they do not show which parts of it are in use.
 pub fn host_routes(text: &str) -> impl Iterator<Item = (&str, Ipv4Net)> {
-    let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|raw| Ipv4Addr::from(raw.to_ne_bytes()));
+    let parse_address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|raw| Ipv4Addr::from(raw.to_ne_bytes()));
     text.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let subnet = Ipv4Net::with_netmask(address(fields.get(1)?)?, address(fields.get(7)?)?).ok()?;
+        let subnet = Ipv4Net::with_netmask(parse_address(fields.get(1)?)?, parse_address(fields.get(7)?)?).ok()?;
         (subnet.prefix_len() > 8).then_some((*fields.first()?, subnet))
     })
 }

@@ -14,9 +14,9 @@ pub fn health_check_address(subnet: Ipv4Net) -> Ipv4Addr {
 
 /// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
 pub fn is_usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
-    let special = [subnet.network(), subnet.broadcast(), subnet.addr()];
+    let reserved_addresses = [subnet.network(), subnet.broadcast(), subnet.addr()];
     subnet.contains(&ip)
-        && !special.contains(&ip)
+        && !reserved_addresses.contains(&ip)
         && !(network.kind == NetworkKind::Ovn && ip == health_check_address(subnet))
 }
 
@@ -50,14 +50,14 @@ pub fn check_router_address6(uplink: &Network, ip: Ipv6Addr) -> Result<(), Strin
     }
 }
 
-pub(super) fn parse_subnet(network: &Network, v4: bool) -> Result<Option<IpNet>, Rejected> {
-    let key = network.gateway_key(v4);
+pub(super) fn parse_subnet(network: &Network, is_ipv4: bool) -> Result<Option<IpNet>, Rejected> {
+    let key = network.gateway_key(is_ipv4);
     match network.config_value(key) {
         None => Ok(None),
         Some(text) => text
             .parse::<IpNet>()
             .ok()
-            .filter(|net| net.addr().is_ipv4() == v4)
+            .filter(|net| net.addr().is_ipv4() == is_ipv4)
             .map(|net| Some(net.trunc()))
             .ok_or_else(|| invalid(key, format!("{text:?} is not an address with a prefix length"))),
     }

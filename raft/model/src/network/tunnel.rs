@@ -53,8 +53,8 @@ type Config = BTreeMap<String, String>;
 
 /// Returns the tunnels of a bridge by interface name, except those that are still missing a key.
 pub fn of(network: &Network) -> BTreeMap<String, Tunnel> {
-    let complete = |keys: TunnelKeys<'_>| Some((interface_name(network, keys.name), keys.read().ok()?));
-    keys_by_tunnel(&network.config).filter_map(complete).collect()
+    let read_if_complete = |keys: TunnelKeys<'_>| Some((interface_name(network, keys.name), keys.read().ok()?));
+    keys_by_tunnel(&network.config).filter_map(read_if_complete).collect()
 }
 
 /// Whether the configuration has a key of any tunnel.
@@ -64,16 +64,16 @@ pub fn has_tunnel_keys(config: &Config) -> bool {
 
 /// Returns a warning for each tunnel that is still missing a key.
 pub fn incomplete_warnings(config: &Config) -> Vec<String> {
-    let warning =
+    let to_warning =
         |keys: TunnelKeys<'_>| Some(format!("there is no tunnel {} yet: set {}", keys.name, keys.read().err()?));
-    keys_by_tunnel(config).filter_map(warning).collect()
+    keys_by_tunnel(config).filter_map(to_warning).collect()
 }
 
 /// Checks the tunnels of a bridge. Refuses conflicting keys, and a name that is too long for an interface.
 pub(crate) fn check(network: &Network) -> Outcome {
     keys_by_tunnel(&network.config).try_for_each(|keys| {
         keys.check_name(network)?;
-        keys.check_ends()
+        keys.check_endpoints()
     })
 }
 
@@ -83,10 +83,11 @@ fn interface_name(network: &Network, tunnel: &str) -> String {
 
 /// Returns the keys of each tunnel.
 fn keys_by_tunnel(config: &Config) -> impl Iterator<Item = TunnelKeys<'_>> {
-    let set = COMMON_KEYS.into_iter().chain(VXLAN_KEYS).flat_map(|key| key.of(config).map(move |found| (key, found)));
-    let named = set.filter(|(_, (_, value))| !value.is_empty()).map(|(key, (name, _))| (name, key));
-    let tunnels: BTreeMap<&str, &'static Family> = named.collect();
-    tunnels.into_iter().map(move |(name, any)| TunnelKeys { name, example_key: any, config })
+    let entries =
+        COMMON_KEYS.into_iter().chain(VXLAN_KEYS).flat_map(|key| key.of(config).map(move |entry| (key, entry)));
+    let keys_by_name = entries.filter(|(_, (_, value))| !value.is_empty()).map(|(key, (name, _))| (name, key));
+    let tunnels: BTreeMap<&str, &'static Family> = keys_by_name.collect();
+    tunnels.into_iter().map(move |(name, example_key)| TunnelKeys { name, example_key, config })
 }
 
 /// The keys of one tunnel.
@@ -118,9 +119,9 @@ impl TunnelKeys<'_> {
                 interface: self.get(&bridge::TUNNEL_INTERFACE),
             },
         };
-        let end = self.get(&bridge::TUNNEL_REMOTE).or_else(|| self.get(&bridge::TUNNEL_GROUP));
-        let remote = match (end, &protocol, local) {
-            (Some(end), _, _) => end,
+        let remote_or_group = self.get(&bridge::TUNNEL_REMOTE).or_else(|| self.get(&bridge::TUNNEL_GROUP));
+        let remote = match (remote_or_group, &protocol, local) {
+            (Some(remote_or_group), _, _) => remote_or_group,
             (None, Protocol::Gre, _) => return Err(bridge::TUNNEL_REMOTE.key_for(self.name)),
             // There is no default multicast group for IPv6.
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V6(_))) => return Err(bridge::TUNNEL_GROUP.key_for(self.name)),
@@ -131,45 +132,47 @@ impl TunnelKeys<'_> {
     }
 
     fn check_name(&self, network: &Network) -> Outcome {
-        let wrong = |why: String| Err(invalid(&self.example_key.key_for(self.name), why));
+        let name_error = |why: String| Err(invalid(&self.example_key.key_for(self.name), why));
         match NetworkName::new(interface_name(network, self.name)) {
-            Ok(_) if self.name.contains('.') => wrong(format!("the name {:?} has a dot in it", self.name)),
+            Ok(_) if self.name.contains('.') => name_error(format!("the name {:?} has a dot in it", self.name)),
             Ok(_) => Ok(()),
-            Err(e) => wrong(format!("the tunnel's interface {:?} {}", e.given, e.why)),
+            Err(e) => name_error(format!("the tunnel's interface {:?} {}", e.given, e.why)),
         }
     }
 
-    fn check_ends(&self) -> Outcome {
-        let wrong = |key: &Family, why: String| Err(invalid(&key.key_for(self.name), why));
+    fn check_endpoints(&self) -> Outcome {
+        let key_error = |key: &Family, why: String| Err(invalid(&key.key_for(self.name), why));
         let [local, remote, group] =
             [&bridge::TUNNEL_LOCAL, &bridge::TUNNEL_REMOTE, &bridge::TUNNEL_GROUP].map(|key| self.get::<IpAddr>(key));
         if self.text(&bridge::TUNNEL_PROTOCOL) == Some("gre")
             && let Some(key) = VXLAN_KEYS.into_iter().find(|key| self.text(key).is_some())
         {
-            return wrong(key, "does not work with the protocol gre".into());
+            return key_error(key, "does not work with the protocol gre".into());
         }
         for (key, ip) in [(&bridge::TUNNEL_LOCAL, local), (&bridge::TUNNEL_REMOTE, remote)] {
             if let Some(ip) = ip.filter(IpAddr::is_unspecified) {
-                return wrong(key, format!("{ip} is not the address of a host"));
+                return key_error(key, format!("{ip} is not the address of a host"));
             }
         }
         match (remote, group) {
-            (Some(_), Some(_)) => return wrong(&bridge::TUNNEL_GROUP, "may not be given together with remote".into()),
+            (Some(_), Some(_)) => {
+                return key_error(&bridge::TUNNEL_GROUP, "may not be given together with remote".into());
+            }
             (Some(ip), None) if ip.is_multicast() => {
-                return wrong(&bridge::TUNNEL_REMOTE, format!("{ip} is a multicast address: give it as group"));
+                return key_error(&bridge::TUNNEL_REMOTE, format!("{ip} is a multicast address: give it as group"));
             }
             (None, Some(ip)) if !ip.is_multicast() => {
-                return wrong(
+                return key_error(
                     &bridge::TUNNEL_GROUP,
                     format!("{ip} is not a multicast address such as {DEFAULT_GROUP}"),
                 );
             }
             (Some(_), None) | (None, _) => {}
         }
-        let other = |(local, end): &(IpAddr, IpAddr)| local.is_ipv4() != end.is_ipv4();
-        match local.zip(remote.or(group)).filter(other) {
-            Some((local, end)) => {
-                wrong(&bridge::TUNNEL_LOCAL, format!("{local} and {end} are not of the same IP version"))
+        let differ_in_family = |(local, far_end): &(IpAddr, IpAddr)| local.is_ipv4() != far_end.is_ipv4();
+        match local.zip(remote.or(group)).filter(differ_in_family) {
+            Some((local, far_end)) => {
+                key_error(&bridge::TUNNEL_LOCAL, format!("{local} and {far_end} are not of the same IP version"))
             }
             None => Ok(()),
         }

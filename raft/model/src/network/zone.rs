@@ -84,8 +84,8 @@ impl Zone {
 
     /// Returns the zone's name servers, without trailing dots.
     pub fn nameservers(&self) -> Vec<String> {
-        let given = keys::zone::DNS_NAMESERVERS.text(&self.config).unwrap_or_default();
-        let names = given.split(',').map(|name| name.trim().trim_end_matches('.')).filter(|name| !name.is_empty());
+        let text = keys::zone::DNS_NAMESERVERS.text(&self.config).unwrap_or_default();
+        let names = text.split(',').map(|name| name.trim().trim_end_matches('.')).filter(|name| !name.is_empty());
         names.map(str::to_owned).collect()
     }
 
@@ -105,27 +105,27 @@ pub enum PeerField {
 /// Splits a key `peers.NAME.address` or `peers.NAME.key` into peer name and setting.
 pub fn parse_peer_key(key: &str) -> Option<(&str, PeerField)> {
     let (name, field) = keys::zone::PEERS.wildcard_part(key)?.rsplit_once('.')?;
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
+    let is_name_character = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let field = match field {
         "address" => PeerField::Address,
         "key" => PeerField::Key,
         _ => return None,
     };
-    (!name.is_empty() && name.len() <= 63 && name.bytes().all(plain)).then_some((name, field))
+    (!name.is_empty() && name.len() <= 63 && name.bytes().all(is_name_character)).then_some((name, field))
 }
 
 /// Checks a zone and its records by themselves. An error names the invalid key or field.
 pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
-    let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
-    if let Err(wrong) = keys::validate(keys::zone::TABLE, &zone.config, level)
-        && let Some(first) = wrong.into_iter().next()
+    let key_error = |key: &str, why: String| InvalidKey { key: key.into(), why };
+    if let Err(errors) = keys::validate(keys::zone::TABLE, &zone.config, level)
+        && let Some(first_error) = errors.into_iter().next()
     {
-        return Err(bad(&format!("config.{}", first.key), first.why));
+        return Err(key_error(&format!("config.{}", first_error.key), first_error.why));
     }
     for (key, value) in
         zone.config.iter().filter(|(key, value)| keys::zone::PEERS.wildcard_part(key).is_some() && !value.is_empty())
     {
-        let verdict = match parse_peer_key(key) {
+        let result = match parse_peer_key(key) {
             None => Err("is neither peers.NAME.address nor peers.NAME.key".to_owned()),
             Some((_, PeerField::Address)) => {
                 value.parse::<IpAddr>().map(drop).map_err(|_| format!("{value:?} is not an address"))
@@ -136,7 +136,7 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
                 Some(_) | None => Err("is not a secret in base64".to_owned()),
             },
         };
-        verdict.map_err(|why| bad(&format!("config.{key}"), why))?;
+        result.map_err(|why| key_error(&format!("config.{key}"), why))?;
     }
     zone.records.values().try_for_each(|record| check_record(zone, record, level))
 }
@@ -150,27 +150,28 @@ fn check_name_length(zone: &Zone, name: &str) -> Result<(), String> {
 }
 
 fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidKey> {
-    let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
-    check_name_length(zone, &format!("{}.{}", record.name, zone.name)).map_err(|why| bad("name", why))?;
-    if let Err(wrong) = keys::validate(keys::zone_record::TABLE, &record.config, level)
-        && let Some(first) = wrong.into_iter().next()
+    let key_error = |key: &str, why: String| InvalidKey { key: key.into(), why };
+    check_name_length(zone, &format!("{}.{}", record.name, zone.name)).map_err(|why| key_error("name", why))?;
+    if let Err(errors) = keys::validate(keys::zone_record::TABLE, &record.config, level)
+        && let Some(first_error) = errors.into_iter().next()
     {
-        return Err(bad(&format!("config.{}", first.key), first.why));
+        return Err(key_error(&format!("config.{}", first_error.key), first_error.why));
     }
-    let mut seen = BTreeSet::new();
-    for (at, entry) in record.entries.iter().enumerate() {
-        let field = |name: &str| format!("entries[{at}].{name}");
-        let data = entry.data().map_err(|e| bad(&field(&e.key), e.why))?;
-        if !seen.insert((entry.kind.to_ascii_uppercase(), entry.value.clone())) {
-            return Err(bad(&field("value"), format!("{} {:?} is there twice", entry.kind, entry.value)));
+    let mut unique_entries = BTreeSet::new();
+    for (index, entry) in record.entries.iter().enumerate() {
+        let field_path = |name: &str| format!("entries[{index}].{name}");
+        let data = entry.data().map_err(|e| key_error(&field_path(&e.key), e.why))?;
+        if !unique_entries.insert((entry.kind.to_ascii_uppercase(), entry.value.clone())) {
+            return Err(key_error(&field_path("value"), format!("{} {:?} is there twice", entry.kind, entry.value)));
         }
         if let Some(host) = data.host().filter(|host| *host != "@" && !host.ends_with('.')) {
-            check_name_length(zone, &format!("{host}.{}", zone.name)).map_err(|why| bad(&field("value"), why))?;
+            check_name_length(zone, &format!("{host}.{}", zone.name))
+                .map_err(|why| key_error(&field_path("value"), why))?;
         }
         // RFC 1034, 3.6.2: a CNAME is the only record of its name.
         if matches!(data, Data::Cname(_)) && (record.entries.len() > 1 || record.name.as_str() == "@") {
-            return Err(bad(
-                &field("type"),
+            return Err(key_error(
+                &field_path("type"),
                 "CNAME must be the only entry of a name, and not of the zone itself".into(),
             ));
         }
@@ -191,8 +192,8 @@ impl Network {
     }
 
     /// Returns the zone that publishes the network's addresses of one family.
-    pub fn reverse_zone(&self, v4: bool) -> Option<ZoneName> {
-        ZoneName::new(self.config_value(if v4 { REVERSE4_KEY } else { REVERSE6_KEY })?.trim()).ok()
+    pub fn reverse_zone(&self, is_ipv4: bool) -> Option<ZoneName> {
+        ZoneName::new(self.config_value(if is_ipv4 { REVERSE4_KEY } else { REVERSE6_KEY })?.trim()).ok()
     }
 }
 
@@ -200,20 +201,20 @@ impl ClusterState {
     /// Returns the project whose zones `project` uses: itself or the default project.
     pub fn zone_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if FEATURE.of(&found.config) => project.clone(),
+            Some(record) if FEATURE.of(&record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }
 
     /// Returns the URLs of the networks that use a zone.
     pub fn zone_users(&self, zone: &ZoneName) -> Vec<String> {
-        let uses = |network: &&Network| {
-            let reverse = [true, false].into_iter().filter_map(|v4| network.reverse_zone(v4));
-            network.forward_zones().into_iter().chain(reverse).any(|used| used == *zone)
+        let uses_zone = |network: &&Network| {
+            let reverse_zones = [true, false].into_iter().filter_map(|is_ipv4| network.reverse_zone(is_ipv4));
+            network.forward_zones().into_iter().chain(reverse_zones).any(|name| name == *zone)
         };
         self.networks
             .values()
-            .filter(uses)
+            .filter(uses_zone)
             .map(|n| format!("/1.0/networks/{}{}", n.name, n.project.query_suffix()))
             .collect()
     }

@@ -1,6 +1,6 @@
-//! Addresses that are fixed for interfaces: hardware addresses on every network, and IP addresses on bridges. They must
-//! fit the network, and no two interfaces on it may have the same, whatever their projects: the second would take over
-//! the traffic of the first.
+//! Addresses that are fixed (statically configured) for interfaces: hardware addresses on every network, and IP
+//! addresses on bridges. They must fit the network, and no two interfaces on a network may have the same address, even
+//! in different projects: the second interface would take over the traffic of the first.
 //!
 //! Only the addresses that a command changes are checked. Earlier releases accepted more, and a change of subnet can
 //! invalidate existing addresses; neither may block other changes to an instance or its profiles. IP addresses on
@@ -44,11 +44,11 @@ impl<'a> Interface<'a> {
     /// Returns the interfaces of an instance.
     fn all(state: &'a ClusterState, instance: &Instance) -> Vec<Self> {
         let devices = state.parsed_devices(&instance.project, &instance.spec);
-        let one = |(name, device): (String, Device)| {
+        let to_interface = |(name, device): (String, Device)| {
             let interface = Interface::new(state, &instance.project, &name, device.nic()?)?;
             Some(Interface { mac: instance.spec.mac(&name, interface.mac), ..interface })
         };
-        devices.into_iter().filter_map(one).collect()
+        devices.into_iter().filter_map(to_interface).collect()
     }
 
     fn addresses(&self) -> impl Iterator<Item = Address> {
@@ -56,7 +56,7 @@ impl<'a> Interface<'a> {
     }
 
     fn has_address(&self, address: Address) -> bool {
-        self.addresses().any(|own| own == address)
+        self.addresses().any(|interface_address| interface_address == address)
     }
 
     /// Returns the EUI-64 address that is derived from a MAC address on a bridge, or the reverse. An interface that has
@@ -77,21 +77,21 @@ impl<'a> Interface<'a> {
         }
     }
 
-    /// Checks that the bridge can assign the address. A bridge without a subnet assigns none; there, addresses only
-    /// say what the interface may send.
+    /// Checks that the bridge can assign the address. A bridge without a subnet assigns none; on such a bridge, fixed
+    /// addresses only define the source addresses that the interface may use.
     fn check_in_subnet(&self, ip: IpAddr) -> Outcome {
-        let fit = match ip {
+        let result = match ip {
             IpAddr::V4(ip) if self.network.subnet4().is_some() => check_fixed_addresses(self.network, Some(ip), None),
             IpAddr::V6(ip) if self.network.subnet6().is_some() => check_fixed_addresses(self.network, None, Some(ip)),
             IpAddr::V4(_) | IpAddr::V6(_) => Ok(()),
         };
-        fit.map_err(|wrong| invalid(&format!("devices.{}.{}", self.device, wrong.key), wrong.why))
+        result.map_err(|error| invalid(&format!("devices.{}.{}", self.device, error.key), error.why))
     }
 
     /// Refuses the addresses that routers of logical networks get on this bridge.
     fn check_not_reserved(&self, ip: IpAddr) -> Outcome {
-        let routers = self.network.ranges(&bridge::IPV4_OVN_RANGES);
-        if routers.iter().any(|(first, last)| (IpAddr::V4(*first)..=IpAddr::V4(*last)).contains(&ip)) {
+        let router_ranges = self.network.ranges(&bridge::IPV4_OVN_RANGES);
+        if router_ranges.iter().any(|(first, last)| (IpAddr::V4(*first)..=IpAddr::V4(*last)).contains(&ip)) {
             let field = format!("devices.{}.{}", self.device, nic::IPV4_ADDRESS);
             Err(invalid(&field, format!("{ip} is in {} of the network", bridge::IPV4_OVN_RANGES)))
         } else {
@@ -102,74 +102,84 @@ impl<'a> Interface<'a> {
 
 /// Checks the fixed addresses that a change adds to an instance. Refuses an address that does not fit its network, or
 /// that another interface has. The error does not name the holder, which may be in another project.
-pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
-    if after.feature_level < LEVEL_9 {
+pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance: &Instance) -> Outcome {
+    if new_state.feature_level < LEVEL_9 {
         return Ok(());
     }
-    let known = before.instances.get(&instance.id).map(|known| Interface::all(before, known)).unwrap_or_default();
-    let known: BTreeMap<&str, &Interface<'_>> = known.iter().map(|old| (old.device.as_str(), old)).collect();
-    let new_interfaces = Interface::all(after, instance);
-    let mut holders: BTreeMap<(NetworkKey, Address), usize> = BTreeMap::new();
+    let old_interfaces = old_state
+        .instances
+        .get(&instance.id)
+        .map(|old_instance| Interface::all(old_state, old_instance))
+        .unwrap_or_default();
+    let old_by_device: BTreeMap<&str, &Interface<'_>> = old_interfaces.iter().map(|i| (i.device.as_str(), i)).collect();
+    let new_interfaces = Interface::all(new_state, instance);
+    let mut use_counts: BTreeMap<(NetworkKey, Address), usize> = BTreeMap::new();
     for interface in &new_interfaces {
         for address in interface.addresses() {
-            *holders.entry((interface.network.id(), address)).or_default() += 1;
+            *use_counts.entry((interface.network.id(), address)).or_default() += 1;
         }
     }
     let mut profiles = None;
     for interface in &new_interfaces {
         let Interface { device, network, .. } = interface;
-        let old = known.get(device.as_str()).filter(|old| old.network.is_same_network(network));
-        for address in interface.addresses().filter(|address| !old.is_some_and(|old| old.has_address(*address))) {
+        let old_interface = old_by_device.get(device.as_str()).filter(|i| i.network.is_same_network(network));
+        for address in interface.addresses().filter(|address| !old_interface.is_some_and(|i| i.has_address(*address))) {
             if let Address::Ip(ip) = address {
                 interface.check_in_subnet(ip)?;
                 interface.check_not_reserved(ip)?;
             }
-            let is_duplicate = holders.get(&(network.id(), address)).is_some_and(|holders| *holders > 1);
-            let profiles = profiles.get_or_insert_with(|| addresses_in_profiles(after));
-            let counterpart = if after.feature_level >= LEVEL_10 { interface.eui64_counterpart(address) } else { None };
-            let mut both = counterpart.into_iter().chain([address]);
+            let is_duplicate = use_counts.get(&(network.id(), address)).is_some_and(|count| *count > 1);
+            let profiles = profiles.get_or_insert_with(|| addresses_in_profiles(new_state));
+            let counterpart =
+                if new_state.feature_level >= LEVEL_10 { interface.eui64_counterpart(address) } else { None };
+            let mut addresses_to_check = counterpart.into_iter().chain([address]);
             if is_duplicate
-                || both.any(|address| is_used_by_other_instance(after, profiles, instance, network, address))
+                || addresses_to_check
+                    .any(|address| is_used_by_other_instance(new_state, profiles, instance, network, address))
             {
                 let why = format!("devices.{device}: another interface on network {} has {address}", network.name);
                 return Err(Rejected::Taken(why));
             }
         }
     }
-    routes::check(before, after, instance)?;
-    routed::check(before, after, instance)
+    routes::check(old_state, new_state, instance)?;
+    routed::check(old_state, new_state, instance)
 }
 
 impl ClusterState {
-    /// Whether a new interface with these properties could keep the address in `key`: it fits the network, and no other
-    /// interface or profile has it. A hardware address must be free on all networks.
+    /// Whether a new interface with this configuration could keep the address in `key`: the address fits the network,
+    /// and no other interface or profile has it. A hardware address must be free on all networks.
     pub fn can_keep_fixed_address(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
-        let only: Properties = properties.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
-        let Some(address) = in_device(&only).next() else { return true };
+        let single_key_config: Properties =
+            properties.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
+        let Some(address) = in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
             return false;
         }
         let mut holders = self.instances.with_address(address);
-        let (Address::Ip(ip), Some(new)) = (address, Interface::of_device(self, project, "", properties)) else {
+        let (Address::Ip(ip), Some(new_interface)) = (address, Interface::of_device(self, project, "", properties))
+        else {
             return holders.next().is_none();
         };
-        let has_it = |other: &Instance| {
-            Interface::all(self, other).iter().any(|i| i.network.is_same_network(new.network) && i.has_address(address))
+        let has_address = |other: &Instance| {
+            Interface::all(self, other)
+                .iter()
+                .any(|i| i.network.is_same_network(new_interface.network) && i.has_address(address))
         };
-        let is_taken = self.address_holders.contains_key(&(new.network.id(), ip)) || holders.any(has_it);
-        !is_taken && new.check_in_subnet(ip).is_ok() && new.check_not_reserved(ip).is_ok()
+        let is_taken = self.address_holders.contains_key(&(new_interface.network.id(), ip)) || holders.any(has_address);
+        !is_taken && new_interface.check_in_subnet(ip).is_ok() && new_interface.check_not_reserved(ip).is_ok()
     }
 }
 
 /// Returns the addresses that are fixed in profiles, each with the profiles that contain it.
 fn addresses_in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
-    let mut found: BTreeMap<Address, Vec<&Profile>> = BTreeMap::new();
+    let mut profiles_by_address: BTreeMap<Address, Vec<&Profile>> = BTreeMap::new();
     for profile in state.profiles.values() {
         for address in profile.devices.values().flat_map(in_device) {
-            found.entry(address).or_default().push(profile);
+            profiles_by_address.entry(address).or_default().push(profile);
         }
     }
-    found
+    profiles_by_address
 }
 
 /// Whether an interface of another instance has the address on this network.
@@ -180,26 +190,29 @@ fn is_used_by_other_instance(
     network: &Network,
     address: Address,
 ) -> bool {
-    let shared = profiles.get(&address).into_iter().flatten();
-    let users = shared.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
-    let mut others = state.instances.with_address(address).chain(users).filter(|other| other.id != instance.id);
-    others.any(|other| {
+    let profiles_with_address = profiles.get(&address).into_iter().flatten();
+    let profile_users = profiles_with_address.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
+    let mut other_instances =
+        state.instances.with_address(address).chain(profile_users).filter(|other| other.id != instance.id);
+    other_instances.any(|other| {
         Interface::all(state, other).iter().any(|i| i.network.is_same_network(network) && i.has_address(address))
     })
 }
 
-/// Checks that the fixed addresses of a profile's devices fit their networks, except for those that are already
-/// `old_devices` on the same network.
+/// Checks that the fixed addresses of a profile's devices fit their networks, except for addresses that `old_devices`
+/// already has on the same network.
 pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, old_devices: &Devices) -> Outcome {
     if state.feature_level < LEVEL_9 {
         return Ok(());
     }
     for (name, properties) in &profile.devices {
         let Some(interface) = Interface::of_device(state, &profile.project, name, properties) else { continue };
-        let old = old_devices.get(name).and_then(|old| Interface::of_device(state, &profile.project, name, old));
-        let old = old.filter(|old| old.network.is_same_network(interface.network));
-        let mut new = interface.ips.iter().filter(|ip| !old.as_ref().is_some_and(|old| old.ips.contains(ip)));
-        new.try_for_each(|ip| interface.check_in_subnet(*ip))?;
+        let old_interface = old_devices
+            .get(name)
+            .and_then(|old_config| Interface::of_device(state, &profile.project, name, old_config));
+        let old_interface = old_interface.filter(|i| i.network.is_same_network(interface.network));
+        let mut new_ips = interface.ips.iter().filter(|ip| !old_interface.as_ref().is_some_and(|i| i.ips.contains(ip)));
+        new_ips.try_for_each(|ip| interface.check_in_subnet(*ip))?;
     }
     Ok(())
 }
@@ -208,16 +221,17 @@ pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, old_devices
 /// ignores.
 pub(crate) fn unusable_address_warnings(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
-    let mut all = instance.spec.devices.values().chain(profiles.flat_map(|profile| profile.devices.values()));
+    let mut device_configs =
+        instance.spec.devices.values().chain(profiles.flat_map(|profile| profile.devices.values()));
     // Most instances have no fixed IP address, so avoid expanding their devices.
-    if !all.any(|properties| in_device(properties).any(|address| matches!(address, Address::Ip(_)))) {
+    if !device_configs.any(|properties| in_device(properties).any(|address| matches!(address, Address::Ip(_)))) {
         return Vec::new();
     }
     let devices = state.expanded_devices(&instance.project, &instance.spec);
-    let unfit = devices
+    let errors = devices
         .iter()
         .filter_map(|(name, properties)| check_device_addresses(state, &instance.project, name, properties).err());
-    unfit.map(|why| format!("{why}; it gets another address")).collect()
+    errors.map(|why| format!("{why}; it gets another address")).collect()
 }
 
 /// Whether a device has a fixed address that does not fit this network.

@@ -1,5 +1,5 @@
-//! Subnets that a member routes to an interface on a managed bridge. The filters of the interface pass their addresses, so
-//! they must not belong to anything else.
+//! Subnets that a member routes to an interface on a managed bridge. The interface's filters accept source addresses in
+//! these subnets, so the subnets must not belong to anything else.
 //!
 //! Only what a command changes is checked, as in [`super::fixed`].
 
@@ -35,15 +35,15 @@ impl ClusterState {
             .collect()
     }
 
-    /// Whether a new interface with these properties could keep the routes in `key`.
+    /// Whether a new interface with this configuration could keep the routes in `key`.
     pub fn can_keep_routes(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
         let device = device::parse(properties).ok();
         let routes = device
             .as_ref()
             .and_then(|device| Some(routes_of_nic(self, project, "", device.nic()?)))
             .unwrap_or_default();
-        let claimed = LazyCell::new(|| routed_subnets(self, None));
-        routes.iter().filter(|route| route.config_key() == key).all(|route| route.check(self, &claimed).is_ok())
+        let other_routes = LazyCell::new(|| routed_subnets(self, None));
+        routes.iter().filter(|route| route.config_key() == key).all(|route| route.check(self, &other_routes).is_ok())
     }
 }
 
@@ -54,24 +54,24 @@ impl Route<'_> {
 
     /// Checks that the route overlaps nothing else. The errors do not name the other object, which may be in another
     /// project.
-    fn check(&self, state: &ClusterState, claimed: &[IpNet]) -> Outcome {
+    fn check(&self, state: &ClusterState, other_routes: &[IpNet]) -> Outcome {
         let Route { bridge, subnet, device } = self;
         let field = format!("devices.{device}.{}", self.config_key());
         let overlaps = |other: IpNet| subnet.contains(&other) || other.contains(subnet);
-        let uses_it = |network: &Network| {
+        let overlaps_network = |network: &Network| {
             let is_other_bridge = network.kind == NetworkKind::Bridge && !network.is_same_network(bridge);
             (network.kind != NetworkKind::Physical && network.subnets().any(overlaps))
                 || (is_other_bridge && network.routes().into_iter().any(overlaps))
                 || network.listen_addresses().map(IpNet::from).any(overlaps)
         };
-        let v4 = subnet.addr().is_ipv4();
-        if !bridge.subnets().any(|own| own.addr().is_ipv4() == v4) {
-            Err(invalid(&field, format!("needs {} of network {}", bridge.gateway_key(v4), bridge.name)))
+        let is_ipv4 = subnet.addr().is_ipv4();
+        if !bridge.subnets().any(|net| net.addr().is_ipv4() == is_ipv4) {
+            Err(invalid(&field, format!("needs {} of network {}", bridge.gateway_key(is_ipv4), bridge.name)))
         } else if check::find_member_in_subnet(state, subnet).is_some() {
             Err(invalid(&field, format!("{subnet} contains an address of a member")))
-        } else if state.networks.values().any(uses_it) {
+        } else if state.networks.values().any(overlaps_network) {
             Err(invalid(&field, format!("{subnet} overlaps a subnet, a route or a listen address of a network")))
-        } else if claimed.iter().copied().any(overlaps) {
+        } else if other_routes.iter().copied().any(overlaps) {
             Err(Rejected::Taken(format!("{field}: {subnet} overlaps another route of an interface")))
         } else {
             Ok(())
@@ -80,42 +80,50 @@ impl Route<'_> {
 }
 
 /// Checks the routes that a change adds to an instance.
-pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
-    let mut known = before.instances.get(&instance.id).map(|known| before.bridge_routes(known)).unwrap_or_default();
-    let (old, new): (Vec<_>, Vec<_>) = after.bridge_routes(instance).into_iter().partition(|route| {
-        let same = known.iter().position(|old| old.subnet == route.subnet && old.bridge.is_same_network(route.bridge));
-        same.map(|at| known.swap_remove(at)).is_some()
-    });
-    if new.is_empty() {
+pub(super) fn check(old_state: &ClusterState, new_state: &ClusterState, instance: &Instance) -> Outcome {
+    let mut old_routes = old_state
+        .instances
+        .get(&instance.id)
+        .map(|old_instance| old_state.bridge_routes(old_instance))
+        .unwrap_or_default();
+    let (kept_routes, new_routes): (Vec<_>, Vec<_>) =
+        new_state.bridge_routes(instance).into_iter().partition(|route| {
+            let position =
+                old_routes.iter().position(|r| r.subnet == route.subnet && r.bridge.is_same_network(route.bridge));
+            position.map(|index| old_routes.swap_remove(index)).is_some()
+        });
+    if new_routes.is_empty() {
         return Ok(());
     }
-    if old.len() + new.len() > MAX_ROUTES {
+    if kept_routes.len() + new_routes.len() > MAX_ROUTES {
         return Err(invalid(
             "devices",
             format!("at most {MAX_ROUTES} subnets can be routed to an instance on bridges"),
         ));
     }
-    let mut claimed = routed_subnets(after, Some(instance.id));
-    claimed.extend(old.iter().map(|route| route.subnet));
-    new.iter().try_for_each(|route| route.check(after, &claimed).map(|()| claimed.push(route.subnet)))
+    let mut other_routes = routed_subnets(new_state, Some(instance.id));
+    other_routes.extend(kept_routes.iter().map(|route| route.subnet));
+    new_routes
+        .iter()
+        .try_for_each(|route| route.check(new_state, &other_routes).map(|()| other_routes.push(route.subnet)))
 }
 
 fn routes_of_nic<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
     let bridge = state.network_of_nic(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
-    let route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
-    nic.managed.routes.iter().filter_map(route).collect()
+    let to_route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
+    nic.managed.routes.iter().filter_map(to_route).collect()
 }
 
 /// Returns the subnets that members and uplinks route to instances.
-fn routed_subnets(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
-    let mut all = Vec::new();
-    for instance in state.instances.values().filter(|instance| Some(instance.id) != except) {
+fn routed_subnets(state: &ClusterState, excluded_instance: Option<InstanceId>) -> Vec<IpNet> {
+    let mut subnets = Vec::new();
+    for instance in state.instances.values().filter(|instance| Some(instance.id) != excluded_instance) {
         for (name, nic) in interfaces_if_routed(state, instance) {
-            all.extend(routes_of_nic(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
-            all.extend(nic.managed.external_routes);
+            subnets.extend(routes_of_nic(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
+            subnets.extend(nic.managed.external_routes);
         }
     }
-    all
+    subnets
 }
 
 /// Returns the interfaces of an instance, or none if it has no routes. That avoids parsing the devices of most
