@@ -1,4 +1,4 @@
-//! `basalt network`.
+//! `basalt network`: manages networks and the objects that belong to them.
 
 mod acl;
 mod address_set;
@@ -109,7 +109,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
     let client = context.client()?;
     match command {
         Command::Doctor { name, output } => return doctor::doctor(&client, &name, output).await,
-        Command::Trace(question) => return doctor::trace(&client, &question).await,
+        Command::Trace(args) => return doctor::trace(&client, &args).await,
         Command::List { all_projects: false, list } => {
             list.run(&client, Path::of(Network::COLLECTION), |networks| table(networks, false)).await
         }
@@ -156,14 +156,23 @@ fn table(networks: &[Network], all_projects: bool) -> Table {
     let skipped_columns = usize::from(!all_projects);
     let mut table = Table::new(headings.into_iter().skip(skipped_columns));
     for network in networks {
-        let key = |key: &str| network.config.get(key).map_or("", String::as_str);
+        let config_value = |key: &str| network.config.get(key).map_or("", String::as_str);
         let managed = if network.managed { "YES" } else { "NO" };
-        let used = network.used_by.len().to_string();
+        let user_count = network.used_by.len().to_string();
         let state = network.status.to_uppercase();
-        let v4 = key("ipv4.address");
-        let v6 = key("ipv6.address");
-        let cells =
-            [&network.project, &network.name, &network.kind, managed, v4, v6, &network.description, &used, &state];
+        let ipv4_address = config_value("ipv4.address");
+        let ipv6_address = config_value("ipv6.address");
+        let cells = [
+            &network.project,
+            &network.name,
+            &network.kind,
+            managed,
+            ipv4_address,
+            ipv6_address,
+            &network.description,
+            &user_count,
+            &state,
+        ];
         table.add_row(cells.into_iter().skip(skipped_columns));
     }
     table
@@ -182,12 +191,19 @@ async fn list_leases(client: &Client, name: &str, output: Output) -> Result<()> 
 }
 
 async fn list_allocations(client: &Client, output: Output) -> Result<()> {
-    let all: Vec<Allocation> = client.get(Path::of("network-allocations")).await?;
-    output.print_list(&all, || {
+    let allocations: Vec<Allocation> = client.get(Path::of("network-allocations")).await?;
+    output.print_list(&allocations, || {
         let mut table = Table::new(["USED BY", "ADDRESS", "TYPE", "NAT", "MAC ADDRESS", "NETWORK"]);
-        for a in &all {
-            let nat = if a.nat { "YES" } else { "NO" };
-            table.add_row([&a.used_by, &a.addresses, &a.kind, nat, &a.hwaddr, &a.network]);
+        for allocation in &allocations {
+            let nat = if allocation.nat { "YES" } else { "NO" };
+            table.add_row([
+                &allocation.used_by,
+                &allocation.addresses,
+                &allocation.kind,
+                nat,
+                &allocation.hwaddr,
+                &allocation.network,
+            ]);
         }
         table
     })

@@ -21,7 +21,7 @@ use crate::output::{self, Output};
 use crate::retry::retry_on_conflict;
 use crate::table::Table;
 
-/// An object with a description and keys.
+/// An API object with a description and configuration keys.
 pub(crate) trait Configurable: DeserializeOwned + Serialize {
     fn config(&mut self) -> &mut Map;
     fn description(&mut self) -> &mut String;
@@ -31,7 +31,8 @@ pub(crate) trait Configurable: DeserializeOwned + Serialize {
     async fn edit(context: &Context, path: Path) -> Result<()>;
 }
 
-macro_rules! keyed {
+/// Implements `Configurable` for types. `$put` converts an object to its `PUT` body, and `$edit` runs the editor.
+macro_rules! impl_configurable {
     ($($kind:ty),+ => $put:expr, $edit:expr) => {$(
         impl Configurable for $kind {
             fn config(&mut self) -> &mut Map {
@@ -53,14 +54,18 @@ macro_rules! keyed {
     )+};
 }
 
-keyed!(backup_target::BackupTarget, network::Network, pool::Pool => description_and_keys, edit_keys::<Self>);
-keyed!(project::Project, volume::Volume, volume::Snapshot => description_and_keys, edit_keys::<Self>);
-keyed!(acl::Acl, address_set::AddressSet, balance::Balancer, balance::Forward => identity, edit_whole::<Self>);
-keyed!(peer::Peer, zone::Record, zone::Zone => identity, edit_whole::<Self>);
-keyed!(profile::Profile => profile_put, edit_profile);
+impl_configurable!(backup_target::BackupTarget, network::Network, pool::Pool => description_and_keys, edit_keys::<Self>);
+impl_configurable!(project::Project, volume::Volume, volume::Snapshot => description_and_keys, edit_keys::<Self>);
+impl_configurable!(acl::Acl, address_set::AddressSet, balance::Balancer, balance::Forward => identity, edit_whole::<Self>);
+impl_configurable!(peer::Peer, zone::Record, zone::Zone => identity, edit_whole::<Self>);
+impl_configurable!(profile::Profile => profile_put, edit_profile);
 
-fn profile_put(from: profile::Profile) -> profile::Put {
-    profile::Put { description: Some(from.description), config: Some(from.config), devices: Some(from.devices) }
+fn profile_put(profile: profile::Profile) -> profile::Put {
+    profile::Put {
+        description: Some(profile.description),
+        config: Some(profile.config),
+        devices: Some(profile.devices),
+    }
 }
 
 fn description_and_keys(mut object: impl Configurable) -> Put {
@@ -80,15 +85,15 @@ pub(crate) struct ListArgs {
 }
 
 impl ListArgs {
-    /// Prints the objects of a collection, or their table.
+    /// Prints the objects of a collection in the selected format.
     pub(crate) async fn run<T: DeserializeOwned + Serialize>(
         self,
         client: &Client,
         collection: Path,
-        table: impl FnOnce(&[T]) -> Table,
+        build_table: impl FnOnce(&[T]) -> Table,
     ) -> Result<()> {
         let objects: Vec<T> = client.get(collection.with_query("recursion", "1")).await?;
-        self.output.print_list(&objects, || table(&objects))
+        self.output.print_list(&objects, || build_table(&objects))
     }
 }
 
@@ -100,8 +105,8 @@ pub(crate) struct RenameArgs {
 }
 
 impl RenameArgs {
-    pub(crate) async fn run(self, client: &Client, path: impl FnOnce(&str) -> Path) -> Result<()> {
-        rename(client, path(&self.name), &self.new_name).await
+    pub(crate) async fn run(self, client: &Client, path_of: impl FnOnce(&str) -> Path) -> Result<()> {
+        rename(client, path_of(&self.name), &self.new_name).await
     }
 }
 
@@ -117,23 +122,24 @@ pub(crate) enum Command<A: Args> {
 }
 
 impl<A: Args> Command<A> {
-    /// `label` returns the kind and the name of the object for messages, such as "profile web".
+    /// `label_of` returns the kind and the name of the object for messages, such as "profile web".
     pub(crate) async fn run<T: Configurable>(
         self,
         context: &Context,
-        path: impl FnOnce(&A) -> Path,
-        label: impl FnOnce(&A) -> String,
+        path_of: impl FnOnce(&A) -> Path,
+        label_of: impl FnOnce(&A) -> String,
     ) -> Result<()> {
         match self {
-            Command::Show(object) => show::<T>(&context.client()?, path(&object)).await,
-            Command::Edit(object) => T::edit(context, path(&object)).await,
-            Command::Key(command) => command.run::<T>(&context.client()?, path).await,
-            Command::Delete(object) => delete(context, path(&object), &label(&object)).await,
+            Command::Show(object) => show::<T>(&context.client()?, path_of(&object)).await,
+            Command::Edit(object) => T::edit(context, path_of(&object)).await,
+            Command::Key(command) => command.run::<T>(&context.client()?, path_of).await,
+            Command::Delete(object) => delete(context, path_of(&object), &label_of(&object)).await,
         }
     }
 }
 
-/// Returns the function for `mut_subcommands` that describes a [`Command`]. The `noun` has its article: "a profile".
+/// Returns a function for clap's `mut_subcommands` that sets the help texts of a `Command`. `noun` includes its
+/// article, as in "a profile".
 pub(crate) fn help(noun: &'static str, delete_help: &'static str) -> impl Fn(clap::Command) -> clap::Command {
     move |command| match command.get_name() {
         "show" => command.about(format!("Print {noun} as YAML")),
@@ -170,16 +176,16 @@ pub(crate) enum KeyCommand<A: Args> {
 }
 
 impl<A: Args> KeyCommand<A> {
-    pub(crate) async fn run<T: Configurable>(self, client: &Client, path: impl FnOnce(&A) -> Path) -> Result<()> {
+    pub(crate) async fn run<T: Configurable>(self, client: &Client, path_of: impl FnOnce(&A) -> Path) -> Result<()> {
         match self {
-            KeyCommand::Get { object, key } => get::<T>(client, path(&object), &key).await,
-            KeyCommand::Set { object, pairs } => set::<T>(client, path(&object), &pairs).await,
-            KeyCommand::Unset { object, key } => unset::<T>(client, path(&object), &key).await,
+            KeyCommand::Get { object, key } => get::<T>(client, path_of(&object), &key).await,
+            KeyCommand::Set { object, pairs } => set::<T>(client, path_of(&object), &pairs).await,
+            KeyCommand::Unset { object, key } => unset::<T>(client, path_of(&object), &key).await,
         }
     }
 }
 
-/// The part that the user can edit.
+/// The fields of an object that the user can edit.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Editable {
@@ -193,9 +199,12 @@ struct Editable {
 impl Editable {
     /// Returns a warning if the user has changed the location in `full_object`.
     fn location_warning(&self, full_object: &serde_json::Value) -> Option<String> {
-        let current = full_object["location"].as_str().unwrap_or("none");
-        let edited = self.location.as_deref().filter(|edited| !edited.is_empty() && *edited != current)?;
-        Some(format!("Warning: an edit cannot change the location to {edited}: it stays {current}"))
+        let current_location = full_object["location"].as_str().unwrap_or("none");
+        let edited_location = self
+            .location
+            .as_deref()
+            .filter(|edited_location| !edited_location.is_empty() && *edited_location != current_location)?;
+        Some(format!("Warning: an edit cannot change the location to {edited_location}: it stays {current_location}"))
     }
 }
 
@@ -206,16 +215,16 @@ pub(crate) async fn show<T: DeserializeOwned + Serialize>(client: &Client, path:
 
 /// Prints the value of a key.
 pub(crate) async fn get<T: Configurable>(client: &Client, path: Path, key: &Key) -> Result<()> {
-    let mut current = client.get::<T>(path).await?;
-    let config = current.config().clone();
-    key.print(&current, &config)
+    let mut object = client.get::<T>(path).await?;
+    let config = object.config().clone();
+    key.print(&object, &config)
 }
 
 /// Sets keys.
 pub(crate) async fn set<T: Configurable>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
     let Some(keys) = pairs.keys_or_set_properties(client, path.clone()).await? else { return Ok(()) };
-    change::<T>(client, path, |current| {
-        current.config().extend(keys);
+    change::<T>(client, path, |object| {
+        object.config().extend(keys);
         Ok(())
     })
     .await
@@ -226,19 +235,19 @@ pub(crate) async fn unset<T: Configurable>(client: &Client, path: Path, key: &Ke
     if key.unset_if_property(client, path.clone()).await? {
         return Ok(());
     }
-    change::<T>(client, path, |current| key.remove(current.config())).await
+    change::<T>(client, path, |object| key.remove(object.config())).await
 }
 
-/// Changes an object.
+/// Reads an object, applies `change`, and writes it back. Retries if the object was changed concurrently.
 pub(crate) async fn change<T: Configurable>(
     client: &Client,
     path: Path,
     change: impl Clone + FnOnce(&mut T) -> Result<()>,
 ) -> Result<()> {
     retry_on_conflict(async || {
-        let mut current = client.get_tagged::<T>(path.clone()).await?;
-        change.clone()(&mut current.value)?;
-        Ok(client.replace(path.clone(), &current.value.into_put(), current.etag.as_deref()).await?)
+        let mut tagged_object = client.get_tagged::<T>(path.clone()).await?;
+        change.clone()(&mut tagged_object.value)?;
+        Ok(client.replace(path.clone(), &tagged_object.value.into_put(), tagged_object.etag.as_deref()).await?)
     })
     .await
 }
@@ -254,17 +263,18 @@ pub(crate) async fn delete(context: &Context, path: Path, label: &str) -> Result
     context.report(format!("Deleted {label}"))
 }
 
-/// Lets the user edit the `writable` part of an object. Fails if somebody else has changed the object meanwhile.
+/// Lets the user edit the writable fields of an object. Fails if somebody else has changed the object meanwhile.
 pub(crate) async fn edit<T: DeserializeOwned + Serialize, W: DeserializeOwned + Serialize>(
     context: &Context,
     path: Path,
-    writable: impl FnOnce(T) -> W,
+    writable_fields: impl FnOnce(T) -> W,
 ) -> Result<()> {
     let client = context.client()?;
-    let current = client.get_tagged::<T>(path.clone()).await?;
-    let full_object = serde_json::to_value(&current.value)?;
-    let edited = crate::edit::edit(&writable(current.value), &full_object, context.editor.as_deref())?;
-    Ok(client.replace(path, &edited, current.etag.as_deref()).await?)
+    let tagged_object = client.get_tagged::<T>(path.clone()).await?;
+    let full_object = serde_json::to_value(&tagged_object.value)?;
+    let edited_fields =
+        crate::edit::edit(&writable_fields(tagged_object.value), &full_object, context.editor.as_deref())?;
+    Ok(client.replace(path, &edited_fields, tagged_object.etag.as_deref()).await?)
 }
 
 async fn edit_whole<T: Configurable>(context: &Context, path: Path) -> Result<()> {
@@ -278,17 +288,17 @@ async fn edit_profile(context: &Context, path: Path) -> Result<()> {
 /// Lets the user edit the description and keys of an object, and warns if the user changes its location.
 async fn edit_keys<T: Configurable>(context: &Context, path: Path) -> Result<()> {
     let client = context.client()?;
-    let mut current = client.get_tagged::<T>(path.clone()).await?;
-    let full_object = serde_json::to_value(&current.value)?;
-    let description = current.value.description().clone();
-    let config = current.value.config().clone();
-    let editable = Editable { description, config, location: None };
-    let edited = crate::edit::edit(&editable, &full_object, context.editor.as_deref())?;
-    if let Some(warning) = edited.location_warning(&full_object) {
+    let mut tagged_object = client.get_tagged::<T>(path.clone()).await?;
+    let full_object = serde_json::to_value(&tagged_object.value)?;
+    let description = tagged_object.value.description().clone();
+    let config = tagged_object.value.config().clone();
+    let editable_fields = Editable { description, config, location: None };
+    let edited_fields = crate::edit::edit(&editable_fields, &full_object, context.editor.as_deref())?;
+    if let Some(warning) = edited_fields.location_warning(&full_object) {
         output::eprint_line(warning);
     }
-    let put = Put { description: Some(edited.description), config: Some(edited.config) };
-    Ok(client.replace(path, &put, current.etag.as_deref()).await?)
+    let put = Put { description: Some(edited_fields.description), config: Some(edited_fields.config) };
+    Ok(client.replace(path, &put, tagged_object.etag.as_deref()).await?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `basalt operation`.
+//! `basalt operation`: lists, shows and cancels background operations.
 
 use anyhow::Result;
 use basalt_types::operation::Class;
@@ -35,10 +35,18 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output.print_list(&operations, || {
                 let mut table =
                     Table::new(["ID", "TYPE", "DESCRIPTION", "STATUS", "CANCELABLE", "CREATED", "LOCATION"]);
-                for o in &operations {
-                    let cancel = if o.may_cancel { "YES" } else { "NO" };
-                    let created = output::format_date_time(&o.created_at);
-                    let row = [&o.id, class_text(o.class), &o.description, &o.status, cancel, &created, &o.location];
+                for operation in &operations {
+                    let cancelable = if operation.may_cancel { "YES" } else { "NO" };
+                    let created_at = output::format_date_time(&operation.created_at);
+                    let row = [
+                        &operation.id,
+                        class_text(operation.class),
+                        &operation.description,
+                        &operation.status,
+                        cancelable,
+                        &created_at,
+                        &operation.location,
+                    ];
                     table.add_row(row);
                 }
                 table

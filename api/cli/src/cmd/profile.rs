@@ -1,4 +1,4 @@
-//! `basalt profile`.
+//! `basalt profile`: manages profiles, and assigns them to instances.
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
@@ -52,8 +52,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List(list) => list.run(&client, Path::of("profiles"), table).await,
         Command::Create { name, description } => create(context, &client, name, description).await,
         Command::Copy { name, new_name } => {
-            let from = client.object::<Profile>(&name).await?.value;
-            let copy = Profile { name: new_name, used_by: Vec::new(), ..from };
+            let original = client.object::<Profile>(&name).await?.value;
+            let copy = Profile { name: new_name, used_by: Vec::new(), ..original };
             Ok(client.create::<Profile>(&copy).await?)
         }
         Command::Object(command) => {
@@ -72,9 +72,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Remove { instance, name } => {
             modify_instance_profiles(&client, &instance, |profiles| {
-                let before = profiles.len();
+                let previous_count = profiles.len();
                 profiles.retain(|profile| *profile != name);
-                if profiles.len() == before { bail!("{instance} has no profile {name}") } else { Ok(()) }
+                if profiles.len() == previous_count { bail!("{instance} has no profile {name}") } else { Ok(()) }
             })
             .await
         }
@@ -99,12 +99,12 @@ fn table(profiles: &[Profile]) -> Table {
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
-    let input: Put = crate::edit::wait_for_object(&Profile::default())?;
+    let stdin_fields: Put = crate::edit::wait_for_object(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),
-        description: description.or(input.description).unwrap_or_default(),
-        config: input.config.unwrap_or_default(),
-        devices: input.devices.unwrap_or_default(),
+        description: description.or(stdin_fields.description).unwrap_or_default(),
+        config: stdin_fields.config.unwrap_or_default(),
+        devices: stdin_fields.devices.unwrap_or_default(),
         ..Profile::default()
     };
     client.create::<Profile>(&profile).await?;
@@ -121,10 +121,14 @@ async fn modify_instance_profiles(
     change: impl Clone + FnOnce(&mut Vec<String>) -> Result<()>,
 ) -> Result<()> {
     retry_on_conflict(async || {
-        let mut current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?;
-        change.clone()(&mut current.value.profiles)?;
+        let mut tagged_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?;
+        change.clone()(&mut tagged_instance.value.profiles)?;
         Ok(client
-            .replace_instance(instance, &put_instance::writable_fields(current.value), current.etag.as_deref())
+            .replace_instance(
+                instance,
+                &put_instance::writable_fields(tagged_instance.value),
+                tagged_instance.etag.as_deref(),
+            )
             .await?)
     })
     .await

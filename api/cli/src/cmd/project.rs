@@ -1,4 +1,4 @@
-//! `basalt project`.
+//! `basalt project`: manages projects, and selects the default one.
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Method, Object, Path};
@@ -96,8 +96,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(projects: &[Project], current_project: &str) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
     for project in projects {
-        let current = if project.name == current_project { " (current)" } else { "" };
-        let name = format!("{}{current}", project.name);
+        let current_marker = if project.name == current_project { " (current)" } else { "" };
+        let name = format!("{}{current_marker}", project.name);
         table.add_row([&name, &project.description, &project.used_by.len().to_string()]);
     }
     table
@@ -107,14 +107,15 @@ async fn info(client: &Client, name: &str, output: Output) -> Result<()> {
     let state = client.project_state(name).await?;
     output.print_list(&[&state], || {
         let mut table = Table::new(["RESOURCE", "LIMIT", "USAGE"]);
-        for (resource, numbers) in &state.resources {
+        for (resource, limit_and_usage) in &state.resources {
             let is_bytes = matches!(resource.as_str(), "images" | "memory" | "traffic") || resource.starts_with("disk");
-            let amount = |number: i64| match u64::try_from(number) {
+            let format_amount = |number: i64| match u64::try_from(number) {
                 Ok(bytes) if is_bytes => output::format_bytes(bytes),
                 _ => number.to_string(),
             };
-            let limit = if numbers.limit < 0 { "UNLIMITED".to_owned() } else { amount(numbers.limit) };
-            table.add_row([resource.to_uppercase(), limit, amount(numbers.usage)]);
+            let limit =
+                if limit_and_usage.limit < 0 { "UNLIMITED".to_owned() } else { format_amount(limit_and_usage.limit) };
+            table.add_row([resource.to_uppercase(), limit, format_amount(limit_and_usage.usage)]);
         }
         table
     })
@@ -131,7 +132,7 @@ async fn switch(context: &Context, client: &Client, name: &str) -> Result<()> {
 fn default_project_mut<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
     let remote = context.remote_name(remotes);
     match remotes.remotes.get_mut(&remote) {
-        Some(known) => &mut known.project,
+        Some(remote_config) => &mut remote_config.project,
         None => &mut remotes.project,
     }
 }

@@ -58,11 +58,11 @@ impl Pairs {
     /// Returns the configuration keys to set. With `--property`, sets the properties of the object at `path` instead,
     /// and returns `None`.
     pub(crate) async fn keys_or_set_properties(&self, client: &Client, path: Path) -> Result<Option<Map>> {
-        let given = pairs::parse_set_arguments(&self.pairs)?;
+        let new_values = pairs::parse_set_arguments(&self.pairs)?;
         if !self.property {
-            return Ok(Some(given));
+            return Ok(Some(new_values));
         }
-        set(client, path, given).await?;
+        set(client, path, new_values).await?;
         Ok(None)
     }
 }
@@ -86,8 +86,8 @@ pub(crate) async fn set(client: &Client, path: Path, new_values: Map) -> Result<
 fn to_patch(object: &Value, new_values: Map) -> Result<serde_json::Map<String, Value>> {
     let mut changes = serde_json::Map::new();
     for (name, text) in new_values {
-        let current = if WRITABLE_PROPERTIES.contains(&name.as_str()) { object.get(&name) } else { None };
-        let value = match current {
+        let current_value = if WRITABLE_PROPERTIES.contains(&name.as_str()) { object.get(&name) } else { None };
+        let value = match current_value {
             None => bail!("{name:?} is not a property that can be set: see `edit`"),
             Some(Value::Bool(_)) => match text.as_str() {
                 "true" => Value::Bool(true),

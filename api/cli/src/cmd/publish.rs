@@ -39,17 +39,17 @@ pub(crate) struct Publish {
 pub(crate) async fn publish(context: &Context, args: Publish) -> Result<()> {
     let client = context.client()?;
     let body = build_request(&client, &args).await?;
-    let started = client.publish_image(&body).await;
-    if !state::is_refused_as_running(&started, running::PUBLISH) {
-        return wait_and_set_aliases(context, &client, &args, started).await;
+    let start_result = client.publish_image(&body).await;
+    if !state::is_refused_as_running(&start_result, running::PUBLISH) {
+        return wait_and_set_aliases(context, &client, &args, start_result).await;
     }
     if !args.force {
         bail!("{} is running: stop it first, or use --force", args.instance);
     }
     let instance = client.instance(&args.instance).await?.value;
     state::kill_for_restart(context, &client, &instance).await?;
-    let published = wait_and_set_aliases(context, &client, &args, client.publish_image(&body).await).await;
-    state::combine_results(vec![published, state::restart_killed(context, &client, &args.instance).await])
+    let publish_result = wait_and_set_aliases(context, &client, &args, client.publish_image(&body).await).await;
+    state::combine_results(vec![publish_result, state::restart_killed(context, &client, &args.instance).await])
 }
 
 async fn build_request(client: &Client, args: &Publish) -> Result<Post> {
@@ -62,7 +62,7 @@ async fn build_request(client: &Client, args: &Publish) -> Result<Post> {
         ..Post::default()
     };
     for name in &args.alias {
-        // With --reuse, existing aliases are left out: they move only when there is an image.
+        // With --reuse, existing aliases are left out here, and reassigned once the image exists.
         if !args.reuse || client.image_alias(name).await.is_err_and(|error| error.is_not_found()) {
             body.aliases.push(ImageAlias { name: name.clone(), ..ImageAlias::default() });
         }
@@ -75,11 +75,11 @@ async fn wait_and_set_aliases(
     context: &Context,
     client: &Client,
     args: &Publish,
-    started: basalt_client::Result<Operation>,
+    start_result: basalt_client::Result<Operation>,
 ) -> Result<()> {
-    let started = started.with_context(|| args.instance.clone())?;
-    let ended = context.wait_for(client, &started, &format!("Publishing {}", args.instance)).await?;
-    let fingerprint = fingerprint_of(&ended)?;
+    let operation = start_result.with_context(|| args.instance.clone())?;
+    let final_operation = context.wait_for(client, &operation, &format!("Publishing {}", args.instance)).await?;
+    let fingerprint = fingerprint_of(&final_operation)?;
     if args.reuse {
         set_aliases(client, &fingerprint, &args.alias, true).await?;
     }

@@ -1,4 +1,4 @@
-//! Writes the configuration of an instance.
+//! Builds the body of the `PUT` request that updates an instance.
 
 use basalt_types::instance::{Instance, Put};
 

@@ -37,14 +37,14 @@ pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
     };
     let client = context.client()?;
     let response = client.query(method, &args.path, data).await?;
-    let parsed: Option<Value> = serde_json::from_slice(&response.body).ok();
-    let printed = match parsed {
+    let json_body: Option<Value> = serde_json::from_slice(&response.body).ok();
+    let output_text = match json_body {
         Some(envelope) if !args.raw && envelope.get("type").is_some() => {
             format_metadata(&client, envelope, args.wait).await?
         }
         _ => String::from_utf8_lossy(&response.body).into_owned(),
     };
-    output::print_line(printed.trim_end())?;
+    output::print_line(output_text.trim_end())?;
     Ok(u8::from(!response.status.is_success()))
 }
 

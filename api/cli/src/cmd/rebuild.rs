@@ -1,7 +1,7 @@
-//! `basalt rebuild`.
+//! `basalt rebuild`: replaces the root disk of an instance with an image or an empty disk.
 
 use anyhow::{Context as _, Result, bail};
-use basalt_types::instance::{Rebuild as Wanted, Source, running};
+use basalt_types::instance::{Rebuild as RebuildRequest, Source, running};
 use clap::Args;
 
 use super::{create, state};
@@ -38,20 +38,20 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
     if state::needs_stop(instance.status_code) && !args.force {
         bail!("{name} is running: stop it first, or use --force");
     }
-    let request = Wanted { source };
-    let mut started = client.rebuild_instance(&name, &request).await;
-    let must_kill = args.force && state::is_refused_as_running(&started, running::REBUILD);
+    let request = RebuildRequest { source };
+    let mut start_result = client.rebuild_instance(&name, &request).await;
+    let must_kill = args.force && state::is_refused_as_running(&start_result, running::REBUILD);
     if must_kill {
         state::kill_for_restart(context, &client, &instance).await?;
-        started = client.rebuild_instance(&name, &request).await;
+        start_result = client.rebuild_instance(&name, &request).await;
     }
-    let rebuilt = match started {
-        Ok(started) => context.wait_for(&client, &started, &format!("Rebuilding {name}")).await.map(drop),
+    let rebuild_result = match start_result {
+        Ok(operation) => context.wait_for(&client, &operation, &format!("Rebuilding {name}")).await.map(drop),
         Err(error) => Err(error.into()),
     };
     match must_kill {
         // Restart even after a failure, which leaves the instance with its old disk.
-        true => state::combine_results(vec![rebuilt, state::restart_killed(context, &client, &name).await]),
-        false => rebuilt,
+        true => state::combine_results(vec![rebuild_result, state::restart_killed(context, &client, &name).await]),
+        false => rebuild_result,
     }
 }

@@ -1,4 +1,4 @@
-//! `basalt network acl`.
+//! `basalt network acl`: manages access control lists and their rules.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;
@@ -147,6 +147,7 @@ fn parse_rule(values: &Map) -> Result<Rule> {
 }
 
 fn remove_rules(rules: &mut Vec<Rule>, criteria: &Map, force: bool) -> Result<()> {
+    // Refuses unknown field names.
     parse_rule(criteria)?;
     let matches = |rule: &Rule| {
         let mut rule = rule.clone();
@@ -157,7 +158,7 @@ fn remove_rules(rules: &mut Vec<Rule>, criteria: &Map, force: bool) -> Result<()
         0 => bail!("no rule matches"),
         1 => {}
         _ if force => {}
-        many => bail!("{many} rules match: specify more fields, or use --force to remove all of them"),
+        match_count => bail!("{match_count} rules match: specify more fields, or use --force to remove all of them"),
     }
     rules.retain(|rule| !matches(rule));
     Ok(())

@@ -1,4 +1,4 @@
-//! `basalt network address-set`.
+//! `basalt network address-set`: manages named sets of addresses for ACL rules.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;
@@ -74,8 +74,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 fn remove_addresses(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
-    if let Some(unknown) = addresses.iter().find(|address| !set.addresses.contains(address)) {
-        bail!("{unknown} is not in the set");
+    if let Some(missing_address) = addresses.iter().find(|address| !set.addresses.contains(address)) {
+        bail!("{missing_address} is not in the set");
     }
     set.addresses.retain(|address| !addresses.contains(address));
     Ok(())
@@ -84,8 +84,8 @@ fn remove_addresses(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
 fn table(sets: &[AddressSet]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "ADDRESSES", "USED BY"]);
     for set in sets {
-        let used = set.used_by.len().to_string();
-        table.add_row([&set.name, &set.description, &set.addresses.join("\n"), &used]);
+        let user_count = set.used_by.len().to_string();
+        table.add_row([&set.name, &set.description, &set.addresses.join("\n"), &user_count]);
     }
     table
 }

@@ -54,12 +54,12 @@ pub(super) async fn detach(client: &Client, args: Detach, parent_kind: DevicePar
 
 fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
     let Detach { network, parent_name, device } = args;
-    let on_network = devices.iter().filter(|(name, keys)| {
+    let matching_devices = devices.iter().filter(|(name, keys)| {
         keys.get("network") == Some(network) && device.as_ref().is_none_or(|device| device == *name)
     });
-    let names: Vec<&String> = on_network.map(|(name, _)| name).collect();
+    let names: Vec<&String> = matching_devices.map(|(name, _)| name).collect();
     match names[..] {
-        [one] => Ok(one.clone()),
+        [only_name] => Ok(only_name.clone()),
         [] => bail!("{parent_name} has no such device of its own on network {network}"),
         _ => bail!("{parent_name} has several devices on network {network}: specify one"),
     }

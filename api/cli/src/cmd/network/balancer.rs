@@ -1,4 +1,4 @@
-//! `basalt network load-balancer`.
+//! `basalt network load-balancer`: manages load balancers, their backends and their ports.
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
@@ -77,8 +77,8 @@ pub(crate) enum PortCommand {
     Remove { network: String, listen_address: String, protocol: String, listen_ports: String },
 }
 
-fn path(network: &str, listen: &str) -> Path {
-    resource::collection_path(network, "load-balancers").segment(listen)
+fn path(network: &str, listen_address: &str) -> Path {
+    resource::collection_path(network, "load-balancers").segment(listen_address)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -91,14 +91,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             print_health(context, &client, path(&network, &listen_address)).await
         }
         Command::Create { network, listen_address, pairs, description } => {
-            let listen = listen_address.clone();
+            let address_text = listen_address.clone();
             let request = Balancer { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "load-balancers"), &request).await?;
-            context.report(format!("Created load balancer {listen}"))
+            context.report(format!("Created load balancer {address_text}"))
         }
         Command::Object(command) => {
-            let label = |id: &resource::ListenerArgs| format!("load balancer {}", id.listen_address);
-            command.run::<Balancer>(context, |id| path(&id.network, &id.listen_address), label).await
+            let format_label = |id: &resource::ListenerArgs| format!("load balancer {}", id.listen_address);
+            command.run::<Balancer>(context, |id| path(&id.network, &id.listen_address), format_label).await
         }
         Command::Backend(command) => run_backend_command(&client, command).await,
         Command::Port(command) => run_port_command(&client, command).await,
@@ -132,9 +132,9 @@ async fn run_backend_command(client: &Client, command: BackendCommand) -> Result
         }
         BackendCommand::Remove { network, listen_address, name } => {
             object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
-                let before = balancer.backends.len();
+                let previous_count = balancer.backends.len();
                 balancer.backends.retain(|backend| backend.name != name);
-                if balancer.backends.len() == before { bail!("there is no backend {name}") } else { Ok(()) }
+                if balancer.backends.len() == previous_count { bail!("there is no backend {name}") } else { Ok(()) }
             })
             .await
         }
@@ -154,9 +154,9 @@ async fn run_port_command(client: &Client, command: PortCommand) -> Result<()> {
         }
         PortCommand::Remove { network, listen_address, protocol, listen_ports } => {
             object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
-                let before = balancer.ports.len();
+                let previous_count = balancer.ports.len();
                 balancer.ports.retain(|port| port.protocol != protocol || port.listen_port != listen_ports);
-                if balancer.ports.len() == before { bail!("no port matches") } else { Ok(()) }
+                if balancer.ports.len() == previous_count { bail!("no port matches") } else { Ok(()) }
             })
             .await
         }

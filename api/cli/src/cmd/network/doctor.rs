@@ -1,4 +1,4 @@
-//! `basalt network doctor` and `basalt network trace`.
+//! `basalt network doctor` and `basalt network trace`: diagnose a logical (OVN) network, and trace a packet through it.
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
@@ -47,12 +47,12 @@ pub(super) async fn doctor(client: &Client, name: &str, output: Output) -> Resul
 
 fn format_report(name: &str, diagnosis: &Diagnosis) -> String {
     let mut text: String = diagnosis.findings.iter().map(|finding| finding.text(usize::MAX)).collect();
-    let switches = diagnosis.hosts.len();
+    let switch_count = diagnosis.hosts.len();
     text.push_str(&if diagnosis.healthy {
-        format!("{name} is healthy: state, northbound, southbound and {switches} switches agree\n")
+        format!("{name} is healthy: state, northbound, southbound and {switch_count} switches agree\n")
     } else {
-        let errors = diagnosis.findings.iter().filter(|finding| finding.severity == "error").count();
-        format!("{name} is not healthy: errors: {errors}\n")
+        let error_count = diagnosis.findings.iter().filter(|finding| finding.severity == "error").count();
+        format!("{name} is not healthy: errors: {error_count}\n")
     });
     text
 }
@@ -72,6 +72,8 @@ pub(super) async fn trace(client: &Client, args: &TraceArgs) -> Result<u8> {
     if args.verbose {
         output::print(&format!("\nOutput of ovn-trace on {}:\n{}", trace.location, trace.raw))?;
     }
+    // A packet also succeeds if it leaves through the uplink, if the router asks for the next hop's MAC address, or if
+    // the network answers it.
     let succeeded = matches!(trace.outcome.as_str(), "delivered" | "left" | "asks" | "answered");
     Ok(if succeeded { 0 } else { FAILURE_EXIT_CODE })
 }

@@ -1,4 +1,4 @@
-//! `basalt network forward`.
+//! `basalt network forward`: manages forwards from external addresses to instances, and their ports.
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
@@ -56,8 +56,8 @@ pub(crate) enum PortCommand {
     Remove { network: String, listen_address: String, protocol: String, listen_ports: String },
 }
 
-fn path(network: &str, listen: &str) -> Path {
-    resource::collection_path(network, "forwards").segment(listen)
+fn path(network: &str, listen_address: &str) -> Path {
+    resource::collection_path(network, "forwards").segment(listen_address)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -67,14 +67,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             list.run(&client, resource::collection_path(&network, "forwards"), table).await
         }
         Command::Create { network, listen_address, pairs, description } => {
-            let listen = listen_address.clone();
+            let address_text = listen_address.clone();
             let request = Forward { listen_address, ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, resource::collection_path(&network, "forwards"), &request).await?;
-            context.report(format!("Created forward {listen}"))
+            context.report(format!("Created forward {address_text}"))
         }
         Command::Object(command) => {
-            let label = |id: &resource::ListenerArgs| format!("forward {}", id.listen_address);
-            command.run::<Forward>(context, |id| path(&id.network, &id.listen_address), label).await
+            let format_label = |id: &resource::ListenerArgs| format!("forward {}", id.listen_address);
+            command.run::<Forward>(context, |id| path(&id.network, &id.listen_address), format_label).await
         }
         Command::Port(command) => run_port_command(&client, command).await,
     }
@@ -100,9 +100,9 @@ async fn run_port_command(client: &Client, command: PortCommand) -> Result<()> {
         }
         PortCommand::Remove { network, listen_address, protocol, listen_ports } => {
             object::change::<Forward>(client, path(&network, &listen_address), |forward| {
-                let before = forward.ports.len();
+                let previous_count = forward.ports.len();
                 forward.ports.retain(|port| port.protocol != protocol || port.listen_port != listen_ports);
-                if forward.ports.len() == before { bail!("no port matches") } else { Ok(()) }
+                if forward.ports.len() == previous_count { bail!("no port matches") } else { Ok(()) }
             })
             .await
         }

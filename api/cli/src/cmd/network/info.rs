@@ -17,25 +17,25 @@ pub(super) async fn info(client: &Client, name: &str) -> Result<()> {
 
 fn format_state(name: &str, state: &State) -> String {
     let mut text = String::new();
-    let mut line = |name: &str, value: &str| {
+    let mut write_field = |name: &str, value: &str| {
         if !value.is_empty() {
             let _ = writeln!(text, "{name:<16} {value}");
         }
     };
-    line("Name:", name);
-    line("State:", &state.state);
-    line("Type:", &state.kind);
-    line("MAC address:", &state.hwaddr);
-    line("MTU:", &state.mtu.to_string());
+    write_field("Name:", name);
+    write_field("State:", &state.state);
+    write_field("Type:", &state.kind);
+    write_field("MAC address:", &state.hwaddr);
+    write_field("MTU:", &state.mtu.to_string());
     for address in &state.addresses {
-        line("Address:", &format!("{}/{}", address.address, address.netmask));
+        write_field("Address:", &format!("{}/{}", address.address, address.netmask));
     }
     if let Some(ovn) = &state.ovn {
-        line("Chassis:", &ovn.chassis);
-        line("Logical router:", &ovn.logical_router);
-        line("Logical switch:", &ovn.logical_switch);
-        line("Uplink IPv4:", &ovn.uplink_ipv4);
-        line("Uplink IPv6:", &ovn.uplink_ipv6);
+        write_field("Chassis:", &ovn.chassis);
+        write_field("Logical router:", &ovn.logical_router);
+        write_field("Logical switch:", &ovn.logical_switch);
+        write_field("Uplink IPv4:", &ovn.uplink_ipv4);
+        write_field("Uplink IPv6:", &ovn.uplink_ipv6);
     }
     if let (Some(ovn), Some(packet_path)) = (&state.ovn, &state.basalt_path) {
         text.push_str(&format_packet_path(state, ovn, packet_path));
@@ -43,7 +43,8 @@ fn format_state(name: &str, state: &State) -> String {
     text
 }
 
-/// The path from the uplink to the instances, with a line for each hop.
+/// Formats the path from the uplink to the instances, with a line for each hop. `PacketPath::lacking` is the reason why
+/// port locations are unknown, or empty if they are known.
 fn format_packet_path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> String {
     let mut text = "Path:\n".to_owned();
     if !packet_path.lacking.is_empty() {
@@ -71,16 +72,17 @@ fn format_packet_path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> Str
 
 /// The active gateway, and the standby ones by priority.
 fn describe_gateways(packet_path: &PacketPath) -> String {
-    let (active, standby): (Vec<_>, Vec<_>) = packet_path.gateways.iter().partition(|gateway| gateway.active);
-    let standby: Vec<&str> = standby.iter().map(|gateway| gateway.location.as_str()).collect();
-    match (active.first(), standby.is_empty()) {
-        (Some(active), true) => format!("gateway {}", active.location),
-        (Some(active), false) => format!("gateway {} (standby: {})", active.location, standby.join(", ")),
+    let (active_gateways, standby_gateways): (Vec<_>, Vec<_>) =
+        packet_path.gateways.iter().partition(|gateway| gateway.active);
+    let standby_gateways: Vec<&str> = standby_gateways.iter().map(|gateway| gateway.location.as_str()).collect();
+    match (active_gateways.first(), standby_gateways.is_empty()) {
+        (Some(gateway), true) => format!("gateway {}", gateway.location),
+        (Some(gateway), false) => format!("gateway {} (standby: {})", gateway.location, standby_gateways.join(", ")),
         (None, true) => "no member can be the gateway".into(),
         (None, false) if packet_path.lacking.is_empty() => {
-            format!("no active gateway (candidates: {})", standby.join(", "))
+            format!("no active gateway (candidates: {})", standby_gateways.join(", "))
         }
-        (None, false) => format!("gateway: one of {}", standby.join(", ")),
+        (None, false) => format!("gateway: one of {}", standby_gateways.join(", ")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `basalt network peer`.
+//! `basalt network peer`: manages peerings, which connect two logical networks.
 
 use anyhow::Result;
 use basalt_client::Path;
@@ -58,8 +58,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
                 ..resource::read_new_object(&pairs, description)?
             };
             resource::create(&client, resource::collection_path(&network, "peers"), &request).await?;
-            let created: Peer = client.get(path(&network, &name)).await?;
-            context.report(format!("Peering {name} is {}", created.status.to_lowercase()))
+            let created_peer: Peer = client.get(path(&network, &name)).await?;
+            context.report(format!("Peering {name} is {}", created_peer.status.to_lowercase()))
         }
         Command::Object(command) => {
             command.run::<Peer>(context, |id| path(&id.network, &id.name), |id| format!("peering {}", id.name)).await

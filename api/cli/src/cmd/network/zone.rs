@@ -1,4 +1,4 @@
-//! `basalt network zone`.
+//! `basalt network zone`: manages the DNS zones of networks.
 
 mod record;
 

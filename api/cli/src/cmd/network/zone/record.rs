@@ -1,4 +1,4 @@
-//! `basalt network zone record`.
+//! `basalt network zone record`: manages the DNS records that users add to a zone.
 
 use anyhow::{Result, bail};
 use basalt_client::Path;
@@ -84,8 +84,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             context.report(format!("Created record {record} of network zone {zone}"))
         }
         Command::Object(command) => {
-            let label = |id: &RecordName| format!("record {} of network zone {}", id.record, id.zone);
-            command.run::<Record>(context, |id| path(&id.zone, &id.record), label).await
+            let format_label = |id: &RecordName| format!("record {} of network zone {}", id.record, id.zone);
+            command.run::<Record>(context, |id| path(&id.zone, &id.record), format_label).await
         }
         Command::Entry(EntryCommand::Add { zone, record, kind, value, ttl }) => {
             object::change::<Record>(&client, path(&zone, &record), |record| {
@@ -101,9 +101,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 fn remove_entry(record: &mut Record, kind: &str, value: &str) -> Result<()> {
-    let before = record.entries.len();
+    let previous_count = record.entries.len();
     record.entries.retain(|entry| !entry.kind.eq_ignore_ascii_case(kind) || entry.value != value);
-    if record.entries.len() == before { bail!("no entry matches") } else { Ok(()) }
+    if record.entries.len() == previous_count { bail!("no entry matches") } else { Ok(()) }
 }
 
 fn table(records: &[Record]) -> Table {
