@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const MAX_NAME_BYTES: usize = 255;
 
 /// Request codes.
-mod ask {
+mod request_code {
     pub(super) const OPEN: u8 = 3;
     pub(super) const READ: u8 = 5;
     pub(super) const WRITE: u8 = 6;
@@ -81,10 +81,10 @@ enum RequestTarget<'a> {
 }
 
 impl RequestTarget<'_> {
-    fn write(self, out: &mut PacketWriter) {
+    fn write(self, writer: &mut PacketWriter) {
         match self {
-            RequestTarget::Path(path) => out.string(path.as_os_str().as_bytes()),
-            RequestTarget::Handle(handle) => out.string(handle),
+            RequestTarget::Path(path) => writer.string(path.as_os_str().as_bytes()),
+            RequestTarget::Handle(handle) => writer.string(handle),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Session {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, servers.connect(tree).await?);
         let mut session =
             Session { stream, requests: PacketWriter::default(), last_request_id: 0, has_unread_responses: false };
-        session.requests.packet(1, |out| out.u32(VERSION));
+        session.requests.packet(1, |writer| writer.u32(VERSION));
         let greeting = async {
             session.flush().await?;
             let packet = session.read_packet().await?;
@@ -126,12 +126,12 @@ impl Session {
         Ok(session)
     }
 
-    fn queue_request(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) {
+    fn queue_request(&mut self, kind: u8, write_fields: impl FnOnce(&mut PacketWriter)) {
         self.last_request_id = self.last_request_id.wrapping_add(1);
         let id = self.last_request_id;
-        self.requests.packet(kind, |out| {
-            out.u32(id);
-            fill(out);
+        self.requests.packet(kind, |writer| {
+            writer.u32(id);
+            write_fields(writer);
         });
     }
 
@@ -157,16 +157,16 @@ impl Session {
 
     /// Sends the buffered requests and reads all `count` responses. Returns the first error among them, if any.
     async fn exchange(&mut self, count: u32) -> Result<Vec<Response>, FileError> {
-        let first = self.last_request_id.wrapping_sub(count).wrapping_add(1);
+        let first_id = self.last_request_id.wrapping_sub(count).wrapping_add(1);
         let exchange = async {
             self.flush().await?;
             let mut responses = Vec::new();
             for n in 0..count {
-                let (id, answer) = parse_response(&self.read_packet().await?).map_err(invalid_data)?;
-                if id != first.wrapping_add(n) {
+                let (id, response) = parse_response(&self.read_packet().await?).map_err(invalid_data)?;
+                if id != first_id.wrapping_add(n) {
                     return Err(invalid_data("response to a different request"));
                 }
-                responses.push(answer);
+                responses.push(response);
             }
             self.has_unread_responses = false;
             Ok(responses)
@@ -174,8 +174,8 @@ impl Session {
         with_timeout(exchange).await?.into_iter().collect()
     }
 
-    async fn request(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<Response, FileError> {
-        self.queue_request(kind, fill);
+    async fn request(&mut self, kind: u8, write_fields: impl FnOnce(&mut PacketWriter)) -> Result<Response, FileError> {
+        self.queue_request(kind, write_fields);
         self.exchange(1).await?.pop().ok_or_else(unexpected_response)
     }
 
@@ -185,54 +185,65 @@ impl Session {
         connection_lost(why)
     }
 
-    async fn request_status(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<(), FileError> {
-        let Response::Done = self.request(kind, fill).await? else { return Err(unexpected_response()) };
+    async fn request_status(
+        &mut self,
+        kind: u8,
+        write_fields: impl FnOnce(&mut PacketWriter),
+    ) -> Result<(), FileError> {
+        let Response::Done = self.request(kind, write_fields).await? else { return Err(unexpected_response()) };
         Ok(())
     }
 
-    async fn request_handle(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<Vec<u8>, FileError> {
-        let Response::Handle(handle) = self.request(kind, fill).await? else { return Err(unexpected_response()) };
+    async fn request_handle(
+        &mut self,
+        kind: u8,
+        write_fields: impl FnOnce(&mut PacketWriter),
+    ) -> Result<Vec<u8>, FileError> {
+        let Response::Handle(handle) = self.request(kind, write_fields).await? else {
+            return Err(unexpected_response());
+        };
         Ok(handle)
     }
 
     async fn request_attributes(&mut self, kind: u8, target: RequestTarget<'_>) -> Result<FileAttributes, FileError> {
-        let Response::Attributes(found) = self.request(kind, |out| target.write(out)).await? else {
+        let Response::Attributes(attributes) = self.request(kind, |writer| target.write(writer)).await? else {
             return Err(unexpected_response());
         };
-        Ok(found)
+        Ok(attributes)
     }
 
     /// Returns the type of the entry at `path`, if there is one.
     async fn file_kind(&mut self, stat_code: u8, path: &Path) -> Result<Option<FileKind>, FileError> {
         match self.request_attributes(stat_code, RequestTarget::Path(path)).await {
-            Ok(found) => Ok(Some(found.kind)),
+            Ok(attributes) => Ok(Some(attributes.kind)),
             Err(FileError::NotFound) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Sets attributes one at a time: a new owner clears bits of the mode, and every change sets the time.
-    async fn set_attributes(&mut self, target: RequestTarget<'_>, mut set: SetAttributes) -> Result<(), FileError> {
+    /// Sets attributes one at a time, in a fixed order: changing the owner clears bits of the mode, and every change
+    /// updates the file's times.
+    async fn set_attributes(&mut self, target: RequestTarget<'_>, mut changes: SetAttributes) -> Result<(), FileError> {
         let (stat_code, setstat_code) = match target {
-            RequestTarget::Path(_) => (ask::STAT, ask::SETSTAT),
-            RequestTarget::Handle(_) => (ask::FSTAT, ask::FSETSTAT),
+            RequestTarget::Path(_) => (request_code::STAT, request_code::SETSTAT),
+            RequestTarget::Handle(_) => (request_code::FSTAT, request_code::FSETSTAT),
         };
-        if set.uid.is_some() != set.gid.is_some() {
-            let current = self.request_attributes(stat_code, target).await?;
-            set.uid = set.uid.or(Some(current.uid));
-            set.gid = set.gid.or(Some(current.gid));
+        if changes.uid.is_some() != changes.gid.is_some() {
+            let current_attributes = self.request_attributes(stat_code, target).await?;
+            changes.uid = changes.uid.or(Some(current_attributes.uid));
+            changes.gid = changes.gid.or(Some(current_attributes.gid));
         }
-        let none = SetAttributes::default();
-        for part in [
-            SetAttributes { size: set.size, ..none },
-            SetAttributes { uid: set.uid, gid: set.gid, ..none },
-            SetAttributes { mode: set.mode, ..none },
-            SetAttributes { times: set.times, ..none },
+        let no_changes = SetAttributes::default();
+        for single_change in [
+            SetAttributes { size: changes.size, ..no_changes },
+            SetAttributes { uid: changes.uid, gid: changes.gid, ..no_changes },
+            SetAttributes { mode: changes.mode, ..no_changes },
+            SetAttributes { times: changes.times, ..no_changes },
         ] {
-            if part != none {
-                self.request_status(setstat_code, |out| {
-                    target.write(out);
-                    out.changed_attributes(&part);
+            if single_change != no_changes {
+                self.request_status(setstat_code, |writer| {
+                    target.write(writer);
+                    writer.changed_attributes(&single_change);
                 })
                 .await?;
             }
@@ -243,29 +254,29 @@ impl Session {
     async fn read(&mut self, handle: &[u8], offset: u64, length: usize) -> Result<Bytes, FileError> {
         let mut data = Vec::new();
         while data.len() < length {
-            let pieces = (length - data.len()).div_ceil(CHUNK_BYTES);
-            for n in 0..pieces {
-                let at = data.len() + n * CHUNK_BYTES;
-                self.queue_request(ask::READ, |out| {
-                    out.string(handle);
-                    out.u64(offset.saturating_add(at as u64));
-                    out.u32(u32::try_from((length - at).min(CHUNK_BYTES)).unwrap_or(u32::MAX));
+            let chunk_count = (length - data.len()).div_ceil(CHUNK_BYTES);
+            for n in 0..chunk_count {
+                let chunk_offset = data.len() + n * CHUNK_BYTES;
+                self.queue_request(request_code::READ, |writer| {
+                    writer.string(handle);
+                    writer.u64(offset.saturating_add(chunk_offset as u64));
+                    writer.u32(u32::try_from((length - chunk_offset).min(CHUNK_BYTES)).unwrap_or(u32::MAX));
                 });
             }
-            for answer in self.exchange(u32::try_from(pieces).unwrap_or(u32::MAX)).await? {
-                let piece = match answer {
-                    Response::Data(piece) => piece,
+            for response in self.exchange(u32::try_from(chunk_count).unwrap_or(u32::MAX)).await? {
+                let chunk = match response {
+                    Response::Data(chunk) => chunk,
                     Response::EndOfFile => Bytes::new(),
                     Response::Done | Response::Handle(_) | Response::Names(_) | Response::Attributes(_) => {
                         return Err(unexpected_response());
                     }
                 };
-                if piece.is_empty() {
+                if chunk.is_empty() {
                     return Ok(data.into());
                 }
-                data.extend_from_slice(&piece);
-                // Data after a short piece would not be contiguous with it.
-                if piece.len() < CHUNK_BYTES {
+                data.extend_from_slice(&chunk);
+                // The data after a short chunk would not be contiguous with it.
+                if chunk.len() < CHUNK_BYTES {
                     break;
                 }
             }
@@ -276,11 +287,11 @@ impl Session {
 
     async fn write(&mut self, handle: &[u8], offset: u64, bytes: &[u8]) -> Result<(), FileError> {
         let mut count = 0;
-        for (n, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
-            self.queue_request(ask::WRITE, |out| {
-                out.string(handle);
-                out.u64(offset.saturating_add((n * CHUNK_BYTES) as u64));
-                out.string(piece);
+        for (n, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
+            self.queue_request(request_code::WRITE, |writer| {
+                writer.string(handle);
+                writer.u64(offset.saturating_add((n * CHUNK_BYTES) as u64));
+                writer.string(chunk);
             });
             count += 1;
         }
@@ -297,7 +308,7 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
     let mut fields = PacketReader(packet);
     let kind = fields.byte()?;
     let id = fields.u32()?;
-    let answer = match kind {
+    let response = match kind {
         101 => match fields.u32()? {
             0 => Ok(Response::Done),
             1 => Ok(Response::EndOfFile),
@@ -309,7 +320,7 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
             let mut names = VecDeque::new();
             for _ in 0..fields.u32()? {
                 let name = fields.string()?;
-                let _long = fields.string()?;
+                let _long_name = fields.string()?;
                 names.push_back(FileEntry {
                     name: OsStr::from_bytes(name).to_owned(),
                     attributes: wire::parse_file_attributes(&mut fields)?,
@@ -320,23 +331,23 @@ fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), M
         105 => Ok(Response::Attributes(wire::parse_file_attributes(&mut fields)?)),
         _ => return Err(Malformed),
     };
-    Ok((id, answer))
+    Ok((id, response))
 }
 
 /// Converts an error. The protocol has only two specific codes; other reasons are found at the end of the text.
 fn status_error(code: u32, text: &str) -> FileError {
-    let ends = |with: &[&str]| with.iter().any(|with| text.to_ascii_lowercase().ends_with(with));
+    let ends_with_any = |suffixes: &[&str]| suffixes.iter().any(|suffix| text.to_ascii_lowercase().ends_with(suffix));
     match code {
         2 => FileError::NotFound,
         3 => FileError::Permission,
-        _ if ends(&["permission denied", "operation not permitted"]) => FileError::Permission,
-        _ if ends(&["file exists"]) => FileError::Exists,
-        _ if ends(&["directory not empty"]) => FileError::NotEmpty,
-        _ if ends(&["is a directory"]) => FileError::IsDir,
-        _ if ends(&["not a directory"]) => FileError::NotDir,
-        _ if ends(&["too many levels of symbolic links"]) => FileError::Loop,
-        _ if ends(&["no space left on device", "disk quota exceeded"]) => FileError::NoSpace(None),
-        _ if ends(&["read-only file system"]) => FileError::ReadOnly,
+        _ if ends_with_any(&["permission denied", "operation not permitted"]) => FileError::Permission,
+        _ if ends_with_any(&["file exists"]) => FileError::Exists,
+        _ if ends_with_any(&["directory not empty"]) => FileError::NotEmpty,
+        _ if ends_with_any(&["is a directory"]) => FileError::IsDir,
+        _ if ends_with_any(&["not a directory"]) => FileError::NotDir,
+        _ if ends_with_any(&["too many levels of symbolic links"]) => FileError::Loop,
+        _ if ends_with_any(&["no space left on device", "disk quota exceeded"]) => FileError::NoSpace(None),
+        _ if ends_with_any(&["read-only file system"]) => FileError::ReadOnly,
         _ => FileError::Other(text.to_owned()),
     }
 }
@@ -357,7 +368,7 @@ impl OpenFile for RemoteFile {
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let mut session = self.session.lock().await;
         let offset = if self.append {
-            session.request_attributes(ask::FSTAT, RequestTarget::Handle(&self.handle)).await?.size
+            session.request_attributes(request_code::FSTAT, RequestTarget::Handle(&self.handle)).await?.size
         } else {
             offset
         };
@@ -365,19 +376,19 @@ impl OpenFile for RemoteFile {
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        self.session.lock().await.request_attributes(ask::FSTAT, RequestTarget::Handle(&self.handle)).await
+        self.session.lock().await.request_attributes(request_code::FSTAT, RequestTarget::Handle(&self.handle)).await
     }
 
-    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        self.session.lock().await.set_attributes(RequestTarget::Handle(&self.handle), set).await
+    async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
+        self.session.lock().await.set_attributes(RequestTarget::Handle(&self.handle), changes).await
     }
 
     async fn sync(&self) -> Result<(), FileError> {
-        let sync = |out: &mut PacketWriter| {
-            out.string(wire::FSYNC);
-            out.string(&self.handle);
+        let write_fields = |writer: &mut PacketWriter| {
+            writer.string(wire::FSYNC);
+            writer.string(&self.handle);
         };
-        self.session.lock().await.request_status(ask::EXTENDED, sync).await
+        self.session.lock().await.request_status(request_code::EXTENDED, write_fields).await
     }
 }
 
@@ -405,20 +416,20 @@ impl OpenDir for RemoteDir {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
         while self.buffered_entries.is_empty() {
             let session = self.session.get_mut();
-            match session.request(ask::READDIR, |out| out.string(&self.handle)).await? {
+            match session.request(request_code::READDIR, |writer| writer.string(&self.handle)).await? {
                 Response::Names(names) => self.buffered_entries = names,
                 Response::EndOfFile => return Ok(Vec::new()),
                 Response::Done | Response::Handle(_) | Response::Data(_) | Response::Attributes(_) => {
                     return Err(unexpected_response());
                 }
             }
-            let dots = self.buffered_entries.iter().any(|entry| is_dot_entry(&entry.name));
+            let has_dot_entries = self.buffered_entries.iter().any(|entry| is_dot_entry(&entry.name));
             self.buffered_entries.retain(|entry| is_valid_name(&entry.name) && !is_dot_entry(&entry.name));
             if self.buffered_entries.is_empty() {
                 // Otherwise a guest could keep this loop running forever.
-                let left = if dots { self.dot_responses_left.checked_sub(1) } else { None };
+                let responses_left = if has_dot_entries { self.dot_responses_left.checked_sub(1) } else { None };
                 self.dot_responses_left =
-                    left.ok_or_else(|| session.abandon("directory listing without file names"))?;
+                    responses_left.ok_or_else(|| session.abandon("directory listing without file names"))?;
             }
         }
         let count = count.min(self.buffered_entries.len());
@@ -431,14 +442,14 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 fn open_flags(options: OpenOptions) -> u32 {
-    let wanted = [
+    let flags = [
         (options.read, READ),
         (options.write, WRITE),
         (options.create.is_some(), CREATE),
         (options.truncate, TRUNCATE),
         (options.exclusive, EXCLUSIVE),
     ];
-    wanted.into_iter().filter(|(wanted, _)| *wanted).map(|(_, flag)| flag).sum()
+    flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
 
 impl<S: FileServers> ServedFiles<S> {
@@ -448,42 +459,42 @@ impl<S: FileServers> ServedFiles<S> {
 
     /// Sends a request with two paths. `extension` is the name of the request if `kind` is `EXTENDED`.
     async fn send_two_paths(&self, tree: Tree, kind: u8, extension: &[u8], paths: [&Path; 2]) -> Result<(), FileError> {
-        let fill = |out: &mut PacketWriter| {
-            if kind == ask::EXTENDED {
-                out.string(extension);
+        let write_fields = |writer: &mut PacketWriter| {
+            if kind == request_code::EXTENDED {
+                writer.string(extension);
             }
-            paths.into_iter().for_each(|path| out.string(path.as_os_str().as_bytes()));
+            paths.into_iter().for_each(|path| writer.string(path.as_os_str().as_bytes()));
         };
-        self.open_session(tree).await?.request_status(kind, fill).await
+        self.open_session(tree).await?.request_status(kind, write_fields).await
     }
 }
 
 #[async_trait]
 impl<S: FileServers> Files for ServedFiles<S> {
     async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
-        let stat_code = if follow { ask::STAT } else { ask::LSTAT };
+        let stat_code = if follow { request_code::STAT } else { request_code::LSTAT };
         self.open_session(tree).await?.request_attributes(stat_code, RequestTarget::Path(&absolute(path))).await
     }
 
-    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        self.open_session(tree).await?.set_attributes(RequestTarget::Path(&absolute(path)), set).await
+    async fn set_attributes(&self, tree: Tree, path: &Path, changes: SetAttributes) -> Result<(), FileError> {
+        self.open_session(tree).await?.set_attributes(RequestTarget::Path(&absolute(path)), changes).await
     }
 
     async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
         let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        let existing_kind = session.file_kind(ask::STAT, &path).await?;
+        let existing_kind = session.file_kind(request_code::STAT, &path).await?;
         match existing_kind {
             Some(FileKind::File) | None => {}
             Some(FileKind::Dir) => return Err(FileError::IsDir),
             Some(_) => return Err(FileError::Invalid("Not a regular file".into())),
         }
-        let open = |out: &mut PacketWriter| {
-            RequestTarget::Path(&path).write(out);
-            out.u32(open_flags(options));
-            out.changed_attributes(&SetAttributes::default());
+        let write_fields = |writer: &mut PacketWriter| {
+            RequestTarget::Path(&path).write(writer);
+            writer.u32(open_flags(options));
+            writer.changed_attributes(&SetAttributes::default());
         };
-        let handle = session.request_handle(ask::OPEN, open).await?;
+        let handle = session.request_handle(request_code::OPEN, write_fields).await?;
         if let (Some(mode), None) = (options.create, existing_kind) {
             let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
             session.set_attributes(RequestTarget::Handle(&handle), mode).await?;
@@ -494,7 +505,8 @@ impl<S: FileServers> Files for ServedFiles<S> {
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
         let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        let handle = session.request_handle(ask::OPENDIR, |out| RequestTarget::Path(&path).write(out)).await?;
+        let handle =
+            session.request_handle(request_code::OPENDIR, |writer| RequestTarget::Path(&path).write(writer)).await?;
         Ok(Box::new(RemoteDir {
             session: Mutex::new(session),
             handle,
@@ -507,11 +519,11 @@ impl<S: FileServers> Files for ServedFiles<S> {
         let mut session = self.open_session(tree).await?;
         let path = absolute(path);
         let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
-        let make = |out: &mut PacketWriter| {
-            RequestTarget::Path(&path).write(out);
-            out.changed_attributes(&mode);
+        let write_fields = |writer: &mut PacketWriter| {
+            RequestTarget::Path(&path).write(writer);
+            writer.changed_attributes(&mode);
         };
-        session.request_status(ask::MKDIR, make).await?;
+        session.request_status(request_code::MKDIR, write_fields).await?;
         // Some servers ignore the mode.
         session.set_attributes(RequestTarget::Path(&path), mode).await
     }
@@ -519,18 +531,20 @@ impl<S: FileServers> Files for ServedFiles<S> {
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        match session.file_kind(ask::LSTAT, &path).await? {
+        match session.file_kind(request_code::LSTAT, &path).await? {
             Some(FileKind::Dir) => Err(FileError::IsDir),
-            Some(_) | None => session.request_status(ask::REMOVE, |out| RequestTarget::Path(&path).write(out)).await,
+            Some(_) | None => {
+                session.request_status(request_code::REMOVE, |writer| RequestTarget::Path(&path).write(writer)).await
+            }
         }
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        match session.file_kind(ask::LSTAT, &path).await? {
+        match session.file_kind(request_code::LSTAT, &path).await? {
             Some(FileKind::Dir) | None => {
-                session.request_status(ask::RMDIR, |out| RequestTarget::Path(&path).write(out)).await
+                session.request_status(request_code::RMDIR, |writer| RequestTarget::Path(&path).write(writer)).await
             }
             Some(_) => Err(FileError::NotDir),
         }
@@ -540,27 +554,31 @@ impl<S: FileServers> Files for ServedFiles<S> {
         let from = absolute(from);
         let to = absolute(to);
         if replace {
-            return self.send_two_paths(tree, ask::EXTENDED, wire::POSIX_RENAME, [&from, &to]).await;
+            return self.send_two_paths(tree, request_code::EXTENDED, wire::POSIX_RENAME, [&from, &to]).await;
         }
-        match self.open_session(tree).await?.file_kind(ask::LSTAT, &to).await? {
+        match self.open_session(tree).await?.file_kind(request_code::LSTAT, &to).await? {
             Some(_) => Err(FileError::Exists),
-            None => self.send_two_paths(tree, ask::RENAME, b"", [&from, &to]).await,
+            None => self.send_two_paths(tree, request_code::RENAME, b"", [&from, &to]).await,
         }
     }
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
-        self.send_two_paths(tree, ask::SYMLINK, b"", [target, &absolute(path)]).await
+        self.send_two_paths(tree, request_code::SYMLINK, b"", [target, &absolute(path)]).await
     }
 
-    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        self.send_two_paths(tree, ask::EXTENDED, wire::HARD_LINK, [&absolute(existing), &absolute(path)]).await
+    async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError> {
+        self.send_two_paths(tree, request_code::EXTENDED, wire::HARD_LINK, [&absolute(existing_path), &absolute(path)])
+            .await
     }
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = absolute(path);
-        let answer =
-            self.open_session(tree).await?.request(ask::READLINK, |out| RequestTarget::Path(&path).write(out)).await?;
-        let Response::Names(mut names) = answer else { return Err(unexpected_response()) };
+        let response = self
+            .open_session(tree)
+            .await?
+            .request(request_code::READLINK, |writer| RequestTarget::Path(&path).write(writer))
+            .await?;
+        let Response::Names(mut names) = response else { return Err(unexpected_response()) };
         names.pop_front().map(|entry| entry.name.into()).ok_or_else(unexpected_response)
     }
 }

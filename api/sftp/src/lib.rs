@@ -27,7 +27,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use self::uploads::PendingUpload;
 use self::wire::{MAX_DATA_BYTES, MAX_PACKET_BYTES, PacketWriter, Request, StatusCode};
 
-/// Most files and directories that a session may have open.
+/// Maximum number of files and directories that a session may have open.
 const MAX_HANDLES: usize = 1024;
 /// Entries of a directory in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET_BYTES`].
 const ENTRIES_PER_RESPONSE: usize = 128;
@@ -68,9 +68,9 @@ where
         responses: PacketWriter::default(),
     };
     let mut session = Session { files, tree, handles: BTreeMap::new(), uploads: BTreeMap::new(), last_handle: 0 };
-    let served = serve_requests(&mut connection, &mut session, access_revoked).await;
+    let result = serve_requests(&mut connection, &mut session, access_revoked).await;
     session.discard_uploads().await;
-    served
+    result
 }
 
 async fn serve_requests<S>(
@@ -83,23 +83,23 @@ where
 {
     let mut access_revoked = std::pin::pin!(access_revoked);
     let mut packet = Vec::new();
-    let mut is_first = true;
+    let mut is_first_packet = true;
     loop {
         let has_packet = tokio::select! {
             biased;
             () = &mut access_revoked => return Err(io::Error::other("the client no longer has access")),
-            read = connection.read(&mut packet) => read?,
+            read_result = connection.read(&mut packet) => read_result?,
         };
         if !has_packet {
             return Ok(());
         }
-        if is_first {
+        if is_first_packet {
             let version = wire::parse_init(&packet).map_err(invalid_data)?;
             if version < wire::VERSION {
                 return Err(invalid_data(format!("the client supports only version {version}")));
             }
             connection.responses.version();
-            is_first = false;
+            is_first_packet = false;
         } else {
             session.handle_packet(&packet, &mut connection.responses).await;
         }
@@ -138,9 +138,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn has_whole_packet(&self) -> bool {
-        let waiting = self.input.buffer();
-        let length = waiting.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize);
-        length.is_some_and(|length| waiting.len() - 4 >= length)
+        let buffered_bytes = self.input.buffer();
+        let length = buffered_bytes.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize);
+        length.is_some_and(|length| buffered_bytes.len() - 4 >= length)
     }
 
     async fn flush(&mut self) -> io::Result<()> {
@@ -210,21 +210,23 @@ impl Session {
     async fn perform(&mut self, id: u32, request: Request<'_>, responses: &mut PacketWriter) -> RequestResult {
         self.commit_before(&request).await?;
         match request {
-            Request::Open { path, flags, set } => self.open(id, path, open_options(flags, &set), responses).await,
+            Request::Open { path, flags, changes } => {
+                self.open(id, path, open_options(flags, &changes), responses).await
+            }
             Request::OpenDir { path } => self.open_dir(id, path, responses).await,
             Request::Read { handle, offset, length } => self.read(id, handle, offset, length, responses).await,
             Request::ReadDir { handle } => self.read_dir(id, handle, responses).await,
             Request::Stat { path, follow } => {
-                let found = self.files.stat(self.tree, path, follow).await?;
-                responses.attributes(id, &self.with_new_size(path, found).await?);
+                let attributes = self.files.stat(self.tree, path, follow).await?;
+                responses.attributes(id, &self.with_new_size(path, attributes).await?);
                 Ok(())
             }
             Request::HandleStat { handle } => {
-                let found = match self.uploads.get(&handle) {
-                    Some(pending) => pending.attributes().await?,
+                let attributes = match self.uploads.get(&handle) {
+                    Some(upload) => upload.attributes().await?,
                     None => self.file(handle)?.attributes().await?,
                 };
-                responses.attributes(id, &found);
+                responses.attributes(id, &attributes);
                 Ok(())
             }
             Request::RealPath { path } => {
@@ -266,24 +268,28 @@ impl Session {
         match request {
             Request::Close { handle } => self.handles.remove(&handle).map(drop).ok_or(NO_HANDLE)?,
             Request::Write { handle, offset, data } => {
-                let written = self.file(handle)?.write_at(offset, Bytes::copy_from_slice(data)).await;
-                if written.is_err() {
+                let write_result = self.file(handle)?.write_at(offset, Bytes::copy_from_slice(data)).await;
+                if write_result.is_err() {
                     self.discard_upload(handle).await;
                 }
-                written?;
+                write_result?;
             }
             Request::Sync { handle } => self.file(handle)?.sync().await?,
-            Request::SetStat { path, set } => files.set_attributes(self.tree, path, set).await?,
-            Request::HandleSetStat { handle, set } => match self.uploads.get(&handle) {
-                Some(pending) => pending.set_attributes(set).await?,
-                None => self.file(handle)?.set_attributes(set).await?,
+            Request::SetStat { path, changes } => files.set_attributes(self.tree, path, changes).await?,
+            Request::HandleSetStat { handle, changes } => match self.uploads.get(&handle) {
+                Some(upload) => upload.set_attributes(changes).await?,
+                None => self.file(handle)?.set_attributes(changes).await?,
             },
             Request::Remove { path } => files.remove_file(self.tree, path).await?,
-            Request::Mkdir { path, set } => files.mkdir(self.tree, path, set.mode.unwrap_or(DEFAULT_DIR_MODE)).await?,
+            Request::Mkdir { path, changes } => {
+                files.mkdir(self.tree, path, changes.mode.unwrap_or(DEFAULT_DIR_MODE)).await?
+            }
             Request::Rmdir { path } => files.remove_dir(self.tree, path).await?,
             Request::Rename { from, to, replace } => files.rename(self.tree, from, to, replace).await?,
             Request::Symlink { target, path } => files.symlink(self.tree, target, path).await?,
-            Request::HardLink { existing, path } => files.hard_link(self.tree, existing, path).await?,
+            Request::HardLink { existing: existing_path, path } => {
+                files.hard_link(self.tree, existing_path, path).await?
+            }
             Request::Open { .. }
             | Request::OpenDir { .. }
             | Request::Read { .. }
@@ -306,18 +312,18 @@ impl Session {
         responses: &mut PacketWriter,
     ) -> RequestResult {
         self.check_handle_limit()?;
-        if let Some(pending) = self.begin_upload(path, open_mode).await? {
-            responses.handle(id, self.add_upload(pending));
+        if let Some(upload) = self.begin_upload(path, open_mode).await? {
+            responses.handle(id, self.add_upload(upload));
             return Ok(());
         }
-        let reads_only = open_mode == OpenOptions { read: true, ..OpenOptions::default() };
-        let opened = match self.files.open(self.tree, path, open_mode).await {
+        let is_read_only = open_mode == OpenOptions { read: true, ..OpenOptions::default() };
+        let handle = match self.files.open(self.tree, path, open_mode).await {
             // open(2) also opens a directory for reading. The Incus client opens any path first, and then checks its
             // type.
-            Err(FileError::IsDir) if reads_only => Handle::Dir(self.files.open_dir(self.tree, path).await?),
-            opened => Handle::File(opened?),
+            Err(FileError::IsDir) if is_read_only => Handle::Dir(self.files.open_dir(self.tree, path).await?),
+            open_result => Handle::File(open_result?),
         };
-        responses.handle(id, self.add_handle(opened));
+        responses.handle(id, self.add_handle(handle));
         Ok(())
     }
 
@@ -349,9 +355,11 @@ impl Session {
     async fn read_dir(&mut self, id: u32, handle: u32, responses: &mut PacketWriter) -> RequestResult {
         let Some(Handle::Dir(dir)) = self.handles.get_mut(&handle) else { return Err(NO_HANDLE) };
         let entries = dir.next(ENTRIES_PER_RESPONSE).await?;
-        let name = |entry: &basalt_port::files::FileEntry| wire::long_name(&entry.name, &entry.attributes);
-        let names: Vec<(&OsStr, String, Option<&FileAttributes>)> =
-            entries.iter().map(|entry| (entry.name.as_os_str(), name(entry), Some(&entry.attributes))).collect();
+        let long_name_of = |entry: &basalt_port::files::FileEntry| wire::long_name(&entry.name, &entry.attributes);
+        let names: Vec<(&OsStr, String, Option<&FileAttributes>)> = entries
+            .iter()
+            .map(|entry| (entry.name.as_os_str(), long_name_of(entry), Some(&entry.attributes)))
+            .collect();
         if names.is_empty() {
             responses.status(id, StatusCode::Eof, "end of directory")
         } else {
@@ -386,31 +394,31 @@ impl Session {
     }
 }
 
-fn open_options(flags: u32, set: &SetAttributes) -> OpenOptions {
-    let has = |bit| flags & bit != 0;
+fn open_options(flags: u32, changes: &SetAttributes) -> OpenOptions {
+    let has_flag = |bit| flags & bit != 0;
     OpenOptions {
-        read: has(READ),
-        write: has(WRITE) || has(APPEND),
-        append: has(APPEND),
-        truncate: has(TRUNCATE),
-        create: has(CREATE).then(|| set.mode.unwrap_or(DEFAULT_FILE_MODE)),
-        exclusive: has(EXCLUSIVE),
+        read: has_flag(READ),
+        write: has_flag(WRITE) || has_flag(APPEND),
+        append: has_flag(APPEND),
+        truncate: has_flag(TRUNCATE),
+        create: has_flag(CREATE).then(|| changes.mode.unwrap_or(DEFAULT_FILE_MODE)),
+        exclusive: has_flag(EXCLUSIVE),
     }
 }
 
 /// Returns the absolute form of a path, from its text alone: clients ask for paths that do not exist yet.
 fn normalize_path(path: &Path) -> PathBuf {
-    let mut out = PathBuf::from("/");
+    let mut normalized_path = PathBuf::from("/");
     for part in path.components() {
         match part {
-            Component::Normal(name) => out.push(name),
+            Component::Normal(name) => normalized_path.push(name),
             Component::ParentDir => {
-                out.pop();
+                normalized_path.pop();
             }
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
-    out
+    normalized_path
 }
 
 fn status_code(error: &FileError) -> StatusCode {

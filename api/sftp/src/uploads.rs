@@ -1,5 +1,5 @@
-//! Files that a client overwrites. Their old content stays until the client closes them, so a session that breaks off
-//! changes nothing.
+//! Handles files that an SFTP client overwrites. The new content is written separately, as an upload, and the old
+//! content stays until the client closes the file, so a session that breaks off changes nothing.
 //!
 //! SFTP has no request for an atomic replacement, and `sshfs` expects file system semantics. So the session itself sees
 //! the new size, and any request that could observe the old content commits the upload first. The handle then writes to
@@ -41,26 +41,27 @@ impl Session {
     }
 
     /// Returns the handle for the new content of an upload.
-    pub(crate) fn add_upload(&mut self, pending: PendingUpload) -> u32 {
-        let handle = self.add_handle(Handle::File(pending.upload.content().clone()));
-        self.uploads.insert(handle, pending);
+    pub(crate) fn add_upload(&mut self, pending_upload: PendingUpload) -> u32 {
+        let handle = self.add_handle(Handle::File(pending_upload.upload.content().clone()));
+        self.uploads.insert(handle, pending_upload);
         handle
     }
 
     /// Commits the uploads that a request completes, or whose result it depends on.
     pub(crate) async fn commit_before(&mut self, request: &Request<'_>) -> Result<(), FileError> {
         if let Request::Write { handle, .. } = request
-            && let Some(pending) = self.uploads.get_mut(handle)
+            && let Some(pending_upload) = self.uploads.get_mut(handle)
         {
-            pending.is_written = true;
+            pending_upload.is_written = true;
         }
-        let affected = self.uploads.iter().filter(|(handle, pending)| pending.must_commit_before(**handle, request));
-        let affected: Vec<u32> = affected.map(|(handle, _)| *handle).collect();
-        for handle in affected {
-            let Some(pending) = self.uploads.remove(&handle) else { continue };
+        let affected_handles =
+            self.uploads.iter().filter(|(handle, pending_upload)| pending_upload.must_commit_before(**handle, request));
+        let affected_handles: Vec<u32> = affected_handles.map(|(handle, _)| *handle).collect();
+        for handle in affected_handles {
+            let Some(pending_upload) = self.uploads.remove(&handle) else { continue };
             // After a failure, further writes must not seem to succeed.
             self.handles.remove(&handle);
-            let file = pending.upload.commit(SetAttributes::default()).await?;
+            let file = pending_upload.upload.commit(SetAttributes::default()).await?;
             self.handles.insert(handle, Handle::File(file));
         }
         Ok(())
@@ -72,9 +73,9 @@ impl Session {
         path: &Path,
         existing_file: FileAttributes,
     ) -> Result<FileAttributes, FileError> {
-        let pending = self.uploads.values().find(|pending| pending.path == normalize_path(path));
-        match pending {
-            Some(pending) if existing_file.kind == FileKind::File => pending.attributes().await,
+        let pending_upload = self.uploads.values().find(|pending_upload| pending_upload.path == normalize_path(path));
+        match pending_upload {
+            Some(pending_upload) if existing_file.kind == FileKind::File => pending_upload.attributes().await,
             Some(_) | None => Ok(existing_file),
         }
     }
@@ -82,16 +83,16 @@ impl Session {
     /// Abandons the upload of a handle, if it has one. Clients close a file after a failed write, too, and that must not
     /// replace the old content.
     pub(crate) async fn discard_upload(&mut self, handle: u32) {
-        if let Some(pending) = self.uploads.remove(&handle) {
+        if let Some(pending_upload) = self.uploads.remove(&handle) {
             self.handles.remove(&handle);
-            pending.upload.discard().await;
+            pending_upload.upload.discard().await;
         }
     }
 
     /// Discards all uncommitted uploads.
     pub(crate) async fn discard_uploads(&mut self) {
-        for pending in std::mem::take(&mut self.uploads).into_values() {
-            pending.upload.discard().await;
+        for pending_upload in std::mem::take(&mut self.uploads).into_values() {
+            pending_upload.upload.discard().await;
         }
     }
 }
@@ -99,30 +100,33 @@ impl Session {
 impl PendingUpload {
     /// Returns the attributes of the existing file, with the new size.
     pub(crate) async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        let new = self.upload.content().attributes().await?;
+        let new_attributes = self.upload.content().attributes().await?;
         match self.upload.existing() {
-            Some(existing) => Ok(FileAttributes { size: new.size, ..existing.attributes().await? }),
-            None => Ok(new),
+            Some(existing_file) => {
+                Ok(FileAttributes { size: new_attributes.size, ..existing_file.attributes().await? })
+            }
+            None => Ok(new_attributes),
         }
     }
 
     /// Changes the owner or mode of the existing file, which the new content inherits.
-    pub(crate) async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        self.upload.existing().unwrap_or(self.upload.content()).set_attributes(set).await
+    pub(crate) async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
+        self.upload.existing().unwrap_or(self.upload.content()).set_attributes(changes).await
     }
 
     /// Whether this upload, which has the handle `own_handle`, must be committed before a request.
     fn must_commit_before(&self, own_handle: u32, request: &Request<'_>) -> bool {
-        let is_own = |path: &Path| normalize_path(path) == self.path;
+        let is_upload_path = |path: &Path| normalize_path(path) == self.path;
         // Clients set attributes before or after writing. The Incus client checks that result, but not that of `Close`.
-        let completes = |set: &SetAttributes| self.is_written || set.size.is_some() || set.times.is_some();
+        let completes_upload =
+            |changes: &SetAttributes| self.is_written || changes.size.is_some() || changes.times.is_some();
         match request {
             Request::Close { handle } | Request::Sync { handle } => *handle == own_handle,
-            Request::HandleSetStat { handle, set } => *handle == own_handle && completes(set),
-            Request::SetStat { path, set } => is_own(path) && completes(set),
-            Request::Open { path, .. } | Request::Remove { path } => is_own(path),
-            Request::HardLink { existing, .. } => is_own(existing),
-            Request::Rename { from, to, .. } => self.path.starts_with(normalize_path(from)) || is_own(to),
+            Request::HandleSetStat { handle, changes } => *handle == own_handle && completes_upload(changes),
+            Request::SetStat { path, changes } => is_upload_path(path) && completes_upload(changes),
+            Request::Open { path, .. } | Request::Remove { path } => is_upload_path(path),
+            Request::HardLink { existing: existing_path, .. } => is_upload_path(existing_path),
+            Request::Rename { from, to, .. } => self.path.starts_with(normalize_path(from)) || is_upload_path(to),
             Request::OpenDir { .. }
             | Request::Read { .. }
             | Request::ReadDir { .. }

@@ -1,4 +1,5 @@
-//! The table of instances that all listeners of a member share.
+//! The live table of instances, which all listeners (connections to `/1.0/instance-watch`) of a member share. One task,
+//! the feed, keeps the table current and publishes each version as a frame.
 //!
 //! ```text
 //!   feed: renders changed rows --latest Frame--> Listener: compares with the frame that it sent last --> message
@@ -34,13 +35,13 @@ impl InstanceTable {
     pub fn listen(&self, call: &Call) -> Result<Listener, Error> {
         let projects = call.projects()?;
         let project = if call.parameters.all_projects { None } else { projects.into_iter().next() };
-        let mut running = self.0.lock();
-        let frames = running.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
+        let mut shared_frames = self.0.lock();
+        let frames = shared_frames.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
             let (sender, frames) = watch::channel(None);
             call.tasks.spawner.spawn("instance table", feed::run(call.service.clone(), sender));
             Arc::new(frames)
         });
-        *running = Arc::downgrade(&frames);
+        *shared_frames = Arc::downgrade(&frames);
         Ok(Listener::new(call, project, frames))
     }
 }

@@ -1,4 +1,5 @@
-//! The history of the objects on one member: the last hour in memory, the rest in files. Times are seconds since 1970.
+//! Stores the usage history of the objects on one member: the last hour in memory, older points in one archive file per
+//! object. Times are seconds since 1970.
 //!
 //! All methods may block on the disk.
 
@@ -14,11 +15,12 @@ use super::Range;
 use super::archive::{self, Archive};
 use super::ring::{Point, Ring};
 
-/// Seconds between two samples, and number of them in memory.
+/// Seconds between two samples.
 pub(super) const SAMPLE_STEP_SECS: u64 = 10;
+/// Number of samples per object that are kept in memory.
 const SAMPLES_IN_MEMORY: usize = 360;
 
-/// What has a history.
+/// An object whose usage is recorded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Object {
     Member,
@@ -61,50 +63,53 @@ impl Default for RecentSamples {
 #[derive(Debug)]
 pub struct Store {
     directory: PathBuf,
-    recent: Mutex<BTreeMap<Object, RecentSamples>>,
+    recent_samples: Mutex<BTreeMap<Object, RecentSamples>>,
 }
 
 impl Store {
-    /// The directory is created with its first file.
+    /// Creates a store in `directory`. The directory is created when the first file is written.
     pub fn new(directory: PathBuf) -> Self {
-        Store { directory, recent: Mutex::default() }
+        Store { directory, recent_samples: Mutex::default() }
     }
 
     fn path(&self, object: &Object) -> PathBuf {
         self.directory.join(object.file_name())
     }
 
-    /// Adds samples, and saves the 5 minutes that have ended. After an error, the other files are still written.
+    /// Adds samples, and writes each completed 5-minute interval to its archive file. After an error, the other files
+    /// are still written.
     pub(super) fn record(&self, now: u64, samples: Vec<(Object, Point)>) -> io::Result<()> {
-        let mut due = Vec::new();
-        let mut all = self.recent.lock();
-        all.retain(|object, recent| {
-            if let Some(time) =
-                recent.unsaved_sample_time.take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
+        let mut due_points = Vec::new();
+        let mut samples_by_object = self.recent_samples.lock();
+        samples_by_object.retain(|object, object_samples| {
+            if let Some(time) = object_samples
+                .unsaved_sample_time
+                .take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
             {
-                due.push((self.path(object), time, recent.ring.fold(time, archive::STEP_SECS)));
+                due_points.push((self.path(object), time, object_samples.ring.fold(time, archive::STEP_SECS)));
             }
-            !recent.ring.has_expired(now)
+            !object_samples.ring.has_expired(now)
         });
         for (object, point) in samples {
-            let recent = all.entry(object).or_default();
-            recent.ring.put(now, point);
-            recent.unsaved_sample_time = Some(now);
+            let object_samples = samples_by_object.entry(object).or_default();
+            object_samples.ring.put(now, point);
+            object_samples.unsaved_sample_time = Some(now);
         }
-        drop(all);
+        drop(samples_by_object);
         let mut outcome = Ok(());
-        for (path, time, point) in due {
+        for (path, time, point) in due_points {
             outcome = outcome.and(Archive::update(&path, |archive| archive.put(time, point)));
         }
         outcome
     }
 
-    /// Returns the rings of an object, with the samples that are not saved yet.
+    /// Returns the recent samples of an object and its archive, to which the samples that are not saved yet have been
+    /// added.
     fn load(&self, object: &Object) -> (Ring, Archive) {
-        let RecentSamples { ring, unsaved_sample_time: unsaved } =
-            self.recent.lock().get(object).cloned().unwrap_or_default();
+        let RecentSamples { ring, unsaved_sample_time } =
+            self.recent_samples.lock().get(object).cloned().unwrap_or_default();
         let mut archive = Archive::read(&self.path(object));
-        if let Some(time) = unsaved {
+        if let Some(time) = unsaved_sample_time {
             archive.put(time, ring.fold(time, archive::STEP_SECS));
         }
         (ring, archive)
@@ -118,14 +123,14 @@ impl Store {
             Range::Month => (hours, 720),
             Range::Year => (days, 365),
         };
-        let first = (now / ring.step_secs + 1).saturating_sub(count);
-        let column = |column: usize| {
-            let values = (first..first + count).map(|slot| ring.get(slot)[column]);
+        let first_slot = (now / ring.step_secs + 1).saturating_sub(count);
+        let read_column = |column: usize| {
+            let values = (first_slot..first_slot + count).map(|slot| ring.get(slot)[column]);
             values.map(|value| (value.is_finite() && value >= 0.0).then_some(value)).collect()
         };
-        let [cpu, cpu_peak, memory, disk, read, written, received, sent] = std::array::from_fn(column);
+        let [cpu, cpu_peak, memory, disk, read, written, received, sent] = std::array::from_fn(read_column);
         History {
-            start: first * ring.step_secs,
+            start: first_slot * ring.step_secs,
             step: ring.step_secs,
             cpu,
             cpu_peak,
@@ -141,8 +146,8 @@ impl Store {
     /// Returns the history of an instance for its next owner; empty if there is none.
     pub fn export(&self, id: InstanceId) -> Vec<u8> {
         let object = Object::Instance(id);
-        let is_recent = self.recent.lock().contains_key(&object);
-        if !is_recent && !self.path(&object).exists() {
+        let has_recent_samples = self.recent_samples.lock().contains_key(&object);
+        if !has_recent_samples && !self.path(&object).exists() {
             return Vec::new();
         }
         let (samples, archive) = self.load(&object);
@@ -151,30 +156,32 @@ impl Store {
         bytes
     }
 
-    /// Fills the gaps of an instance with what [`Store::export`] has returned on another member. Can be repeated.
+    /// Fills the gaps in the history of an instance with the data that [`Store::export`] has returned on another
+    /// member. Importing the same data again is harmless.
     pub(super) fn import(&self, id: InstanceId, bytes: &[u8], now: u64) -> io::Result<()> {
         let object = Object::Instance(id);
         let mut samples = RecentSamples::default().ring;
-        let Some((theirs, rest)) = Archive::decode(bytes) else { return Ok(()) };
+        let Some((imported_archive, rest)) = Archive::decode(bytes) else { return Ok(()) };
         if samples.decode(rest).is_some() {
-            self.recent.lock().entry(object.clone()).or_default().ring.fill_gaps_from(&samples, now);
+            self.recent_samples.lock().entry(object.clone()).or_default().ring.fill_gaps_from(&samples, now);
         }
-        let fill =
-            |ours: &mut Archive| ours.rings.iter_mut().zip(&theirs.rings).for_each(|(a, b)| a.fill_gaps_from(b, now));
-        Archive::update(&self.path(&object), fill)
+        let fill_gaps = |local_archive: &mut Archive| {
+            local_archive.rings.iter_mut().zip(&imported_archive.rings).for_each(|(a, b)| a.fill_gaps_from(b, now))
+        };
+        Archive::update(&self.path(&object), fill_gaps)
     }
 
     /// Returns the objects that have a file or samples.
     pub(super) fn objects(&self) -> BTreeSet<Object> {
         let files = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let mut all: BTreeSet<_> =
+        let mut objects: BTreeSet<_> =
             files.filter_map(|file| Object::from_file_name(file.file_name().to_str()?)).collect();
-        all.extend(self.recent.lock().keys().cloned());
-        all
+        objects.extend(self.recent_samples.lock().keys().cloned());
+        objects
     }
 
     pub(super) fn remove(&self, object: &Object) -> io::Result<()> {
-        self.recent.lock().remove(object);
+        self.recent_samples.lock().remove(object);
         match std::fs::remove_file(self.path(object)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             outcome => outcome,
@@ -217,7 +224,7 @@ mod tests {
         let year = restarted.read(&Object::Member, Range::Year, now);
         assert_eq!((known(&year.cpu), known(&year.cpu_peak)), (vec![2.25], vec![33.0]));
         store.record(now + 3600, Vec::new()).unwrap();
-        assert!(store.recent.lock().is_empty(), "what is no longer sampled takes no memory");
+        assert!(store.recent_samples.lock().is_empty(), "what is no longer sampled takes no memory");
     }
 
     #[test]

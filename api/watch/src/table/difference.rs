@@ -2,24 +2,25 @@
 
 use basalt_model::Table;
 
-/// Returns the keys that only one of the tables has, and those whose values are not the `is_same`.
+/// Returns the keys that only one of the tables has, and those for whose values `is_same` returns false.
 pub(super) fn changed_keys<'a, K: Ord + Clone, V: Clone>(
-    old: &'a Table<K, V>,
-    new: &'a Table<K, V>,
+    old_table: &'a Table<K, V>,
+    new_table: &'a Table<K, V>,
     is_same: impl Fn(&V, &V) -> bool,
 ) -> Vec<&'a K> {
-    let mut old = old.iter().peekable();
-    let mut changed = Vec::new();
-    for (key, value) in new.iter() {
-        while let Some((removed, _)) = old.next_if(|(earlier, _)| *earlier < key) {
-            changed.push(removed);
+    let mut old_entries = old_table.iter().peekable();
+    let mut keys = Vec::new();
+    for (key, value) in new_table.iter() {
+        while let Some((removed_key, _)) = old_entries.next_if(|(old_key, _)| *old_key < key) {
+            keys.push(removed_key);
         }
-        if !old.next_if(|(earlier, _)| *earlier == key).is_some_and(|(_, earlier)| is_same(earlier, value)) {
-            changed.push(key);
+        if !old_entries.next_if(|(old_key, _)| *old_key == key).is_some_and(|(_, old_value)| is_same(old_value, value))
+        {
+            keys.push(key);
         }
     }
-    changed.extend(old.map(|(removed, _)| removed));
-    changed
+    keys.extend(old_entries.map(|(removed_key, _)| removed_key));
+    keys
 }
 
 #[cfg(test)]

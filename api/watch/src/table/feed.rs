@@ -1,4 +1,5 @@
-//! Keeps the rows and the usage of all instances current, as long as there is a listener.
+//! The task that keeps the live table of instances current while there is a listener. It renders the rows from the
+//! replicated state and from the members' samples, and publishes each version of the table as a frame.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +24,15 @@ use super::{difference, row};
 const MIN_FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the members are asked for their samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// Shorter sampling interval while a newly started guest has no address, and how long it applies. In a large cluster,
-/// the interval is at least the duration of the last round times the factor.
+/// Shorter sampling interval, used while a newly started guest has no address.
 const STARTUP_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after the start of a guest for which `STARTUP_SAMPLE_INTERVAL` applies.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);
+/// The shorter interval is at least this factor times the time that gathering the last samples took, which limits the
+/// load in a large cluster.
 const STARTUP_BACKOFF_FACTOR: u32 = 50;
-/// Interval at which the contact with the leader is checked. Losing it does not change the state.
+/// Interval at which the contact with the leader is checked. Polling is needed because losing contact does not change
+/// the state.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The table at one moment. Cheap to clone.
@@ -39,18 +43,19 @@ pub(super) struct Frame {
     pub(super) usage: Arc<Vec<(InstanceId, Usage)>>,
 }
 
-/// What the members have reported.
+/// What the members have reported about their guests and standby copies.
 struct Samples {
-    live: LiveStates,
+    live_states: LiveStates,
     copies: StandbyCopyAges,
+    /// Time that it took to gather the samples.
     gather_time: Duration,
 }
 
 async fn gather_samples(service: &Service) -> Samples {
     let telemetry = &service.ports.telemetry;
-    let begun = Instant::now();
-    let (live, copies) = tokio::join!(telemetry.live_states(), telemetry.standby_copies());
-    Samples { live, copies, gather_time: begun.elapsed() }
+    let started_at = Instant::now();
+    let (live_states, copies) = tokio::join!(telemetry.live_states(), telemetry.standby_copies());
+    Samples { live_states, copies, gather_time: started_at.elapsed() }
 }
 
 /// Publishes frames until nobody receives them.
@@ -60,28 +65,28 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
     drop(samples);
     frames.send_replace(Some(feed.frame.clone()));
     let mut next_frame_at = Instant::now() + MIN_FRAME_INTERVAL;
-    let mut gathering: Option<BoxFuture<'_, Samples>> = None;
-    let mut contact = tokio::time::interval(CONTACT_CHECK_INTERVAL);
-    contact.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pending_samples: Option<BoxFuture<'_, Samples>> = None;
+    let mut contact_check = tokio::time::interval(CONTACT_CHECK_INTERVAL);
+    contact_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let version = feed.view.version;
-        let has_news = feed.has_unsent_samples;
-        let changed = async {
+        let has_unsent_samples = feed.has_unsent_samples;
+        let next_change = async {
             sleep_until(next_frame_at).await;
-            if !has_news {
+            if !has_unsent_samples {
                 service.tasks.cluster.changed_since(version).await;
             }
         };
         // Every arm is cancel-safe. A member that is slow to report does not delay the changes of the state.
         tokio::select! {
             () = frames.closed() => return,
-            () = sleep_until(feed.samples_due()), if gathering.is_none() => gathering = Some(Box::pin(gather_samples(&service))),
-            Some(samples) = OptionFuture::from(gathering.as_mut()) => {
-                gathering = None;
+            () = sleep_until(feed.samples_due()), if pending_samples.is_none() => pending_samples = Some(Box::pin(gather_samples(&service))),
+            Some(samples) = OptionFuture::from(pending_samples.as_mut()) => {
+                pending_samples = None;
                 feed.apply_samples(&samples);
             }
-            _ = contact.tick() => feed.has_unsent_samples |= is_cut_off(&service.tasks.cluster.raft_status()) != feed.is_cut_off,
-            () = changed => {
+            _ = contact_check.tick() => feed.has_unsent_samples |= is_cut_off(&service.tasks.cluster.raft_status()) != feed.is_cut_off,
+            () = next_change => {
                 feed.update_rows(service.latest_view(), &service.tasks.cluster.raft_status());
                 frames.send_replace(Some(feed.frame.clone()));
                 next_frame_at = Instant::now() + MIN_FRAME_INTERVAL;
@@ -99,14 +104,14 @@ struct Feed {
     copies: StandbyCopyAges,
     /// Whether `frame` was rendered while this member had no quorum.
     is_cut_off: bool,
-    /// Rows whose addresses have changed, or whose verdicts may have.
-    outdated: BTreeSet<InstanceId>,
+    /// Rows whose addresses have changed, or whose failover, standby or backup verdicts may have changed.
+    outdated_rows: BTreeSet<InstanceId>,
     /// Whether there are samples that the listeners have not seen.
     has_unsent_samples: bool,
     /// Guests without an address, and when they were seen to start.
-    starting: BTreeMap<InstanceId, Instant>,
-    usage_due: Instant,
-    startup_sample_due: Instant,
+    starting_guests: BTreeMap<InstanceId, Instant>,
+    usage_due_at: Instant,
+    startup_sample_due_at: Instant,
 }
 
 impl Feed {
@@ -117,48 +122,58 @@ impl Feed {
             addresses: BTreeMap::new(),
             copies: StandbyCopyAges::new(),
             is_cut_off: false,
-            outdated: BTreeSet::new(),
+            outdated_rows: BTreeSet::new(),
             has_unsent_samples: false,
-            starting: BTreeMap::new(),
-            usage_due: Instant::now(),
-            startup_sample_due: Instant::now(),
+            starting_guests: BTreeMap::new(),
+            usage_due_at: Instant::now(),
+            startup_sample_due_at: Instant::now(),
         };
         feed.apply_samples(samples);
-        feed.outdated.extend(view.instances.keys());
+        feed.outdated_rows.extend(view.instances.keys());
         feed.update_rows(view, standing);
-        feed.starting.clear();
+        feed.starting_guests.clear();
         feed
     }
 
     fn samples_due(&self) -> Instant {
-        if self.starting.is_empty() { self.usage_due } else { self.usage_due.min(self.startup_sample_due) }
+        if self.starting_guests.is_empty() {
+            self.usage_due_at
+        } else {
+            self.usage_due_at.min(self.startup_sample_due_at)
+        }
     }
 
-    fn apply_samples(&mut self, Samples { live, copies, gather_time: took }: &Samples) {
-        let addresses: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, row::global_addresses(live))).collect();
-        let both = addresses.keys().chain(self.addresses.keys());
-        self.outdated.extend(both.filter(|id| addresses.get(id) != self.addresses.get(id)));
-        self.starting
-            .retain(|id, since| since.elapsed() < STARTUP_PERIOD && addresses.get(id).is_none_or(Vec::is_empty));
+    fn apply_samples(&mut self, samples: &Samples) {
+        let Samples { live_states, copies, gather_time } = samples;
+        let addresses: BTreeMap<_, _> =
+            live_states.iter().map(|(id, state)| (*id, row::global_addresses(state))).collect();
+        let old_and_new_ids = addresses.keys().chain(self.addresses.keys());
+        self.outdated_rows.extend(old_and_new_ids.filter(|id| addresses.get(id) != self.addresses.get(id)));
+        self.starting_guests.retain(|id, started_at| {
+            started_at.elapsed() < STARTUP_PERIOD && addresses.get(id).is_none_or(Vec::is_empty)
+        });
         self.addresses = addresses;
         let now = Instant::now();
-        self.startup_sample_due = now + STARTUP_SAMPLE_INTERVAL.max(took.saturating_mul(STARTUP_BACKOFF_FACTOR));
-        if now >= self.usage_due {
+        self.startup_sample_due_at =
+            now + STARTUP_SAMPLE_INTERVAL.max(gather_time.saturating_mul(STARTUP_BACKOFF_FACTOR));
+        if now >= self.usage_due_at {
             // Verdicts also change with the time, and with the ages of copies.
-            let is_protected = |row: &Row| row.protection.verdicts().iter().any(|(_, found)| found.level != Level::Off);
-            self.outdated.extend(self.frame.rows.iter().filter(|(_, entry)| is_protected(&entry.1)).map(|(id, _)| *id));
+            let is_protected =
+                |row: &Row| row.protection.verdicts().iter().any(|(_, verdict)| verdict.level != Level::Off);
+            self.outdated_rows
+                .extend(self.frame.rows.iter().filter(|(_, entry)| is_protected(&entry.1)).map(|(id, _)| *id));
             self.copies.clone_from(copies);
-            let ids: BTreeSet<&InstanceId> = live.keys().chain(copies.keys()).collect();
-            let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live.get(id), standby_age(copies, *id))));
+            let ids: BTreeSet<&InstanceId> = live_states.keys().chain(copies.keys()).collect();
+            let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live_states.get(id), standby_age(copies, *id))));
             self.frame.usage = Arc::new(usage.collect());
-            self.usage_due = now + SAMPLE_INTERVAL;
+            self.usage_due_at = now + SAMPLE_INTERVAL;
         }
         self.has_unsent_samples = true;
     }
 
     /// Renders the rows that may differ in `view`.
     fn update_rows(&mut self, view: StateView, standing: &RaftStatus) {
-        let mut ids = std::mem::take(&mut self.outdated);
+        let mut ids = std::mem::take(&mut self.outdated_rows);
         ids.extend(affected_instances(&self.view, &view));
         if self.is_cut_off != is_cut_off(standing) {
             self.is_cut_off = !self.is_cut_off;
@@ -174,13 +189,16 @@ impl Feed {
             if self.is_cut_off {
                 row = row::without_quorum(row, instance, standing.me);
             }
-            let before = self.frame.rows.get(&id).map(|entry| &entry.1);
-            if before == Some(&row) {
+            let old_row = self.frame.rows.get(&id).map(|entry| &entry.1);
+            if old_row == Some(&row) {
                 continue;
             }
-            if instance.runs() && before.is_none_or(|old| (&old.status, &old.location) != (&row.status, &row.location))
+            if instance.runs()
+                && old_row.is_none_or(|previous_row| {
+                    (&previous_row.status, &previous_row.location) != (&row.status, &row.location)
+                })
             {
-                self.starting.insert(id, Instant::now());
+                self.starting_guests.insert(id, Instant::now());
             }
             self.frame.rows.insert(id, Arc::new((instance.project.clone(), row)));
         }
@@ -190,17 +208,17 @@ impl Feed {
 }
 
 /// Returns the instances whose rows may differ between two versions of the state.
-fn affected_instances(old: &StateView, new: &StateView) -> BTreeSet<InstanceId> {
-    let same_member = |a: &Member, b: &Member| (&a.name, a.health) == (&b.name, b.health);
-    let same_members = difference::changed_keys(&old.members, &new.members, same_member).is_empty();
-    let changed = if same_members { new.instances.changed_since(&old.instances) } else { None };
-    let Some(mut ids) = changed else {
-        return old.instances.keys().chain(new.instances.keys()).copied().collect();
+fn affected_instances(old_view: &StateView, new_view: &StateView) -> BTreeSet<InstanceId> {
+    let is_same_member = |a: &Member, b: &Member| (&a.name, a.health) == (&b.name, b.health);
+    let has_same_members = difference::changed_keys(&old_view.members, &new_view.members, is_same_member).is_empty();
+    let changed_ids = if has_same_members { new_view.instances.changed_since(&old_view.instances) } else { None };
+    let Some(mut ids) = changed_ids else {
+        return old_view.instances.keys().chain(new_view.instances.keys()).copied().collect();
     };
     // The list of changed instances does not cover these tables.
-    ids.extend(difference::changed_keys(&old.standbys, &new.standbys, PartialEq::eq));
-    let series = difference::changed_keys(&old.series, &new.series, PartialEq::eq);
-    ids.extend(series.into_iter().map(|(volume, _)| InstanceId(volume.0)));
+    ids.extend(difference::changed_keys(&old_view.standbys, &new_view.standbys, PartialEq::eq));
+    let changed_backup_series = difference::changed_keys(&old_view.series, &new_view.series, PartialEq::eq);
+    ids.extend(changed_backup_series.into_iter().map(|(volume, _)| InstanceId(volume.0)));
     ids
 }
 

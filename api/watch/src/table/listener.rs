@@ -1,4 +1,5 @@
-//! One caller's part of the table.
+//! Turns the frames (versions) of the live instance table into the messages for one connection, limited to what its
+//! caller may see.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use super::{Frames, difference};
 
 /// Longest time without a message.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval at which the member's contact with the leader is checked. Losing it does not change the state.
+/// Interval at which the member's contact with the leader is checked. Polling is needed because losing contact does not
+/// change the state.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Produces the messages for one connection.
@@ -27,12 +29,13 @@ pub struct Listener {
     /// `None` for all projects that the caller sees.
     project: Option<ProjectName>,
     frames: Frames,
-    /// Lets later listeners find the feed.
+    /// Keeps the table's weak reference to the frames valid, so that later listeners share the same feed task.
     _shared: Arc<Frames>,
     /// The frame that the caller has received; `None` before the snapshot.
     sent_frame: Option<Frame>,
-    /// When the last message was made, and its `stale` and `quorum`.
-    last_message: (Instant, [bool; 2]),
+    last_message_at: Instant,
+    /// The fields `stale` and `quorum` of the last message.
+    last_contact_flags: [bool; 2],
 }
 
 impl Listener {
@@ -44,7 +47,8 @@ impl Listener {
             frames: Frames::clone(&frames),
             _shared: frames,
             sent_frame: None,
-            last_message: (Instant::now(), [false; 2]),
+            last_message_at: Instant::now(),
+            last_contact_flags: [false; 2],
         }
     }
 
@@ -55,13 +59,14 @@ impl Listener {
             let frame = self.frames.borrow_and_update().clone()?;
             let message = self.build_message(&frame);
             self.sent_frame = Some(frame);
-            let contact = [message.stale, message.quorum];
+            let contact_flags = [message.stale, message.quorum];
             // Changes in other projects must not cause a message.
             if message.kind != "heartbeat"
-                || contact != self.last_message.1
-                || self.last_message.0.elapsed() >= HEARTBEAT_INTERVAL
+                || contact_flags != self.last_contact_flags
+                || self.last_message_at.elapsed() >= HEARTBEAT_INTERVAL
             {
-                self.last_message = (Instant::now(), contact);
+                self.last_message_at = Instant::now();
+                self.last_contact_flags = contact_flags;
                 return Some(message);
             }
             if let Ok(Err(_)) = timeout(CONTACT_CHECK_INTERVAL, self.frames.changed()).await {
@@ -72,28 +77,30 @@ impl Listener {
 
     fn visible_row<'a>(&self, frame: &'a Frame, id: &InstanceId) -> Option<&'a Row> {
         let (project, row) = &**frame.rows.get(id)?;
-        (self.project.as_ref().is_none_or(|only| only == project) && self.who.is_allowed_in(project)).then_some(row)
+        (self.project.as_ref().is_none_or(|selected_project| selected_project == project)
+            && self.who.is_allowed_in(project))
+        .then_some(row)
     }
 
     /// Returns the message with the differences between `frame` and the frame that the caller has received.
     fn build_message(&self, frame: &Frame) -> Message {
-        let sent = self.sent_frame.clone().unwrap_or_default();
+        let sent_frame = self.sent_frame.clone().unwrap_or_default();
         let mut rows = Vec::new();
-        let mut removed = Vec::new();
-        for id in difference::changed_keys(&sent.rows, &frame.rows, Arc::ptr_eq) {
-            match (self.visible_row(frame, id), self.visible_row(&sent, id)) {
+        let mut removed_ids = Vec::new();
+        for id in difference::changed_keys(&sent_frame.rows, &frame.rows, Arc::ptr_eq) {
+            match (self.visible_row(frame, id), self.visible_row(&sent_frame, id)) {
                 (Some(row), _) => rows.push(self.redact_backup_errors(row.clone())),
-                (None, Some(row)) => removed.push(row.id.clone()),
+                (None, Some(row)) => removed_ids.push(row.id.clone()),
                 (None, None) => {}
             }
         }
-        let usage = (!Arc::ptr_eq(&sent.usage, &frame.usage)).then(|| {
-            let own = frame.usage.iter().filter(|(id, _)| self.visible_row(frame, id).is_some());
-            own.map(|(_, usage)| usage.clone()).collect()
+        let usage = (!Arc::ptr_eq(&sent_frame.usage, &frame.usage)).then(|| {
+            let visible_usage = frame.usage.iter().filter(|(id, _)| self.visible_row(frame, id).is_some());
+            visible_usage.map(|(_, usage)| usage.clone()).collect()
         });
         let kind = match self.sent_frame {
             None => "snapshot",
-            Some(_) if rows.is_empty() && removed.is_empty() && usage.is_none() => "heartbeat",
+            Some(_) if rows.is_empty() && removed_ids.is_empty() && usage.is_none() => "heartbeat",
             Some(_) => "changes",
         };
         let standing = self.cluster.raft_status();
@@ -102,9 +109,9 @@ impl Listener {
             time: clock::now_text(),
             stale: standing.stale,
             quorum: standing.leader.is_some() && !is_cut_off(&standing),
-            contact_age: standing.last_contact.map(|silence| silence.as_secs()),
+            contact_age: standing.last_contact.map(|elapsed| elapsed.as_secs()),
             rows,
-            removed,
+            removed: removed_ids,
             usage,
         }
     }

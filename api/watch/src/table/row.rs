@@ -20,28 +20,32 @@ pub(super) fn build_row(
     protection: Protection,
 ) -> Row {
     let spec = &instance.spec;
-    let value = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
+    let config_text = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
     let status = render::status(view, instance);
     let is_running = matches!(status, Status::Running | Status::Frozen);
-    let tags = value(&keys::USER.key_for("tags")).split(|c: char| c == ',' || c.is_whitespace());
+    let tags = config_text(&keys::USER.key_for("tags")).split(|c: char| c == ',' || c.is_whitespace());
     Row {
         id: instance.id.to_string(),
         project: instance.project.to_string(),
         name: instance.name.to_string(),
         kind: spec.kind.as_str().into(),
-        microvm: spec.kind == Kind::VirtualMachine && value(keys::VM_ENGINE.name()) == Engine::Vmm.as_str(),
+        microvm: spec.kind == Kind::VirtualMachine && config_text(keys::VM_ENGINE.name()) == Engine::Vmm.as_str(),
         status: status.as_str().into(),
         activity: activity(instance).into(),
         location: render::location(view, instance),
-        moving_to: instance.placement.moving().and_then(|moving| member_name(view, moving.to?)).unwrap_or_default(),
+        moving_to: instance
+            .placement
+            .moving()
+            .and_then(|current_move| member_name(view, current_move.to?))
+            .unwrap_or_default(),
         description: spec.description.clone(),
         ephemeral: spec.ephemeral,
         created_at: clock::text(instance.created_at),
         addresses: if is_running { addresses.cloned().unwrap_or_default() } else { Vec::new() },
         tags: tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
-        limits_cpu: value(keys::LIMITS_CPU.name()).into(),
-        limits_memory: value(keys::LIMITS_MEMORY.name()).into(),
-        image: value(&keys::IMAGE.key_for("description")).into(),
+        limits_cpu: config_text(keys::LIMITS_CPU.name()).into(),
+        limits_memory: config_text(keys::LIMITS_MEMORY.name()).into(),
+        image: config_text(&keys::IMAGE.key_for("description")).into(),
         snapshots: view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).count(),
         standbys: view.standbys_of(instance.id).filter_map(|node| member_name(view, node)).collect(),
         wanted_standbys: keys::REPLICATION_TARGETS.read(view.config_value(
@@ -58,9 +62,9 @@ pub(super) fn build_row(
 }
 
 /// Corrects a row for a member without a quorum, which knows the state of its own guests only.
-pub(super) fn without_quorum(row: Row, instance: &Instance, me: NodeId) -> Row {
+pub(super) fn without_quorum(row: Row, instance: &Instance, local_member: NodeId) -> Row {
     let Some((owner, _)) = instance.placement.owner() else { return row };
-    if owner == me {
+    if owner == local_member {
         if instance.runs() || !instance.should_run() {
             return row;
         }
@@ -72,8 +76,9 @@ pub(super) fn without_quorum(row: Row, instance: &Instance, me: NodeId) -> Row {
 }
 
 fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
-    let placed = instance.pending.placed.as_ref().filter(|placed| placed.cause == Cause::Failover)?;
-    member_name(view, placed.from?)
+    let placement_record =
+        instance.pending.placed.as_ref().filter(|placement_record| placement_record.cause == Cause::Failover)?;
+    member_name(view, placement_record.from?)
 }
 
 fn member_name(view: &StateView, node: NodeId) -> Option<String> {
@@ -96,10 +101,10 @@ fn activity(instance: &Instance) -> &'static str {
 }
 
 fn error_text(view: &StateView, instance: &Instance) -> String {
-    let offline = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| !view.is_online(*owner));
-    match (offline.and_then(|owner| member_name(view, owner)), &instance.placement) {
+    let offline_owner = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| !view.is_online(*owner));
+    match (offline_owner.and_then(|owner| member_name(view, owner)), &instance.placement) {
         (Some(owner), _) => format!("member {owner} is offline"),
-        // The refusal has the load of members, and tenants see this row too.
+        // The scheduler's refusal mentions the load of members, so it is not shown: tenants see this row too.
         (None, Placement::Unplaced { refused: Some(_) }) => "no member can take the instance".into(),
         (None, _) => {
             instance.current_report().and_then(basalt_model::instance::Report::reason_text).unwrap_or_default()
@@ -110,40 +115,41 @@ fn error_text(view: &StateView, instance: &Instance) -> String {
 fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
     let key = keys::BACKUPS_TARGET;
     let target = key.read(view.config_value(&instance.project, &instance.spec, key.name()))?;
-    let plain = Backup { target: target.to_string(), ..Backup::default() };
-    let Some(series) = view.series.get(&(VolumeId::from(instance.id), target)) else { return Some(plain) };
+    let target_only = Backup { target: target.to_string(), ..Backup::default() };
+    let Some(series) = view.series.get(&(VolumeId::from(instance.id), target)) else { return Some(target_only) };
     Some(Backup {
         last_success: series.last_good().map(clock::text),
-        error: series.last.as_ref().and_then(|run| run.failed.clone()).unwrap_or_default(),
+        error: series.last.as_ref().and_then(|last_attempt| last_attempt.failed.clone()).unwrap_or_default(),
         last_trial: series.trial.as_ref().map(|trial| clock::text(trial.at)),
         trial_error: series.trial.as_ref().and_then(|trial| trial.failed.clone()).unwrap_or_default(),
-        ..plain
+        ..target_only
     })
 }
 
 /// Returns the global addresses of a guest, IPv4 first.
-pub(super) fn global_addresses(live: &LiveState) -> Vec<String> {
-    let mut interfaces: Vec<_> = live.interfaces.iter().collect();
+pub(super) fn global_addresses(live_state: &LiveState) -> Vec<String> {
+    let mut interfaces: Vec<_> = live_state.interfaces.iter().collect();
     // Interfaces of configured devices come before those that the guest has created, such as a bridge for its own
     // containers.
     interfaces.sort_by_key(|interface| interface.host_name.is_empty());
-    let all = interfaces.into_iter().flat_map(|interface| &interface.addresses);
-    let all = all.map(|(ip, prefix)| render::address(*ip, *prefix));
-    let mut global: Vec<_> = all.filter(|address| address.scope == "global").take(MAX_ADDRESSES).collect();
-    global.sort_by_key(|address| address.family != "inet");
-    global.into_iter().map(|address| address.address).collect()
+    let addresses = interfaces.into_iter().flat_map(|interface| &interface.addresses);
+    let addresses = addresses.map(|(ip, prefix)| render::address(*ip, *prefix));
+    let mut global_addresses: Vec<_> =
+        addresses.filter(|address| address.scope == "global").take(MAX_ADDRESSES).collect();
+    global_addresses.sort_by_key(|address| address.family != "inet");
+    global_addresses.into_iter().map(|address| address.address).collect()
 }
 
-pub(super) fn usage(id: InstanceId, live: Option<&LiveState>, standby_age: Option<u64>) -> Usage {
-    let rates = live.and_then(|live| live.rates);
+pub(super) fn usage(id: InstanceId, live_state: Option<&LiveState>, standby_age: Option<u64>) -> Usage {
+    let rates = live_state.and_then(|live_state| live_state.rates);
     // Zero means that it has not been measured.
-    let bytes = |field: fn(&LiveState) -> u64| live.map(field).filter(|bytes| *bytes > 0);
+    let measured_bytes = |field: fn(&LiveState) -> u64| live_state.map(field).filter(|bytes| *bytes > 0);
     Usage {
         id: id.to_string(),
         cpu: rates.map(|rates| rates.cpu),
-        memory: bytes(|live| live.memory),
-        memory_total: bytes(|live| live.memory_total),
-        disk: bytes(|live| live.disk_used),
+        memory: measured_bytes(|live_state| live_state.memory),
+        memory_total: measured_bytes(|live_state| live_state.memory_total),
+        disk: measured_bytes(|live_state| live_state.disk_used),
         received: rates.map(|rates| rates.received),
         sent: rates.map(|rates| rates.sent),
         standby_age,
