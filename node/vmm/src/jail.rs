@@ -41,7 +41,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
         eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
-    Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::report_blocked_syscall)?)
+    Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused)?)
 }
 
 fn change_root(config: &Config) -> Result<()> {

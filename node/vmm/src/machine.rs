@@ -128,8 +128,8 @@ impl Machine {
     }
 
     pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {
-        let matching = self.disks.iter().find(|disk| disk.name() == name);
-        matching.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
+        let matching_disk = self.disks.iter().find(|disk| disk.name() == name);
+        matching_disk.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
     }
 
     pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {
