@@ -9,8 +9,8 @@
 //! cluster refuses such requests, and an automatic start waits. The volume's lock resolves races between the two.
 //!
 //! **Unknown volumes.** A pool may hold volumes that are unknown to the cluster, for example when its member returns
-//! after a forced removal. They are kept: they contain user data, and only a recovery can determine whose. Those that
-//! their users have deleted in the meantime are removed.
+//! after a forced removal. They are kept, because they contain user data, and only a recovery can determine their
+//! project. Volumes that their users have deleted in the meantime are removed.
 //!
 //! **Moves.** An instance's task fetches the volumes that move here along with it. Once the move has ended, the member
 //! that is not their owner removes its copies.
@@ -48,12 +48,13 @@ pub(super) struct CustomVolumes {
 /// A configuration generation, and the result of applying its size to the volume.
 type ResizeOutcome = (Generation, Result<(), StepError>);
 
+/// The result of the last resize of each volume.
 #[derive(Debug, Default)]
 struct AppliedSizes(watch::Sender<BTreeMap<VolumeId, ResizeOutcome>>);
 
 impl AppliedSizes {
-    /// Whether a volume's size needs no action. A new volume has its size from the start, but it may not be in effect:
-    /// uploads are unaware of it, and earlier releases ignored it.
+    /// Whether a volume needs no resize. A volume that was never edited has its size from its creation, unless it has
+    /// special accounting settings: uploads do not apply those, and earlier releases ignored them.
     fn is_applied(&self, volume: &CustomVolume) -> bool {
         volume.generation <= Generation(1) && basalt_pools::layout::volume_accounting(volume) == Accounting::default()
             || self
@@ -72,23 +73,23 @@ impl AppliedSizes {
     }
 }
 
-/// Whether member `me` should have volume `id` in this pool.
-fn belongs_on_member(state: &ClusterState, me: NodeId, id: VolumeId, pool: &PoolName) -> bool {
-    state.volume_concerns(me, id) || state.keeps_standby(me, id, pool)
+/// Whether `member` should have volume `id` in this pool.
+fn belongs_on_member(state: &ClusterState, member: NodeId, id: VolumeId, pool: &PoolName) -> bool {
+    state.volume_concerns(member, id) || state.keeps_standby(member, id, pool)
 }
 
 impl Agent {
     /// Waits until a volume of this member has the size that its configuration had at `generation`, or a later one.
     /// Fails if the pool refuses the size, for example because the volume already holds more data.
     pub async fn wait_for_resize(&self, id: VolumeId, generation: Generation) -> Result<(), StepError> {
-        let settled = async {
+        let resize_result = async {
             let mut sizes = self.volumes.sizes.0.subscribe();
             let is_settled = |sizes: &BTreeMap<_, (Generation, _)>| {
                 sizes.get(&id).is_some_and(|(applied_generation, _)| *applied_generation >= generation)
             };
             // The sender lives as long as the agent, so this cannot fail.
-            let settled = sizes.wait_for(is_settled).await;
-            settled.ok().and_then(|sizes| sizes.get(&id).map(|(_, result)| result.clone())).unwrap_or(Ok(()))
+            let sizes = sizes.wait_for(is_settled).await;
+            sizes.ok().and_then(|sizes| sizes.get(&id).map(|(_, result)| result.clone())).unwrap_or(Ok(()))
         };
         let no_resize_needed = async {
             let mut view = self.ctx.cluster.view();
@@ -98,9 +99,9 @@ impl Agent {
             }
         };
         tokio::select! {
-            result = settled => result,
-            () = no_resize_needed => Ok(()),
-        }
+        result = resize_result => result,
+                    () = no_resize_needed => Ok(()),
+                }
     }
 
     fn wake_volume(self: &Arc<Self>, id: VolumeId) {
@@ -114,25 +115,27 @@ impl Agent {
     }
 
     /// Wakes the tasks of volumes that have new work after a change of the state, and of instances that waited for one.
-    pub(super) fn handle_volume_changes(self: &Arc<Self>, before: &StateView, now: &StateView) {
-        for volume in changed_volumes(before, now, self.ctx.me) {
-            if self.volume_has_work(now, volume) {
+    pub(super) fn handle_volume_changes(self: &Arc<Self>, old_view: &StateView, new_view: &StateView) {
+        for volume in changed_volumes(old_view, new_view, self.ctx.me) {
+            if self.volume_has_work(new_view, volume) {
                 self.wake_volume(volume.id);
             }
             let was_busy =
-                before.volumes.get(&volume.id).is_some_and(|volume| before.volume_busy_reason(volume).is_some());
-            if was_busy && now.volume_busy_reason(volume).is_none() {
-                now.instances_using(volume).for_each(|instance| self.wake(instance.id));
+                old_view.volumes.get(&volume.id).is_some_and(|volume| old_view.volume_busy_reason(volume).is_some());
+            if was_busy && new_view.volume_busy_reason(volume).is_none() {
+                new_view.instances_using(volume).for_each(|instance| self.wake(instance.id));
             }
         }
-        let has_left =
-            |id: &&VolumeId| before.volume_concerns(self.ctx.me, **id) && !now.volume_concerns(self.ctx.me, **id);
+        let has_left = |id: &&VolumeId| {
+            old_view.volume_concerns(self.ctx.me, **id) && !new_view.volume_concerns(self.ctx.me, **id)
+        };
         // A member that returns after a failover may never see the move.
-        let moved = before.volume_moves.keys().chain(now.abandoned_volumes.keys());
-        // Shared volumes also change their holder without a move.
-        let may_have_new_owner = now.has_shared_pools() && before.volumes != now.volumes;
-        let moved = moved.chain(may_have_new_owner.then(|| before.volumes.keys()).into_iter().flatten());
-        for volume in moved.filter(has_left).filter_map(|id| before.volumes.get(id)) {
+        let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volumes.keys());
+        // Volumes in shared pools also change their owner without a move.
+        let may_have_new_owner = new_view.has_shared_pools() && old_view.volumes != new_view.volumes;
+        let candidate_ids =
+            candidate_ids.chain(may_have_new_owner.then(|| old_view.volumes.keys()).into_iter().flatten());
+        for volume in candidate_ids.filter(has_left).filter_map(|id| old_view.volumes.get(id)) {
             self.volumes.leftovers.lock().insert(volume.id, volume.pool.clone());
             self.wake_volume(volume.id);
         }
@@ -152,37 +155,37 @@ impl Agent {
             foreign_volumes.partition(|(id, _)| view.may_remove_volume_data(*id, Epoch::default()));
         self.volumes.leftovers.lock().clone_from(&leftovers);
         leftovers.into_keys().for_each(|id| self.wake_volume(id));
-        let mut unknown = self.volumes.unknown.lock();
+        let mut unknown_volumes = self.volumes.unknown.lock();
         let foreign_volumes: BTreeMap<VolumeId, bool> = foreign_volumes
             .into_iter()
             .map(|(id, pool)| {
                 // Warn only at the second pass: a volume that is being removed is gone by then.
-                let was_logged = unknown.get(&id).copied();
+                let was_logged = unknown_volumes.get(&id).copied();
                 if was_logged == Some(false) {
                     tracing::warn!(volume = %id, %pool, "the cluster does not know this volume; keeping it");
                 }
                 (id, was_logged.is_some())
             })
             .collect();
-        *unknown = foreign_volumes;
+        *unknown_volumes = foreign_volumes;
     }
 }
 
 /// Returns the volumes of a member that have changed, or whose snapshots or backups have.
-fn changed_volumes<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a CustomVolume> {
+fn changed_volumes<'a>(old_view: &StateView, new_view: &'a StateView, member: NodeId) -> Vec<&'a CustomVolume> {
     // Almost all changes concern other objects, and unchanged tables compare in constant time.
-    let is_same = before.volumes == now.volumes
-        && before.volume_snapshots == now.volume_snapshots
-        && before.backups == now.backups;
+    let is_same = old_view.volumes == new_view.volumes
+        && old_view.volume_snapshots == new_view.volume_snapshots
+        && old_view.backups == new_view.backups;
     if is_same {
         return Vec::new();
     }
-    let differs = |volume: &&CustomVolume| {
-        before.volumes.get(&volume.id) != Some(*volume)
-            || !before.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id))
-            || !before.backups_of(volume.id).eq(now.backups_of(volume.id))
+    let has_changed = |volume: &&CustomVolume| {
+        old_view.volumes.get(&volume.id) != Some(*volume)
+            || !old_view.snapshots_of_volume(volume.id).eq(new_view.snapshots_of_volume(volume.id))
+            || !old_view.backups_of(volume.id).eq(new_view.backups_of(volume.id))
     };
-    now.volumes.values().filter(|volume| volume.owner == me).filter(differs).collect()
+    new_view.volumes.values().filter(|volume| volume.owner == member).filter(has_changed).collect()
 }
 
 #[cfg(test)]

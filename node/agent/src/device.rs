@@ -29,7 +29,7 @@ pub(super) struct GuestDevices {
     pub(super) missing: MissingDevices,
 }
 
-/// Devices that this host cannot provide, and why.
+/// The name of each device that this host cannot provide, with the reason.
 pub(super) type MissingDevices = Vec<(String, StepError)>;
 
 /// Builds the devices of an instance. Containers and VMs share profiles, so a profile's device that the engine does not
@@ -56,11 +56,12 @@ pub(super) async fn build(
             Device::Mount(mount) if !supports_mounts => match disk::mount_as_drive(&mount, is_instance_device) {
                 Some(drive) => Device::Drive(drive),
                 None if is_instance_device => {
-                    let allowed = check_vm_directories(view, &instance.project);
-                    allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
+                    let permission = check_vm_directories(view, &instance.project);
+                    permission.map_err(|reason| StepError::Refused(format!("device {name}: {reason}")))?;
                     Device::Mount(mount)
                 }
-                // VMs that share the profile with containers must not depend on a program that serves directories.
+                // Skip a profile's directory: a VM that shares the profile with containers must not depend on
+                // virtiofsd.
                 None => continue,
             },
             other => other,
@@ -72,7 +73,7 @@ pub(super) async fn build(
             tracing::warn!(instance = %instance.name, device = name, %error, "skipping a device from a profile");
             continue;
         }
-        let added = match &device {
+        let add_result = match &device {
             Device::Mount(mount) if supports_mounts && disk::is_block_device(&mount.source).await => {
                 Err(StepError::Refused(format!(
                     "device {name}: source: {} is a block device, which a container cannot mount: mount it on the host \
@@ -111,7 +112,7 @@ pub(super) async fn build(
             // The root disk is a volume and part of the guest itself, as is a VM's hardware.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
-        guest_devices.missing.extend(added.err().map(|error| (name, error)));
+        guest_devices.missing.extend(add_result.err().map(|error| (name, error)));
     }
     Ok(guest_devices)
 }

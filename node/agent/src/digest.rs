@@ -11,10 +11,11 @@ use crate::volume::plan::{SnapshotRequest, snapshot_requests};
 /// Digest of the desired state of each instance on one member. An instance needs a pass when its digest changes.
 #[derive(Debug)]
 pub(super) struct Digests {
-    me: NodeId,
+    member: NodeId,
     by_instance: BTreeMap<InstanceId, Digest>,
 }
 
+/// The parts of an instance's record whose change needs a pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Digest {
     /// The owner's epoch.
@@ -23,7 +24,7 @@ struct Digest {
     target_epoch: Option<Epoch>,
     migration_stage: Option<LiveStage>,
     generation: Generation,
-    /// See [`desired::inherited_edit_counts`].
+    /// Changes whenever configuration that the instance inherits is edited: see [`desired::inherited_edit_counts`].
     inherited_edits: u64,
     request_number: u64,
     is_deleted: bool,
@@ -46,46 +47,59 @@ impl Digest {
 }
 
 impl Digests {
-    pub(super) fn of(view: &StateView, me: NodeId) -> Self {
-        Digests { me, by_instance: view.instances_on_or_moving_to(me).map(|i| (i.id, Digest::of(view, i))).collect() }
+    pub(super) fn of(view: &StateView, member: NodeId) -> Self {
+        Digests {
+            member,
+            by_instance: view.instances_on_or_moving_to(member).map(|i| (i.id, Digest::of(view, i))).collect(),
+        }
     }
 
-    /// Returns the instances that are new, changed or gone in `now`, the state after `before`.
-    pub(super) fn update_and_list_changed(&mut self, before: &StateView, now: &StateView) -> Vec<InstanceId> {
-        let changed = match now.instances.changed_since(&before.instances) {
-            Some(changed) => changed.into_iter().filter(|id| self.update_digest(before, now, *id)).collect(),
+    /// Returns the instances that are new, changed or gone in `new_view`, the state after `old_view`.
+    pub(super) fn update_and_list_changed(&mut self, old_view: &StateView, new_view: &StateView) -> Vec<InstanceId> {
+        let changed_ids = match new_view.instances.changed_since(&old_view.instances) {
+            Some(changed_ids) => {
+                changed_ids.into_iter().filter(|id| self.update_digest(old_view, new_view, *id)).collect()
+            }
             None => {
-                let new = Digests::of(now, self.me);
-                let differing = self.differing_instances(&new);
-                *self = new;
-                differing
+                let new_digests = Digests::of(new_view, self.member);
+                let differing_ids = self.differing_instances(&new_digests);
+                *self = new_digests;
+                differing_ids
             }
         };
         debug_assert!(
-            self.differing_instances(&Digests::of(now, self.me)).is_empty(),
-            "a change was missed: {changed:?}"
+            self.differing_instances(&Digests::of(new_view, self.member)).is_empty(),
+            "a change was missed: {changed_ids:?}"
         );
-        changed
+        changed_ids
     }
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
-    fn update_digest(&mut self, before: &StateView, now: &StateView, id: InstanceId) -> bool {
-        let Some(instance) = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me)) else {
+    fn update_digest(&mut self, old_view: &StateView, new_view: &StateView, id: InstanceId) -> bool {
+        let Some(instance) = new_view.instances.get(&id).filter(|instance| instance.placement.concerns(self.member))
+        else {
             return self.by_instance.remove(&id).is_some();
         };
-        let digest = Digest::of(now, instance);
+        let digest = Digest::of(new_view, instance);
         let Some(mut old_digest) = self.by_instance.insert(id, digest.clone()) else { return true };
-        if before.instances.get(&id).is_some_and(|old| is_metadata_edit_while_stopped(old, instance)) {
+        if old_view
+            .instances
+            .get(&id)
+            .is_some_and(|old_instance| is_metadata_edit_while_stopped(old_instance, instance))
+        {
             old_digest.generation = digest.generation;
         }
         old_digest != digest
     }
 
-    fn differing_instances(&self, now: &Digests) -> Vec<InstanceId> {
-        let changed =
-            now.by_instance.iter().filter(|(id, digest)| self.by_instance.get(*id) != Some(*digest)).map(|(id, _)| *id);
-        let gone = self.by_instance.keys().filter(|id| !now.by_instance.contains_key(*id)).copied();
-        changed.chain(gone).collect()
+    fn differing_instances(&self, new_digests: &Digests) -> Vec<InstanceId> {
+        let changed_ids = new_digests
+            .by_instance
+            .iter()
+            .filter(|(id, digest)| self.by_instance.get(*id) != Some(*digest))
+            .map(|(id, _)| *id);
+        let removed_ids = self.by_instance.keys().filter(|id| !new_digests.by_instance.contains_key(*id)).copied();
+        changed_ids.chain(removed_ids).collect()
     }
 }
 

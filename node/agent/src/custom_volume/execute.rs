@@ -1,4 +1,5 @@
-//! The planner's steps on this host: each changes a volume in its pool, and can be repeated.
+//! Executes the steps planned for a storage volume on this host. Each changes the volume in its pool, and is
+//! idempotent.
 
 use std::sync::Arc;
 
@@ -37,8 +38,8 @@ pub(super) async fn perform(
             if is_pool_down || result.as_ref().is_err_and(StepError::is_transient) {
                 return result.map(|()| None);
             }
-            if let Err(why) = &result {
-                tracing::warn!(volume = %volume.name, id = %volume.id, %why, "the volume keeps its old size");
+            if let Err(error) = &result {
+                tracing::warn!(volume = %volume.name, id = %volume.id, why = %error, "the volume keeps its old size");
             }
             agent.volumes.sizes.record_result(volume, result);
             None
@@ -118,7 +119,8 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     let _guard = ctx.pools.lock(id).write().await;
     let Some(local_copy) = store.volumes.find(id).await? else { return Ok(()) };
     let latest_state = read_state_with_quorum(ctx).await?;
-    // No move leaves a copy with the current epoch: someone may have installed the owner's disk here.
+    // Keep a copy with the current epoch: no move leaves one behind, so someone may have installed the owner's disk
+    // here.
     let has_current_epoch = latest_state.volumes.get(&id).is_some_and(|volume| volume.epoch == local_copy.epoch);
     if has_current_epoch
         || belongs_on_member(&latest_state, ctx.me, id, pool)

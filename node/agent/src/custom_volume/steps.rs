@@ -1,4 +1,5 @@
-//! Extends the shared volume plan for custom volumes with resizing, deletion and reports.
+//! Plans the steps for a custom volume. Adds resizing, deletion and reports to the plan in `volume::plan`, which root
+//! disks use too.
 
 use basalt_model::SnapshotId;
 use basalt_model::volume::{CustomVolume, Report, Stage};
@@ -26,7 +27,7 @@ pub(super) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HostStep {
     Volume(VolumeStep),
-    /// Sets the volume's size or quota.
+    /// Sets the volume's size or quota, in bytes.
     Resize(Option<u64>),
 
     /// Removes the volume with its snapshots.
@@ -54,10 +55,10 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
     match plan::plan(&desired, actual.volume) {
         // If the view is stale, the cluster rejects these reports by their epoch.
         Plan::Stale | Plan::Unusable(_) => {
-            let removed = snapshots_to_remove(snapshots).map(Report::Removed);
+            let removal_reports = snapshots_to_remove(snapshots).map(Report::Removed);
             failure_reports(record, snapshots, MISSING_VOLUME_MESSAGE)
                 .into_iter()
-                .chain(removed)
+                .chain(removal_reports)
                 .map(Step::Notify)
                 .collect()
         }
@@ -77,8 +78,8 @@ pub(super) fn has_work(record: &CustomVolume, snapshots: &[SnapshotRequest], is_
 
 /// Returns the reports that end all requests for an unusable volume. A volume that is being deleted is reported as
 /// gone; its data is removed if the pool comes back.
-pub(super) fn failure_reports(record: &CustomVolume, snapshots: &[SnapshotRequest], why: &str) -> Vec<Report> {
-    let reason = why.to_owned();
+pub(super) fn failure_reports(record: &CustomVolume, snapshots: &[SnapshotRequest], message: &str) -> Vec<Report> {
+    let reason = message.to_owned();
     match record.stage {
         Stage::Pending => return vec![Report::Failed { reason }],
         Stage::Deleting => return vec![Report::Gone],

@@ -43,7 +43,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
     defer_removals(ctx, &view, id, &mut snapshots);
     let volume_on_disk = match find_in_pool(ctx, volume).await {
         Ok(volume_on_disk) => volume_on_disk,
-        Err(why) => return handle_unavailable_pool(ctx, &view, volume, &snapshots, why, may_retry).await,
+        Err(error) => return handle_unavailable_pool(ctx, &view, volume, &snapshots, error, may_retry).await,
     };
     let actual = Actual { volume: volume_on_disk, is_size_applied: agent.volumes.sizes.is_applied(volume) };
     let steps = steps::plan(volume, &snapshots, actual);
@@ -58,17 +58,17 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
                 Ok(report) => report,
                 Err(StepError::Superseded) => return Pass::Again,
                 // A snapshot that cannot be removed now must not block the remaining steps.
-                Err(why) if matches!(step, HostStep::Volume(VolumeStep::RemoveSnapshot(_))) => {
-                    removal_error = Some(why);
+                Err(error) if matches!(step, HostStep::Volume(VolumeStep::RemoveSnapshot(_))) => {
+                    removal_error = Some(error);
                     None
                 }
-                Err(why) => return Pass::Later(why),
+                Err(error) => return Pass::Later(error),
             },
         };
         if let Some(report) = report
-            && let Err(why) = propose_report(ctx, volume, report).await
+            && let Err(error) = propose_report(ctx, volume, report).await
         {
-            return Pass::Later(why);
+            return Pass::Later(error);
         }
     }
     removal_error.map_or(Pass::Again, Pass::Later)
@@ -84,35 +84,35 @@ async fn clean_up_leftover(agent: &Agent, id: VolumeId) -> Pass {
             agent.volumes.sizes.forget(id);
             Pass::Gone
         }
-        Err(why) => Pass::Later(why),
+        Err(error) => Pass::Later(error),
     }
 }
 
 async fn find_in_pool(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume>, StepError> {
-    let found = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
-    Ok(found.map(|found| FoundVolume { epoch: found.epoch, is_complete: found.complete }))
+    let stored_volume = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
+    Ok(stored_volume.map(|stored| FoundVolume { epoch: stored.epoch, is_complete: stored.complete }))
 }
 
-/// Waits for an unavailable pool. After a while, those waiting for the volume are notified. A volume that is being
-/// deleted waits only for an open pool.
+/// Schedules a retry for a volume whose pool is unavailable. Once `may_retry` is false, also reports the pending
+/// requests as failed. A volume that is being deleted is reported as gone at once if its pool is not open.
 async fn handle_unavailable_pool(
     ctx: &Context,
     view: &StateView,
     volume: &CustomVolume,
     snapshots: &[SnapshotRequest],
-    why: StepError,
+    pool_error: StepError,
     may_retry: bool,
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
     if !may_retry || volume.stage == Stage::Deleting && is_closed() {
-        let reason = redact_with_hint(view, ctx.me, &why.to_string(), &[]);
+        let reason = redact_with_hint(view, ctx.me, &pool_error.to_string(), &[]);
         for report in steps::failure_reports(volume, snapshots, &reason) {
-            if let Err(why) = propose_report(ctx, volume, report).await {
-                return Pass::Later(why);
+            if let Err(report_error) = propose_report(ctx, volume, report).await {
+                return Pass::Later(report_error);
             }
         }
     }
-    Pass::Later(why)
+    Pass::Later(pool_error)
 }
 
 /// Executes a step. Returns the report to send, if any.
@@ -149,7 +149,7 @@ async fn run_step(
 /// Waits until the volume's stage changes, for example because its user deletes it.
 async fn wait_for_stage_change(cluster: &dyn Cluster, volume: &CustomVolume) {
     let mut view = cluster.view();
-    while view.volumes.get(&volume.id).is_some_and(|now| now.stage == volume.stage) {
+    while view.volumes.get(&volume.id).is_some_and(|current_volume| current_volume.stage == volume.stage) {
         view = cluster.changed_since(view.version).await;
     }
 }

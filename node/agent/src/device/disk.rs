@@ -1,4 +1,4 @@
-//! Disks other than the root disk.
+//! Builds the disks whose source is a path on the host: directories, files and block devices.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
@@ -53,11 +53,11 @@ pub(super) async fn is_block_device(source: &str) -> bool {
 fn is_source_missing(device: &str, source: &str) -> bool {
     let missing_kinds =
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
-    let missing = fs::metadata(source).is_err_and(|error| missing_kinds.contains(&error.kind()));
-    if missing {
+    let is_missing = fs::metadata(source).is_err_and(|error| missing_kinds.contains(&error.kind()));
+    if is_missing {
         tracing::info!(device, source, "skipping a disk whose source is not there");
     }
-    missing
+    is_missing
 }
 
 /// Converts a VM's disk device that has a `path` to a drive, ignoring the path. `None` for a directory, and for a file
@@ -77,12 +77,13 @@ pub(super) fn mount_as_drive(mount: &Mount, is_instance_device: bool) -> Option<
 fn resolve_source(device: &str, source: &str, allowed_directories: Option<&[String]>) -> Result<PathBuf, StepError> {
     let Some(directories) = allowed_directories else { return Ok(source.into()) };
     // Not a permanent refusal: the source may be mounted later.
-    let resolved = fs::canonicalize(source);
-    let resolved = resolved.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
+    let resolved_source = fs::canonicalize(source);
+    let resolved_source =
+        resolved_source.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
     let contains_source =
-        |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| resolved.starts_with(directory));
+        |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| resolved_source.starts_with(directory));
     if directories.iter().any(contains_source) {
-        Ok(resolved)
+        Ok(resolved_source)
     } else {
         Err(StepError::Refused(format!(
             "device {device}: {source}: is outside the directories that the project may use; {}",

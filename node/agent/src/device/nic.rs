@@ -18,7 +18,7 @@ use crate::Context;
 use crate::device::MissingDevices;
 use crate::volatile::VolatileChanges;
 
-/// Prefix of our interface names on the host, followed by a digest of instance and device. The firewall rules of
+/// Prefix of the host ends of guests' interfaces, followed by a digest of instance and device. The firewall rules of
 /// [`basalt_net::Confiner`] match it.
 pub(crate) const HOST_INTERFACE_PREFIX: &str = "bst";
 /// The first bytes of the MAC addresses that members generate.
@@ -37,17 +37,17 @@ pub(crate) fn assign_guest_names(
     devices: &[(String, Device)],
     volatile_changes: &mut VolatileChanges<'_>,
 ) -> BTreeMap<String, String> {
-    let nics = || devices.iter().filter_map(|(device, parsed)| Some((device, parsed.nic()?)));
+    let nics = || devices.iter().filter_map(|(device, parsed_device)| Some((device, parsed_device.nic()?)));
     let mut names: BTreeMap<String, String> =
         nics().filter_map(|(device, nic)| Some((device.clone(), nic.name.clone()?))).collect();
-    let taken = |names: &BTreeMap<String, String>, name: &String| names.values().any(|taken| taken == name);
+    let is_taken = |names: &BTreeMap<String, String>, name: &String| names.values().any(|other| other == name);
     for (device, _) in nics() {
         let previous_name = volatile_changes
             .instance
             .spec
             .config
             .get(&keys::guest_name_key(device))
-            .filter(|name| !taken(&names, name));
+            .filter(|name| !is_taken(&names, name));
         if let Some(previous_name) = previous_name
             && !names.contains_key(device)
         {
@@ -56,7 +56,7 @@ pub(crate) fn assign_guest_names(
     }
     for (device, _) in nics() {
         if !names.contains_key(device) {
-            let free_name = (0..).map(|n| format!("eth{n}")).find(|name| !taken(&names, name)).unwrap_or_default();
+            let free_name = (0..).map(|n| format!("eth{n}")).find(|name| !is_taken(&names, name)).unwrap_or_default();
             // Virtual machines name their interfaces themselves.
             if volatile_changes.instance.spec.kind == Kind::Container {
                 volatile_changes.set(&keys::guest_name_key(device), free_name.clone());
@@ -70,22 +70,22 @@ pub(crate) fn assign_guest_names(
 /// Removes from `devices` each interface whose configured name is the generated name of another interface, which the
 /// running instance would briefly lose. The next start generates a different name.
 pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
-    let generated_name = |(device, parsed): &(String, Device)| {
+    let generated_name = |(device, parsed_device): &(String, Device)| {
         let name = instance.spec.config.get(&keys::guest_name_key(device))?;
-        parsed.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
+        parsed_device.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
     };
     let devices_by_generated_name: BTreeMap<String, String> = devices.iter().filter_map(generated_name).collect();
-    let mut blocked = MissingDevices::new();
-    devices.retain(|(device, parsed)| {
-        let name = parsed.nic().and_then(|nic| nic.name.as_ref());
-        let Some((name, holder)) = name.and_then(|name| devices_by_generated_name.get_key_value(name)) else {
+    let mut conflicts = MissingDevices::new();
+    devices.retain(|(device, parsed_device)| {
+        let name = parsed_device.nic().and_then(|nic| nic.name.as_ref());
+        let Some((name, other_device)) = name.and_then(|name| devices_by_generated_name.get_key_value(name)) else {
             return true;
         };
-        let why = format!("device {device}: name: device {holder} is called {name} now: rename it first");
-        blocked.push((device.clone(), StepError::Refused(why)));
+        let reason = format!("device {device}: name: device {other_device} is called {name} now: rename it first");
+        conflicts.push((device.clone(), StepError::Refused(reason)));
         false
     });
-    blocked
+    conflicts
 }
 
 /// Builds one interface, called `name_in_guest` in the guest.
@@ -145,8 +145,7 @@ pub(super) async fn build(
 /// bridge's MTU. An attached tap keeps its MTU, because a change would make the VM's interface be replaced.
 fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -> Option<u32> {
     const DEFAULT_MTU: u32 = 1500;
-    let network = view.network_of_nic(&instance.project, nic);
-    let network = network?;
+    let network = view.network_of_nic(&instance.project, nic)?;
     if instance.spec.kind != Kind::VirtualMachine {
         return None;
     }

@@ -43,7 +43,7 @@ fn check_parent_interfaces(
     must_exist: impl Fn(&Parent) -> bool,
 ) -> Result<(), StepError> {
     for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
-        // A device of a profile may be for the other type of instances.
+        // The guest may lack a device from a profile, if that is for the other instance type.
         let is_used = guest.nics.iter().any(|nic| nic.device == name);
         // The agent creates the bridges of managed networks, whichever key of the device names them.
         let is_managed = |nic: &Nic| view.network_of_nic(&instance.project, nic).is_some();

@@ -1,7 +1,8 @@
 //! Disks that are storage volumes.
 //!
-//! On disk, files have the owners that guests see, so that all containers and VMs see the same ones: each mount maps
-//! them. If the file system does not support that, the owners are changed on disk: see [`FilesystemVolume`].
+//! On disk, files have the uids and gids that guests see, so that all containers and VMs see the same ones: each
+//! container gets an id-mapped mount. If the file system does not support that, the ids are changed on disk: see
+//! [`FilesystemVolume`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +25,7 @@ use basalt_storage::{Attached, Root};
 
 use crate::Context;
 
-/// Files of a volume, whose owners on disk may have to change for a guest.
+/// An attached file system volume. The uids and gids of its files may have to be shifted on disk for a guest.
 #[derive(Debug)]
 pub(crate) struct FilesystemVolume {
     pub(crate) device: String,
@@ -43,7 +44,7 @@ pub(super) async fn build(
     is_running: bool,
 ) -> Result<Option<(Disk, Option<FilesystemVolume>)>, StepError> {
     let error = match open_as_disk(ctx, view, instance, device, disk_config).await {
-        Ok(attached) => return Ok(Some(attached)),
+        Ok(volume_disk) => return Ok(Some(volume_disk)),
         Err(error) => error,
     };
     let is_optional = !disk_config.required && matches!(error, StepError::Host(_));
@@ -75,13 +76,13 @@ async fn open_as_disk(
     let local_volume =
         view.volume_on_or_arriving(ctx.me, &instance.project, disk_config).filter(|volume| volume.is_ready());
     let volume = local_volume.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
-    if let Some(why) = view.volume_busy_reason(volume) {
-        return Err(StepError::Busy(format!("storage volume {name} {why}")));
+    if let Some(reason) = view.volume_busy_reason(volume) {
+        return Err(StepError::Busy(format!("storage volume {name} {reason}")));
     }
-    let attached = ctx.pools.get(&volume.pool)?.volumes.open(volume.id).await?;
+    let attachment = ctx.pools.get(&volume.pool)?.volumes.open(volume.id).await?;
     let missing_message = || format!("storage volume {name} is missing from storage pool {}", volume.pool);
     let disk = Disk { device: device.to_owned(), readonly: disk_config.readonly, ..Disk::default() };
-    match attached.ok_or_else(missing_message)? {
+    match attachment.ok_or_else(missing_message)? {
         Attached::Device { disk: source, .. } => {
             let medium = match volume.content {
                 Content::Iso => Medium::Cd,
@@ -115,7 +116,7 @@ async fn check_subpath(root: PathBuf, subpath: PathBuf) -> Result<(), StepError>
     let path = subpath.display().to_string();
     let stat_kind = move || -> io::Result<NodeKind> { Ok(Tree::open(&root)?.stat(&subpath)?.kind) };
     let stat_result = spawn_blocking("inspect a storage volume", stat_kind).await;
-    match stat_result.map_err(|panicked| panicked.to_string())? {
+    match stat_result.map_err(|panic| panic.to_string())? {
         Ok(NodeKind::Symlink) => Err(StepError::Refused(format!("source: {path} in the storage volume is a link"))),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -138,13 +139,13 @@ pub(crate) async fn lock_attached_volumes(
     let volumes: BTreeMap<VolumeId, &CustomVolume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
     let mut guards = Vec::new();
     for (id, volume) in volumes {
-        let busy_error = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
+        let busy_error = |reason: &str| StepError::Busy(format!("storage volume {} {reason}", volume.name));
         let lock_result = tokio::time::timeout(lock_timeout, ctx.pools.lock(id).read()).await;
         guards.push(lock_result.map_err(|_| busy_error("is being copied: start the instance afterwards"))?);
         // Check after locking: a job may have been requested during the wait.
-        let now = ctx.cluster.view();
-        if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy_reason(volume)) {
-            return Err(busy_error(why));
+        let current_view = ctx.cluster.view();
+        if let Some(reason) = current_view.volumes.get(&id).and_then(|volume| current_view.volume_busy_reason(volume)) {
+            return Err(busy_error(reason));
         }
     }
     Ok(guards)

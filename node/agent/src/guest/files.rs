@@ -1,11 +1,11 @@
 //! Files of this member's containers and storage volumes, reached from the host.
 //!
 //! ```text
-//!   runs here -------> /proc/PID/root, all mounts of the guest     ids by /proc/PID/{uid,gid}_map
-//!   does not --------> its root volume, mounted by the pool        ids as on disk, or shifted (volume's record)
-//!   storage volume --> the volume, mounted by the pool             the same
-//!                       |
-//!                  Chroot (links stay inside) --> rule (what the guest's root may) --> act as the guest's root
+//!   running container --> /proc/PID/root, all mounts of the guest     ids by /proc/PID/{uid,gid}_map
+//!   stopped container --> its root volume, mounted by the pool        ids as on disk, or shifted (volume's record)
+//!   storage volume -----> the volume, mounted by the pool             the same
+//!                          |
+//!                  Chroot (links stay inside) --> permission check for the guest's root --> act as the guest's root
 //! ```
 //!
 //! **Invariants.** No call does anything that the guest's own root could not do. Files whose owners are not in the
@@ -146,15 +146,17 @@ impl NodeFiles {
         let store = self.pools.get(pool).map_err(PortError::Unavailable)?;
         let storage_error =
             |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
-        let attached = store.volumes.open(id).await.map_err(storage_error)?;
-        let attached = attached.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
+        let attachment = store.volumes.open(id).await.map_err(storage_error)?;
+        let attachment = attachment.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
         let block_volume_error =
             || PortError::Conflict("the files of a virtual machine are accessible only while it is running".into());
-        let root = attached.root().ok_or_else(block_volume_error)?;
-        let map = shift::current_map(&root.path).await.map_err(storage_error)?;
-        let map = map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
-        let ids = || if map.base == 0 { IdMapping::identity() } else { IdMapping::from_range(map.base, map.size) };
-        let owners = OwnerMappings { uids: ids(), gids: ids() };
+        let root = attachment.root().ok_or_else(block_volume_error)?;
+        let id_map = shift::current_map(&root.path).await.map_err(storage_error)?;
+        let id_map =
+            id_map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
+        let build_mapping =
+            || if id_map.base == 0 { IdMapping::identity() } else { IdMapping::from_range(id_map.base, id_map.size) };
+        let owners = OwnerMappings { uids: build_mapping(), gids: build_mapping() };
         run_blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
     }
 
@@ -162,22 +164,25 @@ impl NodeFiles {
         let state = self.cluster.view();
         let pool = state.pool_of(id).ok_or_else(|| PortError::NotFound("Snapshot".into()))?;
         if state.volume(id).is_some_and(|volume| volume.content() != Content::Files) {
-            let why = "files cannot be read from a VM's disk or a block volume: copy the snapshot under a new name";
-            return Err(PortError::Invalid(why.into()).into());
+            let message = "files cannot be read from a VM's disk or a block volume: copy the snapshot under a new name";
+            return Err(PortError::Invalid(message.into()).into());
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let view = self.pools.snapshot_views.open(&store, self.pools.lock(id), id, snapshot).await;
-        let view = view.map_err(|error| from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error))))?;
-        let ids = view
+        let snapshot_view = self.pools.snapshot_views.open(&store, self.pools.lock(id), id, snapshot).await;
+        let snapshot_view = snapshot_view
+            .map_err(|error| from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error))))?;
+        let id_mapping = snapshot_view
             .id_map()
             .filter(|map| map.base != 0)
             .map_or_else(IdMapping::identity, |map| IdMapping::from_range(map.base, map.size));
-        let owners = OwnerMappings { uids: ids.clone(), gids: ids };
-        run_blocking("open a snapshot", move || Ok(Root::of_volume(Chroot::open(&view.root())?, owners, Some(view))))
-            .await
+        let owners = OwnerMappings { uids: id_mapping.clone(), gids: id_mapping };
+        run_blocking("open a snapshot", move || {
+            Ok(Root::of_volume(Chroot::open(&snapshot_view.root())?, owners, Some(snapshot_view)))
+        })
+        .await
     }
 
-    /// Runs `work` on the guest's files, as the guest's root.
+    /// Runs `work` on the guest's files, as the guest's root. Also returns the guest's uid and gid mappings.
     async fn run_as_guest_root<T: Send + 'static>(
         &self,
         tree: Tree,
@@ -185,11 +190,11 @@ impl NodeFiles {
     ) -> Result<(T, Arc<OwnerMappings>), FileError> {
         let root = self.open_root(tree).await?;
         let owners = root.owners();
-        let done = run_blocking("guest files", move || {
+        let task = run_blocking("guest files", move || {
             let (uid, gid) = root.owners().host_ids_of_root()?;
             identity::act_as(uid, gid, || work(&root))
         });
-        Ok((done.await?, owners))
+        Ok((task.await?, owners))
     }
 }
 
@@ -197,8 +202,8 @@ async fn run_blocking<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, FileError> {
-    let done = spawn_blocking(name, work).await.map_err(|join_error| PortError::Internal(join_error.to_string()))?;
-    done.map_err(to_file_error)
+    let result = spawn_blocking(name, work).await.map_err(|join_error| PortError::Internal(join_error.to_string()))?;
+    result.map_err(to_file_error)
 }
 
 fn to_file_error(error: io::Error) -> FileError {
@@ -257,16 +262,16 @@ impl OpenFile for GuestFile {
         let file = Arc::clone(&self.file);
         let read = move || {
             let mut data = vec![0; length];
-            let mut filled = 0;
-            while filled < length {
-                match file.read_at(&mut data[filled..], offset.saturating_add(filled as u64)) {
+            let mut filled_bytes = 0;
+            while filled_bytes < length {
+                match file.read_at(&mut data[filled_bytes..], offset.saturating_add(filled_bytes as u64)) {
                     Ok(0) => break,
-                    Ok(count) => filled += count,
+                    Ok(count) => filled_bytes += count,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => return Err(error),
                 }
             }
-            data.truncate(filled);
+            data.truncate(filled_bytes);
             Ok(Bytes::from(data))
         };
         run_blocking("read a guest's file", read).await
@@ -274,8 +279,8 @@ impl OpenFile for GuestFile {
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let file = Arc::clone(&self.file);
-        let written = run_blocking("write a guest's file", move || file.write_all_at(&bytes, offset)).await;
-        written.map_err(|error| match error {
+        let result = run_blocking("write a guest's file", move || file.write_all_at(&bytes, offset)).await;
+        result.map_err(|error| match error {
             FileError::NoSpace(_) => FileError::NoSpace(self.pool.clone()),
             other => other,
         })
@@ -288,12 +293,12 @@ impl OpenFile for GuestFile {
         run_blocking("look at a guest's file", stat).await
     }
 
-    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
+    async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
         let change = move || {
             let (uid, gid) = root.owners().host_ids_of_root()?;
-            identity::act_as(uid, gid, || root.set_attributes(&Node::of_file(&file)?, set))
+            identity::act_as(uid, gid, || root.set_attributes(&Node::of_file(&file)?, changes))
         };
         run_blocking("change a guest's file", change).await
     }
@@ -308,7 +313,7 @@ impl OpenFile for GuestFile {
         let root = Arc::clone(&self.root);
         let examine = move || {
             let node = Node::of_file(&file)?;
-            // No new file could get an owner that is not in the guest's id map.
+            // A replacement file could not get an owner that is not in the guest's id map.
             Ok(root.check_may_act_as_owner(&node).is_ok() && node.attributes().links == 1 && node.xattrs()?.is_empty())
         };
         run_blocking("look at a guest's file", examine).await.unwrap_or(false)
@@ -327,12 +332,12 @@ impl OpenDir for GuestDirectory {
         let listing = Arc::clone(&self.listing);
         let owners = Arc::clone(&self.owners);
         let list = move || {
-            let found = listing.lock().next_entries(count)?;
-            let entry = |(name, found): (OsString, Attributes)| FileEntry {
+            let entries = listing.lock().next_entries(count)?;
+            let to_file_entry = |(name, host_attributes): (OsString, Attributes)| FileEntry {
                 name,
-                attributes: to_guest_attributes(&found, &owners),
+                attributes: to_guest_attributes(&host_attributes, &owners),
             };
-            Ok(found.into_iter().map(entry).collect())
+            Ok(entries.into_iter().map(to_file_entry).collect())
         };
         run_blocking("list a guest's directory", list).await
     }
@@ -346,9 +351,11 @@ impl Files for NodeFiles {
         Ok(to_guest_attributes(node.attributes(), &owners))
     }
 
-    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
+    async fn set_attributes(&self, tree: Tree, path: &Path, changes: SetAttributes) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.node(&path, true)?, set)).await.map(|_| ())
+        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.node(&path, true)?, changes))
+            .await
+            .map(|_| ())
     }
 
     async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
@@ -417,11 +424,11 @@ impl Files for NodeFiles {
         self.run_as_guest_root(tree, link).await.map(|_| ())
     }
 
-    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        let existing = existing.to_owned();
+    async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError> {
+        let existing_path = existing_path.to_owned();
         let path = path.to_owned();
         let link = move |root: &Root| {
-            let (old_directory, name) = root.open_writable_parent(&existing)?;
+            let (old_directory, name) = root.open_writable_parent(&existing_path)?;
             let (new_directory, link_name) = root.open_writable_parent(&path)?;
             root.check_may_act_as_owner(&old_directory.entry(&name)?)?;
             old_directory.hard_link(&name, &new_directory, &link_name)

@@ -2,8 +2,8 @@
 //!
 //! On an id-mapped mount, the kernel refuses (`EOVERFLOW`) to create files whose owner is not in the map. So the thread
 //! takes the host id of the guest's root, for file access only (`setfsuid`, which is per thread). The kernel then
-//! removes the capabilities that let root override file modes, so they are restored. The caller (`root`) refuses
-//! whatever they would allow beyond the guest's own rights.
+//! removes the capabilities that let root override file modes, so they are restored. The module `root` refuses whatever
+//! they would allow beyond the guest's own rights.
 
 use std::io;
 
