@@ -37,7 +37,7 @@ struct HostState {
 /// A fake host. To simulate a restart of the agent, create a new driver on the same host.
 #[derive(Debug)]
 pub struct FakeHost {
-    memory: Mutex<HostState>,
+    in_memory: Mutex<HostState>,
     directory: Option<PathBuf>,
     next_pid_counter: AtomicU32,
     changes: watch::Sender<u64>,
@@ -65,7 +65,7 @@ impl FakeHost {
         // Different for each agent of a testbed, and never a real pid of this host (those end at 4194304).
         let first_pid = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
-        FakeHost { memory: Mutex::default(), directory, next_pid_counter: AtomicU32::new(first_pid), changes }
+        FakeHost { in_memory: Mutex::default(), directory, next_pid_counter: AtomicU32::new(first_pid), changes }
     }
 
     /// The next `op` on `id` fails with `text` and has no effect.
@@ -84,7 +84,7 @@ impl FakeHost {
 
     /// Makes each `op` take this long from now on. Not stored in the directory.
     pub fn set_delay(&self, op: Op, delay: Duration) {
-        self.memory.lock().delays.insert(op, delay);
+        self.in_memory.lock().delays.insert(op, delay);
     }
 
     /// Sets whether the guest ignores a clean stop.
@@ -120,7 +120,7 @@ impl FakeHost {
             })?;
         }
         let next_boot = self.boot_number()? + 1;
-        self.memory.lock().boot = next_boot;
+        self.in_memory.lock().boot = next_boot;
         self.with_directory("boot", |directory| {
             replace_file_without_sync(&directory.join("boot"), next_boot.to_string().as_bytes(), 0o644)
         })?;
@@ -197,11 +197,11 @@ impl FakeHost {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
                 Err(error) => Err(error),
             })?;
-        Ok(stored_boot.unwrap_or_else(|| self.memory.lock().boot))
+        Ok(stored_boot.unwrap_or_else(|| self.in_memory.lock().boot))
     }
 
     pub(super) fn delay(&self, op: Op) -> Duration {
-        self.memory.lock().delays.get(&op).copied().unwrap_or_default()
+        self.in_memory.lock().delays.get(&op).copied().unwrap_or_default()
     }
 
     pub(super) fn next_pid(&self) -> u32 {
@@ -215,7 +215,7 @@ impl FakeHost {
 
     /// Makes `listener` the only receiver of events.
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
-        let is_first_listener = self.memory.lock().listener.replace(listener).is_none();
+        let is_first_listener = self.in_memory.lock().listener.replace(listener).is_none();
         if !is_first_listener {
             return;
         }
@@ -255,7 +255,7 @@ impl FakeHost {
 
     fn notify(&self, id: InstanceId) {
         self.changes.send_modify(|n| *n += 1);
-        let listener = self.memory.lock().listener.clone();
+        let listener = self.in_memory.lock().listener.clone();
         if listener
             .is_some_and(|listener| matches!(listener.try_send(Event { id }), Err(mpsc::error::TrySendError::Full(_))))
         {
@@ -273,20 +273,20 @@ impl FakeHost {
             ids.sort();
             Ok(ids)
         })?;
-        Ok(stored_ids.unwrap_or_else(|| self.memory.lock().slots.keys().copied().collect()))
+        Ok(stored_ids.unwrap_or_else(|| self.in_memory.lock().slots.keys().copied().collect()))
     }
 
     fn slot(&self, id: InstanceId) -> Result<InstanceSlot, Error> {
         let stored_slot = self.with_directory("read", |directory| load_slot(directory, id))?;
-        Ok(stored_slot.unwrap_or_else(|| self.memory.lock().slots.get(&id).cloned().unwrap_or_default()))
+        Ok(stored_slot.unwrap_or_else(|| self.in_memory.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
     /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
     /// processes.
     pub(super) fn edit_slot<T>(&self, id: InstanceId, edit: impl FnOnce(&mut InstanceSlot) -> T) -> Result<T, Error> {
-        let mut memory = self.memory.lock();
+        let mut in_memory = self.in_memory.lock();
         let Some(directory) = &self.directory else {
-            return Ok(edit(memory.slots.entry(id).or_default()));
+            return Ok(edit(in_memory.slots.entry(id).or_default()));
         };
         let edit_under_file_lock = || -> io::Result<T> {
             let file = OpenOptions::new().create(true).truncate(false).write(true).open(directory.join("lock"))?;
