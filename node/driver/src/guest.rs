@@ -1,4 +1,5 @@
-//! Values exchanged with drivers: what a guest should be, and what was found of it.
+//! The values that the agent exchanges with instance drivers: the desired configuration of a guest, and its observed
+//! status and resource usage.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,14 +34,15 @@ pub struct RootFs {
     pub shifted: Option<IdMap>,
 }
 
-/// How an interface is attached to its network. It has a host end, unless the variant says otherwise.
+/// How an interface is attached to its network. The interface has an end on the host (a veth peer or a tap), unless the
+/// variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attachment {
     /// The engine adds it to this Linux bridge.
     Bridge(String),
     /// Like `Bridge`, with the port's own VLANs. Containers only.
     Vlans(String, Vlans),
-    /// The switch's kernel datapath picks the interface up by name, each time it appears.
+    /// Open vSwitch's kernel datapath attaches the interface by name, each time it appears.
     Kernel,
     /// A userspace switch.
     Userspace(SwitchPort),
@@ -66,9 +68,9 @@ pub struct Routed {
     pub addresses: Vec<(IpAddr, bool)>,
 }
 
-/// A port of a userspace switch. Such a switch does not notice when an interface is recreated under the same name, as
-/// at each reboot from inside the guest: whoever creates the interface must register it again. It also reads packets as
-/// the guest wrote them: the guest must fill in checksums, not leave them to hardware that never sees the packets.
+/// A port of Open vSwitch with a userspace datapath. Such a switch does not notice when an interface is recreated under
+/// the same name, as at each reboot from inside the guest, so whoever creates the interface must register it again. The
+/// switch also reads packets as the guest wrote them, so the guest must fill in checksums instead of offloading them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwitchPort {
     /// The socket of the switch's database.
@@ -110,16 +112,16 @@ pub enum Medium {
 pub struct Disk {
     pub device: String,
     pub source: PathBuf,
-    /// The directory or file below `source` that the guest sees; empty for all of it. Guests may write there, so the engine
-    /// follows no link on the way, and enters no other file system.
+    /// The directory or file below `source` that the guest sees; empty for all of `source`. Guests may write there, so
+    /// the engine follows no symbolic link in this path, and enters no other file system.
     pub subpath: PathBuf,
     /// Where the guest sees the directory or file, as an absolute path. `None`: `source` is a block device or disk image, and
     /// the guest sees a disk.
     pub path: Option<String>,
     pub readonly: bool,
-    /// For a disk.
+    /// Used only if the guest sees a disk.
     pub medium: Medium,
-    /// For a directory or file.
+    /// Used only if the guest sees a directory or file.
     pub options: MountOptions,
 }
 
@@ -177,12 +179,17 @@ pub struct Limits {
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// System calls that a container may make. Rules are those of LXC's profiles, one a line.
+/// System calls that a container may make. The rules are in the syntax of LXC's seccomp profiles, one per line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Syscalls {
-    /// Allows all calls except those in `more` and, with `default`, those that act on the host's kernel.
-    Deny { default: bool, more: String },
-    /// Only these.
+    /// Allows all calls except the denied ones.
+    Deny {
+        /// Whether the default list is denied: the calls that act on the host's kernel.
+        default: bool,
+        /// The rules for additional calls to deny.
+        more: String,
+    },
+    /// Allows only the calls in these rules.
     Allow(String),
     /// `raw.seccomp`: a whole profile.
     Profile(String),
@@ -264,7 +271,7 @@ pub struct Vm {
     pub cpu_baseline: Box<Baseline>,
     /// `hardware.nested`.
     pub nested: bool,
-    /// Whether its memory is private, unless a device needs to share it at its start.
+    /// Whether its memory is mapped privately, unless a device that it starts with needs shared memory.
     pub private_memory: bool,
     /// Number of virtual CPUs.
     pub processors: u32,
@@ -324,19 +331,19 @@ pub struct GuestSpec {
     pub epoch: Epoch,
     /// Generation of the configuration behind this spec.
     pub generation: Generation,
-    /// Number of this start of the instance (`Run::start`); stamped on the running guest.
+    /// The number of this start of the instance (`Run::start`). It is stored in the running guest's stamp.
     pub start: u64,
     pub hostname: String,
     pub project: String,
     pub architecture: String,
-    /// Whether it can call its host: see [`crate::calls`].
+    /// Whether the guest can call its host's guest API: see [`crate::calls`].
     pub has_api: bool,
     pub limits: Limits,
     pub nics: Vec<Nic>,
     pub disks: Vec<Disk>,
-    /// Only containers have any.
+    /// Empty for virtual machines.
     pub device_files: Vec<DeviceFile>,
-    /// Only containers have any.
+    /// Empty for virtual machines.
     pub proxies: Vec<Proxy>,
     /// Devices that this host cannot provide now, with the reasons; only for running containers. The container keeps
     /// these devices as they are, and `prepare` fails after it has applied everything else.
@@ -393,8 +400,8 @@ pub struct GuestStatus {
     /// Host pid of the guest's init while it runs.
     pub pid: Option<u32>,
     pub started_at: Option<Timestamp>,
-    /// Whether a start is recorded for the host's current boot. If not, a stopped guest ended with the host: a power
-    /// failure can also lose the record.
+    /// Whether a start is recorded for the host's current boot. If not, a stopped guest was ended by the host's
+    /// shutdown. A power failure can also lose the record.
     pub started_in_this_boot: bool,
     /// Reason for an abnormal state: the engine failed, the engine paused the guest by itself, or the running guest's
     /// operating system crashed.
@@ -421,7 +428,7 @@ pub enum Links {
 pub struct GuestMetrics {
     /// CPU time in nanoseconds, by CPU number and the kernel's name for the mode (`user`, `steal`).
     pub cpu_ns: BTreeMap<(u32, &'static str), u64>,
-    /// As in [`Usage`].
+    /// The breakdown of memory usage in bytes, with the same keys as in [`Usage`].
     pub memory_parts: BTreeMap<String, u64>,
     /// Free and available memory, in bytes.
     pub memory_free: Option<(u64, u64)>,
@@ -465,7 +472,7 @@ pub struct Traffic {
     pub dropped: u64,
 }
 
-/// A wake-up: inspect this instance again.
+/// Tells the agent that this instance may have changed, and must be inspected again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
     pub id: InstanceId,
@@ -489,9 +496,9 @@ pub struct Usage {
     pub cpu_ns: u64,
     pub cpu_user_ns: u64,
     pub cpu_system_ns: u64,
-    /// Time for which the CPUs of a virtual machine waited for one of the host, in nanoseconds.
+    /// The time for which the virtual CPUs of a VM waited for a host CPU, in nanoseconds.
     pub steal_ns: u64,
-    /// Bytes.
+    /// The memory in use, its peak, and the swap in use, in bytes.
     pub memory: u64,
     pub memory_peak: u64,
     pub swap: u64,

@@ -1,12 +1,12 @@
-//! Shared parts of engines whose guests are host processes.
+//! The parts shared by instance engines whose guests are host processes.
 //!
 //! ```text
-//!   STATE/<engine>/<id>/   what was started, so that a later agent knows it      see `record`
-//!   process                number and start time: never mistaken for another     see `process`
-//!   its end                one task each, on a descriptor --> Event              see `watch`
-//!   control groups         limits, use, freezer                                  see `cgroup`
-//!   the disk of a directory   limits on its use are for the whole disk              see `block`
-//!   calls of a guest       a socket for each, at a place that stays              see `sockets`
+//!   record      STATE/<engine>/<id>/: what was started, so that a restarted agent finds it
+//!   process     identifies a process by pid and start time, so that it is never mistaken for another
+//!   watch       one task per guest waits for its process to end, and sends an Event
+//!   cgroup      limits, resource usage, freezer
+//!   block       finds the disks that hold a directory, because I/O limits apply to whole disks
+//!   sockets     one socket per guest, at a fixed path, for the guest's calls to its host
 //! ```
 
 pub mod block;
@@ -52,18 +52,18 @@ pub fn boot_id() -> Result<String, Error> {
 pub fn create_engine_directory(state_dir: &Path, engine: &str) -> Result<PathBuf, Error> {
     block_in_place(|| {
         let path = state_dir.join(engine);
-        let made =
+        let result =
             std::fs::DirBuilder::new().recursive(true).mode(0o711).create(&path).and_then(|()| path.canonicalize());
-        made.map_err(|error| Error::Host(format!("cannot create {}: {error}", path.display())))
+        result.map_err(|error| Error::Host(format!("cannot create {}: {error}", path.display())))
     })
 }
 
 /// Ids of all instances with a runtime directory in `root`.
 pub fn list_instance_ids(root: &Path) -> Result<Vec<InstanceId>, Error> {
-    let failed = |error: io::Error| Error::Host(format!("cannot list {}: {error}", root.display()));
+    let to_error = |error: io::Error| Error::Host(format!("cannot list {}: {error}", root.display()));
     let mut ids = Vec::<InstanceId>::new();
-    for entry in fs::read_dir(root).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
+    for entry in fs::read_dir(root).map_err(to_error)? {
+        let name = entry.map_err(to_error)?.file_name();
         ids.extend(name.to_str().and_then(|name| name.parse::<InstanceId>().ok()));
     }
     Ok(ids)
@@ -71,12 +71,12 @@ pub fn list_instance_ids(root: &Path) -> Result<Vec<InstanceId>, Error> {
 
 /// Validates a node's cgroup prefix, which becomes part of paths and of configuration lines.
 pub fn check_cgroup_prefix(prefix: String) -> Result<String, Error> {
-    let part = |part: &str| {
+    let is_valid_part = |part: &str| {
         !part.is_empty()
             && !part.starts_with('.')
             && part.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
     };
-    if prefix.split('/').all(part) {
+    if prefix.split('/').all(is_valid_part) {
         Ok(prefix)
     } else {
         Err(Error::Host(format!(
@@ -95,11 +95,11 @@ pub fn total_memory_bytes() -> u64 {
 
 /// Stamps of all instances in `root`, sorted by id. Removes the leftovers of an interrupted prepare or destroy.
 pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
-    let mut all = Vec::new();
+    let mut stamps = Vec::new();
     for id in list_instance_ids(root)? {
         let directory = Directory::for_instance(root, id);
         match directory.read_stamp() {
-            Ok(Some(stamp)) => all.push(stamp),
+            Ok(Some(stamp)) => stamps.push(stamp),
             Ok(None) => {
                 // Checked again under the lock: the instance may have been prepared meanwhile.
                 if let Some(_lock) = locks.try_lock(id)
@@ -114,11 +114,12 @@ pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Err
             }
         }
     }
-    all.sort_by_key(|stamp| stamp.id);
-    Ok(all)
+    stamps.sort_by_key(|stamp| stamp.id);
+    Ok(stamps)
 }
 
-/// Returns the status of a guest for a list. One that cannot be inspected must not hide the others.
+/// Returns the status of a guest for a list, or logs the error: a guest that cannot be inspected must not hide the
+/// others.
 pub fn status_or_log(id: InstanceId, status: Result<GuestStatus, Error>) -> Option<GuestStatus> {
     status
         .inspect_err(|error| tracing::error!(instance = %id, %error, "cannot inspect the guest; omitted from the list"))
@@ -137,9 +138,9 @@ where
 /// Per-instance locks. Listing must neither wait for nor clean up after an instance that an operation is working on.
 pub type InstanceLocks = KeyedLocks<InstanceId>;
 
-/// Maps an I/O error of one step to [`Error::Step`].
-pub fn step_error(id: InstanceId, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
-    move |error| Error::Step { id, doing, detail: error.to_string(), source: Some(Box::new(error)) }
+/// Maps an I/O error to [`Error::Step`]. `step` is a verb phrase, such as `save its memory`.
+pub fn step_error(id: InstanceId, step: &'static str) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Step { id, doing: step, detail: error.to_string(), source: Some(Box::new(error)) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! "Processes" of fake guests: five built-in programs on a thread, over real pipes or a real terminal.
+//! Simulated processes of fake guests: five built-in programs that run on a thread, over real pipes or a real terminal.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,22 +14,22 @@ use crate::{Error, ExecRequest, GuestIo, GuestProcess};
 
 /// Starts the program of `request`: `true`, `false`, `echo`, `cat` or `sleep`, by any path; others exit with 127.
 pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-    let failed =
+    let to_error =
         |error: io::Error| Error::Step { id, doing: "exec", detail: error.to_string(), source: Some(Box::new(error)) };
-    let (io, ends) = open_streams(request.terminal).map_err(failed)?;
-    let (kill_read, kill) = io::pipe().map_err(failed)?;
-    let (done, code) = watch::channel(None);
+    let (io, streams) = open_streams(request.terminal).map_err(to_error)?;
+    let (signal_reader, signal_writer) = io::pipe().map_err(to_error)?;
+    let (code_sender, code) = watch::channel(None);
     std::thread::spawn(move || {
-        let mut program = Program { streams: ends, signal_pipe: OwnedFd::from(kill_read).into() };
+        let mut program = Program { streams, signal_pipe: OwnedFd::from(signal_reader).into() };
         let code = program.run(&request.command).unwrap_or_else(|Signalled(signal)| 128 + signal);
-        // The program's ends close before its exit is reported, so that the caller can then read to the end of file.
+        // The program's streams close before its exit is reported, so that the caller can then read to the end of file.
         drop(program);
-        done.send_replace(Some(code));
+        code_sender.send_replace(Some(code));
     });
-    Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(kill).into(), code })))
+    Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(signal_writer).into(), code })))
 }
 
-/// Dropping it closes the write end of `kill`, which ends the program.
+/// Dropping it closes `signal_pipe`, which ends the program. A signal is sent as one byte on that pipe.
 #[derive(Debug)]
 struct FakeProcess {
     id: InstanceId,
@@ -45,7 +45,7 @@ impl GuestProcess for FakeProcess {
         match (&self.signal_pipe).write_all(&[byte]) {
             // The program has already ended.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            other => other.map_err(|error| Error::Step {
+            result => result.map_err(|error| Error::Step {
                 id: self.id,
                 doing: "signal",
                 detail: error.to_string(),
@@ -75,22 +75,29 @@ struct StandardStreams {
 fn open_streams(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, StandardStreams)> {
     if let Some((columns, rows)) = terminal {
         let (master, slave) = crate::terminal::open(columns, rows)?;
-        let ends = StandardStreams {
+        let streams = StandardStreams {
             stdin: slave.try_clone()?.into(),
             stdout: slave.try_clone()?.into(),
             stderr: slave.into(),
         };
-        return Ok((GuestIo::Terminal(master), ends));
+        return Ok((GuestIo::Terminal(master), streams));
     }
-    let (stdin, our_stdin) = io::pipe()?;
-    let (our_stdout, stdout) = io::pipe()?;
-    let (our_stderr, stderr) = io::pipe()?;
-    let io = GuestIo::Pipes { stdin: our_stdin.into(), stdout: our_stdout.into(), stderr: our_stderr.into() };
-    let file = |end: OwnedFd| File::from(end);
-    Ok((io, StandardStreams { stdin: file(stdin.into()), stdout: file(stdout.into()), stderr: file(stderr.into()) }))
+    let (stdin, host_stdin) = io::pipe()?;
+    let (host_stdout, stdout) = io::pipe()?;
+    let (host_stderr, stderr) = io::pipe()?;
+    let io = GuestIo::Pipes { stdin: host_stdin.into(), stdout: host_stdout.into(), stderr: host_stderr.into() };
+    let to_file = |end: OwnedFd| File::from(end);
+    Ok((
+        io,
+        StandardStreams {
+            stdin: to_file(stdin.into()),
+            stdout: to_file(stdout.into()),
+            stderr: to_file(stderr.into()),
+        },
+    ))
 }
 
-/// Ended by this signal.
+/// The program was ended by this signal.
 struct Signalled(i32);
 
 struct Program {
@@ -111,9 +118,9 @@ impl Program {
                 Some(time) => self.sleep(time),
                 None => Ok(exit_code(writeln!(self.streams.stderr, "sleep: invalid time")) | 1),
             },
-            other => {
+            unknown_program => {
                 // A closed pipe does not change the exit code.
-                let _ = writeln!(self.streams.stderr, "{other}: not found");
+                let _ = writeln!(self.streams.stderr, "{unknown_program}: not found");
                 Ok(127)
             }
         }
@@ -130,7 +137,7 @@ impl Program {
                         return Err(Signalled(nix::libc::SIGPIPE));
                     }
                 }
-                // The master of our terminal was closed.
+                // The master side of the terminal was closed.
                 Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => return Err(Signalled(nix::libc::SIGHUP)),
                 Err(_) => return Ok(1),
             }
@@ -145,15 +152,17 @@ impl Program {
         Ok(0)
     }
 
-    /// Waits until stdin is readable (if asked for), the time is up, or a fatal signal arrives.
-    fn wait(&mut self, stdin: bool, until: Option<Instant>) -> Result<(), Signalled> {
+    /// Waits until stdin is readable (if `watches_stdin`), the deadline passes, or a fatal signal arrives.
+    fn wait(&mut self, watches_stdin: bool, deadline: Option<Instant>) -> Result<(), Signalled> {
         loop {
-            let timeout = match until.map(|until| until.saturating_duration_since(Instant::now())) {
+            let timeout = match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
                 None => PollTimeout::NONE,
-                Some(left) => PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX),
+                Some(remaining_time) => {
+                    PollTimeout::try_from(remaining_time + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
+                }
             };
             let mut fds = vec![PollFd::new(self.signal_pipe.as_fd(), PollFlags::POLLIN)];
-            if stdin {
+            if watches_stdin {
                 fds.push(PollFd::new(self.streams.stdin.as_fd(), PollFlags::POLLIN));
             }
             match poll(&mut fds, timeout) {
@@ -173,7 +182,7 @@ impl Program {
         match self.signal_pipe.read(&mut byte) {
             Ok(1) => match i32::from(byte[0]) {
                 0 | nix::libc::SIGCHLD | nix::libc::SIGCONT | nix::libc::SIGWINCH | nix::libc::SIGURG => Ok(()),
-                fatal => Err(Signalled(fatal)),
+                fatal_signal => Err(Signalled(fatal_signal)),
             },
             // The handle was dropped.
             Ok(_) | Err(_) => Err(Signalled(nix::libc::SIGKILL)),
@@ -185,6 +194,6 @@ fn seconds(secs: f64) -> Option<Duration> {
     Duration::try_from_secs_f64(secs).ok()
 }
 
-fn exit_code(written: io::Result<()>) -> i32 {
-    i32::from(written.is_err())
+fn exit_code(write_result: io::Result<()>) -> i32 {
+    i32::from(write_result.is_err())
 }

@@ -15,29 +15,32 @@ pub(super) struct Guest {
     pub(super) name: String,
     pub(super) epoch: Epoch,
     pub(super) generation: Generation,
+    /// The number of the guest's last start; 0 if it never started.
     pub(super) start: u64,
-    /// The start whose console output was cleared.
-    #[serde(default)]
-    pub(super) cleared: u64,
+    /// The number of the start whose console output was cleared.
+    #[serde(default, rename = "cleared")]
+    pub(super) cleared_start: u64,
     #[serde(with = "state_name")]
     pub(super) state: State,
     pub(super) pid: Option<u32>,
     pub(super) started_at: Option<Timestamp>,
+    /// The memory limit in bytes.
     pub(super) memory: Option<u64>,
     /// Sources of its disks, by device.
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
     /// Source of a disk that the guest still writes to, regardless of its configuration.
-    #[serde(default)]
-    pub(super) unreleased: Option<PathBuf>,
+    #[serde(default, rename = "unreleased")]
+    pub(super) unreleased_disk: Option<PathBuf>,
     pub(super) ignores_stop: bool,
     /// The engine's state directory on the volume, for a virtual machine.
     #[serde(default)]
     #[serde(rename = "folder")]
     pub(super) directory: Option<PathBuf>,
-    /// Whether it resumed from saved memory when it started.
-    #[serde(default)]
-    pub(super) went_on: bool,
+    /// Whether the guest resumed from saved memory when it started.
+    #[serde(default, rename = "went_on")]
+    pub(super) has_resumed: bool,
+    /// The number of the host's boot in which the guest was created or last started.
     boot: u64,
 }
 
@@ -48,27 +51,27 @@ impl Guest {
             epoch: spec.epoch,
             generation: spec.generation,
             start: 0,
-            cleared: 0,
+            cleared_start: 0,
             state: State::Stopped,
             pid: None,
             started_at: None,
             memory: spec.limits.memory,
             disks: BTreeMap::new(),
-            unreleased: None,
+            unreleased_disk: None,
             ignores_stop: false,
             directory: None,
-            went_on: false,
+            has_resumed: false,
             boot,
         }
     }
 
     pub(super) fn mark_started(&mut self, start: u64, boot: u64, pid: u32) {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.start = start;
         self.boot = boot;
         self.state = State::Running;
         self.pid = Some(pid);
-        self.started_at = Some(Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX)));
+        self.started_at = Some(Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)));
     }
 
     pub(super) fn mark_stopped(&mut self) {
@@ -98,10 +101,12 @@ pub(super) struct Failure {
     pub(super) op: Op,
     pub(super) text: String,
     /// Whether the operation takes effect before it fails.
-    pub(super) after: bool,
+    #[serde(rename = "after")]
+    pub(super) takes_effect: bool,
 }
 
-/// Everything stored of one instance.
+/// Everything that the fake host stores about one instance: its guest, its scripted failures, and the calls of each
+/// operation.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct InstanceSlot {
     pub(super) guest: Option<Guest>,
@@ -110,9 +115,11 @@ pub(super) struct InstanceSlot {
 }
 
 impl InstanceSlot {
-    pub(super) fn take_failure(&mut self, id: InstanceId, op: Op, after: bool) -> Result<(), Error> {
-        let Some(at) = self.failures.iter().position(|f| f.op == op && f.after == after) else { return Ok(()) };
-        let detail = self.failures.remove(at).text;
+    pub(super) fn take_failure(&mut self, id: InstanceId, op: Op, takes_effect: bool) -> Result<(), Error> {
+        let Some(index) = self.failures.iter().position(|f| f.op == op && f.takes_effect == takes_effect) else {
+            return Ok(());
+        };
+        let detail = self.failures.remove(index).text;
         Err(Error::Step { id, doing: op.as_str(), detail, source: None })
     }
 }
@@ -123,20 +130,20 @@ mod state_name {
 
     use crate::State;
 
-    pub(super) fn serialize<S: Serializer>(state: &State, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(match state {
+    pub(super) fn serialize<S: Serializer>(state: &State, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(match state {
             State::Stopped => "stopped",
             State::Running => "running",
             State::Frozen => "frozen",
         })
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<State, D::Error> {
-        match String::deserialize(from)?.as_str() {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<State, D::Error> {
+        match String::deserialize(deserializer)?.as_str() {
             "stopped" => Ok(State::Stopped),
             "running" => Ok(State::Running),
             "frozen" => Ok(State::Frozen),
-            other => Err(serde::de::Error::custom(format!("no such state: {other}"))),
+            unknown_name => Err(serde::de::Error::custom(format!("no such state: {unknown_name}"))),
         }
     }
 }

@@ -17,8 +17,8 @@ pub type BlockDevice = (u32, u32);
 /// # Errors
 /// There is no such disk: the file system is remote, in memory, or ZFS.
 pub fn disks_of(path: &Path) -> io::Result<BTreeSet<BlockDevice>> {
-    let found = fs::metadata(path)?;
-    let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
+    let metadata = fs::metadata(path)?;
+    let device = if metadata.file_type().is_block_device() { metadata.rdev() } else { metadata.dev() };
     // Files on Btrfs, for example, have an anonymous device number instead of their disk's.
     let devices = if major(device) == 0 { devices_of_mount(path)? } else { vec![(major(device), minor(device))] };
     devices.into_iter().map(whole_disk).collect()
@@ -44,9 +44,9 @@ fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
             return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
         }
         // Drop the error kind: with `NotFound`, callers would assume that the directory is missing.
-        let found =
+        let metadata =
             std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
-        let device = found.rdev();
+        let device = metadata.rdev();
         btrfs_devices(Path::new("/sys/fs/btrfs"), (major(device), minor(device)))
     })
 }
@@ -69,8 +69,8 @@ fn btrfs_devices(sysfs: &Path, number: BlockDevice) -> io::Result<Vec<BlockDevic
 fn find_mount(mounts: &str, id: u64) -> Option<(&str, &str)> {
     let id = id.to_string();
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(id.as_str()))?;
-    let mut kind = line.split_once(" - ")?.1.split(' ');
-    Some((kind.next()?, kind.next()?))
+    let mut fields = line.split_once(" - ")?.1.split(' ');
+    Some((fields.next()?, fields.next()?))
 }
 
 /// Parses numbers as the kernel writes them: `8:16`.

@@ -1,10 +1,10 @@
 //! Control groups, version 2, version 1, or both at once (hybrid), read and written as files.
 //!
 //! ```text
-//!   <mount of a hierarchy>/<prefix of this node>/<instance id>           weights against other instances
-//!                                                             /payload   the guest: limits, use, freezer
-//!                                                             /monitor   the engine's monitor
-//!                                                             /pivot     the monitor moves here to remove the others
+//!   <mount of a hierarchy>/<prefix of this node>/<instance id>           weights relative to other instances
+//!                                                             /payload   the guest: limits, usage, freezer
+//!                                                             /monitor   the engine's monitor process
+//!                                                             /pivot     the monitor moves here to remove the other groups
 //! ```
 //! A controller belongs to one hierarchy: a version 1 mount of its own, or the unified one.
 
@@ -72,10 +72,10 @@ impl Layout {
     fn parse(mountinfo: &str) -> Self {
         let mut layout = Layout::default();
         for line in mountinfo.lines() {
-            let Some((mount_fields, kind)) = line.split_once(" - ") else { continue };
+            let Some((mount_fields, type_fields)) = line.split_once(" - ") else { continue };
             let Some(mount) = mount_fields.split(' ').nth(4).map(PathBuf::from) else { continue };
-            let mut kind = kind.split(' ');
-            match (kind.next(), kind.next(), kind.next()) {
+            let mut type_fields = type_fields.split(' ');
+            match (type_fields.next(), type_fields.next(), type_fields.next()) {
                 (Some("cgroup2"), ..) => layout.v2 = layout.v2.or(Some((mount, BTreeSet::new()))),
                 (Some("cgroup"), _, Some(options)) => {
                     let names = options.split(',').filter(|option| !matches!(*option, "rw" | "ro" | "xattr"));
@@ -94,13 +94,14 @@ impl Layout {
         if self.v1.contains_key(controller) {
             return Some(Version::V1);
         }
-        self.v2.as_ref().filter(|(_, has)| has.contains(controller)).map(|_| Version::V2)
+        self.v2.as_ref().filter(|(_, controllers)| controllers.contains(controller)).map(|_| Version::V2)
     }
 
     /// Mount point of the hierarchy with this controller.
     fn mount(&self, controller: &str) -> Option<&Path> {
-        let v2 = || self.v2.as_ref().filter(|(_, has)| has.contains(controller)).map(|(mount, _)| mount);
-        self.v1.get(controller).or_else(v2).map(PathBuf::as_path)
+        let unified_mount =
+            || self.v2.as_ref().filter(|(_, controllers)| controllers.contains(controller)).map(|(mount, _)| mount);
+        self.v1.get(controller).or_else(unified_mount).map(PathBuf::as_path)
     }
 
     /// All hierarchies, each once.

@@ -37,13 +37,13 @@ pub fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];
         // One byte at a time, so that no message is cut off.
-        let received = recvmsg(&stream, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        let receipt = recvmsg(&stream, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
         for message in control.drain() {
             if let RecvAncillaryMessage::ScmRights(batch) = message {
                 sockets.extend(batch);
             }
         }
-        if received.bytes == 0 {
+        if receipt.bytes == 0 {
             return Ok(sockets);
         }
     }

@@ -9,66 +9,66 @@ use crate::DiskUsage;
 /// Statistics by `MAJOR:MINOR`.
 pub(super) type UsageByDevice = BTreeMap<String, DiskUsage>;
 
-/// Parses version 2's `io.stat`: `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`. A line may consist of a number
-/// only.
+/// Parses version 2's `io.stat`: `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`. A line may consist of only a
+/// device number.
 pub(super) fn parse_io_stat(text: &str) -> UsageByDevice {
-    let mut found = UsageByDevice::new();
+    let mut usage_by_device = UsageByDevice::new();
     for line in text.lines() {
         let mut words = line.split_whitespace();
-        let Some(number) = words.next() else { continue };
-        let mut used = DiskUsage::default();
-        let mut any = false;
+        let Some(device_number) = words.next() else { continue };
+        let mut usage = DiskUsage::default();
+        let mut has_counters = false;
         for (key, value) in words.filter_map(|word| word.split_once('=')) {
             let field = match key {
-                "rbytes" => &mut used.read_bytes,
-                "wbytes" => &mut used.written_bytes,
-                "rios" => &mut used.reads,
-                "wios" => &mut used.writes,
+                "rbytes" => &mut usage.read_bytes,
+                "wbytes" => &mut usage.written_bytes,
+                "rios" => &mut usage.reads,
+                "wios" => &mut usage.writes,
                 _ => continue,
             };
             if let Ok(value) = value.parse() {
                 *field = value;
-                any = true;
+                has_counters = true;
             }
         }
-        if any {
-            found.insert(number.to_owned(), used);
+        if has_counters {
+            usage_by_device.insert(device_number.to_owned(), usage);
         }
     }
-    found
+    usage_by_device
 }
 
 /// Parses version 1's bytes and requests: lines like `8:0 Read 1` and `8:0 Write 2`, and a `Total` over all devices.
 pub(super) fn parse_throttle(bytes: &str, requests: &str) -> UsageByDevice {
-    let mut found = UsageByDevice::new();
-    for (text, in_bytes) in [(bytes, true), (requests, false)] {
+    let mut usage_by_device = UsageByDevice::new();
+    for (text, counts_bytes) in [(bytes, true), (requests, false)] {
         for line in text.lines() {
             let mut words = line.split_whitespace();
-            let (Some(number), Some(word), Some(Ok(value))) =
+            let (Some(device_number), Some(operation), Some(Ok(value))) =
                 (words.next(), words.next(), words.next().map(str::parse))
             else {
                 continue;
             };
-            if !matches!(word, "Read" | "Write") {
+            if !matches!(operation, "Read" | "Write") {
                 continue;
             }
-            let used = found.entry(number.to_owned()).or_default();
-            let field = match (word == "Read", in_bytes) {
-                (true, true) => &mut used.read_bytes,
-                (true, false) => &mut used.reads,
-                (false, true) => &mut used.written_bytes,
-                (false, false) => &mut used.writes,
+            let usage = usage_by_device.entry(device_number.to_owned()).or_default();
+            let field = match (operation == "Read", counts_bytes) {
+                (true, true) => &mut usage.read_bytes,
+                (true, false) => &mut usage.reads,
+                (false, true) => &mut usage.written_bytes,
+                (false, false) => &mut usage.writes,
             };
             *field = value;
         }
     }
-    found
+    usage_by_device
 }
 
 /// The host's name of a device; its number if the device is gone.
 pub(super) fn device_name(number: &str) -> String {
     let link = fs::read_link(format!("/sys/dev/block/{number}"));
-    let name = link.ok().and_then(|to| Some(to.file_name()?.to_string_lossy().into_owned()));
+    let name = link.ok().and_then(|target| Some(target.file_name()?.to_string_lossy().into_owned()));
     name.unwrap_or_else(|| number.to_owned())
 }
 

@@ -27,16 +27,16 @@ impl<'a> Group<'a> {
         Group { layout, path: Path::new(prefix).join(name) }
     }
 
-    /// Creates the guest's own group in all hierarchies, for an engine that does not. Returns the files through which a
-    /// process enters it.
+    /// Creates the guest's `payload` group in all hierarchies, for an engine that does not create it. Returns the
+    /// `cgroup.procs` files through which a process enters the group.
     pub fn create(&self) -> io::Result<Vec<PathBuf>> {
-        let unified = self.layout.v2.as_ref().map(|(mount, _)| mount.as_path());
-        let cpuset = self.layout.v1.get("cpuset").map(PathBuf::as_path);
+        let unified_mount = self.layout.v2.as_ref().map(|(mount, _)| mount.as_path());
+        let cpuset_mount = self.layout.v1.get("cpuset").map(PathBuf::as_path);
         let mut procs_files = Vec::new();
         for mount in self.layout.mounts() {
             let mut path = mount.to_owned();
             for part in self.path.join("payload").components() {
-                if Some(mount) == unified {
+                if Some(mount) == unified_mount {
                     enable_controllers(&path)?;
                 }
                 let parent = path.clone();
@@ -45,7 +45,7 @@ impl<'a> Group<'a> {
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                     Ok(()) | Err(_) => {}
                 }
-                if Some(mount) == cpuset {
+                if Some(mount) == cpuset_mount {
                     inherit_cpuset(&parent, &path)?;
                 }
             }
@@ -68,23 +68,24 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Applies limits to a running guest, each by itself. Returns those that the kernel refuses, with its reasons.
+    /// Applies limits to a running guest, each independently. Returns the settings of each limit that the kernel
+    /// refuses, with its error.
     pub fn apply_each<'s>(&self, settings: &'s [Setting]) -> Vec<(&'s [Setting], io::Error)> {
         // Version 1 has two files for one quota.
         let is_quota = |setting: &Setting| setting.file.starts_with("cpu.cfs_");
-        let limits = settings.chunk_by(|one, next| is_quota(one) && is_quota(next));
+        let limits = settings.chunk_by(|a, b| is_quota(a) && is_quota(b));
         limits.filter_map(|limit| Some((limit, self.apply_all(limit).err()?))).collect()
     }
 
     /// Applies limits: all of them, or none.
     pub fn apply_all(&self, settings: &[Setting]) -> io::Result<()> {
-        let mut replaced = Vec::new();
+        let mut old_settings = Vec::new();
         for setting in settings {
             match self.apply(setting) {
-                Ok(old) => replaced.extend(old),
+                Ok(old_setting) => old_settings.extend(old_setting),
                 Err(error) => {
-                    for old in replaced.iter().rev() {
-                        if let Err(error) = self.apply(old) {
+                    for old_setting in old_settings.iter().rev() {
+                        if let Err(error) = self.apply(old_setting) {
                             tracing::warn!(group = %self.path.display(), %error, "cannot restore the previous limit");
                         }
                     }
@@ -98,21 +99,21 @@ impl<'a> Group<'a> {
     /// Writes one limit, unless it is already set. Returns the previous value.
     fn apply(&self, setting: &Setting) -> io::Result<Option<Setting>> {
         let Some(path) = self.setting_path(setting) else { return Ok(None) };
-        let failed = |error: io::Error| io::Error::new(error.kind(), setting.refusal_message(&error));
-        let old = match fs::read_to_string(&path) {
+        let to_error = |error: io::Error| io::Error::new(error.kind(), setting.refusal_message(&error));
+        let old_value = match fs::read_to_string(&path) {
             // A kernel without swap has no swap limit file, and some kernels have no I/O weights.
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
-            read => read.map_err(failed)?.trim().to_owned(),
+            result => result.map_err(to_error)?.trim().to_owned(),
         };
-        let changes = if setting.empties_cpu_set() && !old.is_empty() {
+        let changes = if setting.empties_cpu_set() && !old_value.is_empty() {
             vec![self.all_cpus()]
         } else {
-            setting.lines_to_write(&old)
+            setting.lines_to_write(&old_value)
         };
         for change in &changes {
-            fs::write(&path, format!("{change}\n")).map_err(failed)?;
+            fs::write(&path, format!("{change}\n")).map_err(to_error)?;
         }
-        Ok((!changes.is_empty()).then(|| Setting { value: old, ..setting.clone() }))
+        Ok((!changes.is_empty()).then(|| Setting { value: old_value, ..setting.clone() }))
     }
 
     /// The CPUs available to a guest without a limit.
@@ -144,9 +145,9 @@ impl<'a> Group<'a> {
     }
 
     /// Freezes or thaws the guest, and waits until that is done.
-    pub async fn set_frozen(&self, freeze: bool) -> io::Result<()> {
+    pub async fn set_frozen(&self, should_freeze: bool) -> io::Result<()> {
         let (version, path) = self.freezer().ok_or_else(|| io::Error::other("this host has no freezer cgroup"))?;
-        let (file, value) = match (version, freeze) {
+        let (file, value) = match (version, should_freeze) {
             (Version::V1, true) => ("freezer.state", "FROZEN"),
             (Version::V1, false) => ("freezer.state", "THAWED"),
             (Version::V2, true) => ("cgroup.freeze", "1"),
@@ -156,12 +157,12 @@ impl<'a> Group<'a> {
         loop {
             // Version 1 may need the request again if processes forked meanwhile.
             fs::write(path.join(file), value)?;
-            let done = match version {
+            let is_done = match version {
                 Version::V1 => fs::read_to_string(path.join(file))?.trim() == value,
                 Version::V2 => keyed_value(&fs::read_to_string(path.join("cgroup.events"))?, "frozen")
-                    .is_some_and(|frozen| (frozen == 1) == freeze),
+                    .is_some_and(|frozen| (frozen == 1) == should_freeze),
             };
-            if done {
+            if is_done {
                 return Ok(());
             }
             if Instant::now() > deadline {
@@ -187,14 +188,17 @@ impl<'a> Group<'a> {
     /// Removes all groups of the instance, killing what is still inside. Call it only after the monitor has ended.
     pub async fn remove(&self) -> io::Result<()> {
         for mount in self.layout.mounts() {
-            let top = mount.join(&self.path);
+            let instance_group = mount.join(&self.path);
             let deadline = Instant::now() + TIMEOUT;
             // Processes leave a group a moment after their end is reported.
-            while let Err(error) = remove_tree(&top) {
+            while let Err(error) = remove_tree(&instance_group) {
                 if error.raw_os_error() != Some(nix::libc::EBUSY) || Instant::now() > deadline {
-                    return Err(io::Error::new(error.kind(), format!("remove cgroup {}: {error}", top.display())));
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("remove cgroup {}: {error}", instance_group.display()),
+                    ));
                 }
-                kill_tree(&top)?;
+                kill_tree(&instance_group)?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -207,17 +211,19 @@ const CONTROLLERS: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 
 /// Value of a key in a file with lines of `key value`.
 pub(super) fn keyed_value(text: &str, key: &str) -> Option<u64> {
-    let value = |line: &str| Some(line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok());
-    text.lines().find_map(value).flatten()
+    let parse_value = |line: &str| Some(line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok());
+    text.lines().find_map(parse_value).flatten()
 }
 
 /// Enables the available controllers for the groups below `path`. If the kernel refuses one, setting a limit on it
 /// fails later.
 fn enable_controllers(path: &Path) -> io::Result<()> {
-    let available = fs::read_to_string(path.join("cgroup.controllers"))?;
-    let enabled = fs::read_to_string(path.join("cgroup.subtree_control"))?;
-    let missing = |name: &&str| CONTROLLERS.contains(name) && !enabled.split_whitespace().any(|other| other == *name);
-    for name in available.split_whitespace().filter(missing) {
+    let available_controllers = fs::read_to_string(path.join("cgroup.controllers"))?;
+    let enabled_controllers = fs::read_to_string(path.join("cgroup.subtree_control"))?;
+    let is_missing = |name: &&str| {
+        CONTROLLERS.contains(name) && !enabled_controllers.split_whitespace().any(|enabled_name| enabled_name == *name)
+    };
+    for name in available_controllers.split_whitespace().filter(is_missing) {
         if let Err(error) = fs::write(path.join("cgroup.subtree_control"), format!("+{name}")) {
             tracing::warn!(group = %path.display(), controller = name, %error, "cannot enable a cgroup controller");
         }
@@ -225,7 +231,8 @@ fn enable_controllers(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A new version 1 group has no CPUs and no memory nodes, and accepts no process until it has.
+/// Copies the parent's CPUs and memory nodes to a new version 1 group, which has none and accepts no process until it
+/// has some.
 fn inherit_cpuset(parent: &Path, path: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         if fs::read_to_string(path.join(file))?.trim().is_empty() {
@@ -238,7 +245,7 @@ fn inherit_cpuset(parent: &Path, path: &Path) -> io::Result<()> {
 fn subgroups(path: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other?,
+        result => result?,
     };
     let mut groups = Vec::new();
     for entry in entries {
@@ -263,7 +270,7 @@ fn kill_tree(path: &Path) -> io::Result<()> {
     }
     let pids = match fs::read_to_string(path.join("cgroup.procs")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
+        result => result?,
     };
     for process in pids.lines().filter_map(|pid| Process::find(pid.parse().ok()?)) {
         process.kill()?;

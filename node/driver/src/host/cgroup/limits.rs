@@ -1,4 +1,5 @@
-//! Limits as values of control files: for the engine's config, and for running guests.
+//! Translates a guest's limits into values of cgroup control files, for the engine's configuration and for running
+//! guests.
 
 use std::io;
 
@@ -35,11 +36,11 @@ impl Setting {
         self.file == CPU_SET.v2 && self.value.is_empty()
     }
 
-    /// Returns what must be written to the control file while it has the content `old`.
-    pub(super) fn lines_to_write(&self, old: &str) -> Vec<String> {
+    /// Returns what must be written to the control file while it has the content `old_value`.
+    pub(super) fn lines_to_write(&self, old_value: &str) -> Vec<String> {
         match () {
-            () if old == self.value => Vec::new(),
-            () if self.file == throttle::FILE => throttle::changes(old, &self.value),
+            () if old_value == self.value => Vec::new(),
+            () if self.file == throttle::FILE => throttle::changes(old_value, &self.value),
             () => vec![self.value.clone()],
         }
     }
@@ -54,7 +55,7 @@ impl Setting {
         }
     }
 
-    /// Whether nothing needs to be done if the kernel has no such file.
+    /// Whether the setting can be skipped if the kernel lacks its file.
     pub(super) fn is_optional(&self) -> bool {
         self.value == "max" || self.value.is_empty() || self.is_disk_weight()
     }
@@ -123,88 +124,90 @@ const fn hugepages(key: &'static str, v1: &'static str, v2: &'static str) -> Lim
     Limit { key, controller: "hugetlb", v1, v2 }
 }
 
+/// The kernel's default CPU period, in microseconds.
 const DEFAULT_PERIOD: u64 = 100_000;
 /// The kernel's default for all groups.
 const DEFAULT_SWAPPINESS: &str = "60";
 
 /// Settings for the start of a guest: only what is limited.
 pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoController> {
-    let disks = Limit { key: throttle::key(&limits.disks), ..DISKS };
+    let disk_limit = Limit { key: throttle::key(&limits.disks), ..DISKS };
     if !limits.disks.is_empty() && !layout.is_unified() {
-        // LXC sets no limits on version 2 while version 1 is mounted, too.
-        return Err(NoController { key: disks.key, controller: disks.controller });
+        // LXC sets no version 2 limits while version 1 is mounted too.
+        return Err(NoController { key: disk_limit.key, controller: disk_limit.controller });
     }
-    let mut out = Vec::new();
-    let mut add = |limit: &Limit, v1: String, v2: String| -> Result<(), NoController> {
-        let missing = NoController { key: limit.key, controller: limit.controller };
-        out.extend(setting(limit, layout.version(limit.controller).ok_or(missing)?, v1, v2));
+    let mut settings = Vec::new();
+    let mut add_limit = |limit: &Limit, v1_value: String, v2_value: String| -> Result<(), NoController> {
+        let no_controller = NoController { key: limit.key, controller: limit.controller };
+        settings.extend(setting(limit, layout.version(limit.controller).ok_or(no_controller)?, v1_value, v2_value));
         Ok(())
     };
     if let Some(set) = &limits.cpu_set {
-        add(&CPU_SET, cpu_list(set), cpu_list(set))?;
+        add_limit(&CPU_SET, cpu_list(set), cpu_list(set))?;
     }
     if let Some((quota, period)) = limits.cpu_quota {
-        add(&CPU_PERIOD, period.to_string(), String::new())?;
-        add(&CPU_QUOTA, quota.to_string(), format!("{quota} {period}"))?;
+        add_limit(&CPU_PERIOD, period.to_string(), String::new())?;
+        add_limit(&CPU_QUOTA, quota.to_string(), format!("{quota} {period}"))?;
     }
     if limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some() {
         let percent = limits.cpu_share_percent.unwrap_or(100);
         let priority_penalty = priority_penalty(limits);
-        add(&CPU_SHARES, shares(percent, priority_penalty), weight(percent, priority_penalty))?;
+        add_limit(&CPU_SHARES, shares(percent, priority_penalty), weight(percent, priority_penalty))?;
     }
     if let Some(bytes) = limits.memory {
         let limit = if limits.memory_soft { &MEMORY_SOFT } else { &MEMORY };
-        add(limit, bytes.to_string(), bytes.to_string())?;
+        add_limit(limit, bytes.to_string(), bytes.to_string())?;
     }
     if let Some(bytes) = swap_limit(limits, layout) {
-        add(&SWAP, "0".into(), bytes.to_string())?;
+        add_limit(&SWAP, "0".into(), bytes.to_string())?;
     }
     if let Some(processes) = limits.processes {
-        add(&PROCESSES, processes.to_string(), processes.to_string())?;
+        add_limit(&PROCESSES, processes.to_string(), processes.to_string())?;
     }
     if !limits.disks.is_empty() {
-        add(&disks, String::new(), throttle::content(&limits.disks))?;
+        add_limit(&disk_limit, String::new(), throttle::content(&limits.disks))?;
     }
     // Skip page sizes that the kernel does not support: no guest can use them.
     for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
         if let Some(bytes) = limits.hugepages.get(limit.key) {
-            add(limit, bytes.to_string(), bytes.to_string())?;
+            add_limit(limit, bytes.to_string(), bytes.to_string())?;
         }
     }
     if let Some(priority) = limits.disk_priority {
-        out.extend(disk_weights(priority, layout));
+        settings.extend(disk_weights(priority, layout));
     }
-    Ok(out)
+    Ok(settings)
 }
 
 /// Settings for a running guest, including the removal of limits. `all_cpus` is the host's set.
 pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result<Vec<Setting>, NoController> {
-    let mut out = start_settings(limits, layout)?;
+    let mut settings = start_settings(limits, layout)?;
     if limits.disk_priority.is_none() {
-        out.extend(disk_weights(DEFAULT_DISK_PRIORITY, layout));
+        settings.extend(disk_weights(DEFAULT_DISK_PRIORITY, layout));
     }
-    let mut reset = |limited: bool, limit: &Limit, v1: &str, v2: &str| {
+    let mut reset_unless = |is_limited: bool, limit: &Limit, v1_value: &str, v2_value: &str| {
         if let Some(version) = layout.version(limit.controller)
-            && !limited
+            && !is_limited
         {
-            out.extend(setting(limit, version, v1.to_owned(), v2.to_owned()));
+            settings.extend(setting(limit, version, v1_value.to_owned(), v2_value.to_owned()));
         }
     };
-    reset(limits.cpu_set.is_some(), &CPU_SET, all_cpus, "");
-    reset(limits.cpu_quota.is_some(), &CPU_QUOTA, "-1", &format!("max {DEFAULT_PERIOD}"));
-    reset(limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some(), &CPU_SHARES, "1024", "100");
-    reset(limits.memory.is_some() && !limits.memory_soft, &MEMORY, "-1", "max");
-    reset(limits.memory.is_some() && limits.memory_soft, &MEMORY_SOFT, "-1", "max");
-    reset(swap_limit(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
-    reset(limits.processes.is_some(), &PROCESSES, "max", "max");
-    reset(!limits.disks.is_empty(), &DISKS, "", "");
+    reset_unless(limits.cpu_set.is_some(), &CPU_SET, all_cpus, "");
+    reset_unless(limits.cpu_quota.is_some(), &CPU_QUOTA, "-1", &format!("max {DEFAULT_PERIOD}"));
+    reset_unless(limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some(), &CPU_SHARES, "1024", "100");
+    reset_unless(limits.memory.is_some() && !limits.memory_soft, &MEMORY, "-1", "max");
+    reset_unless(limits.memory.is_some() && limits.memory_soft, &MEMORY_SOFT, "-1", "max");
+    reset_unless(swap_limit(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
+    reset_unless(limits.processes.is_some(), &PROCESSES, "max", "max");
+    reset_unless(!limits.disks.is_empty(), &DISKS, "", "");
     for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
-        reset(limits.hugepages.contains_key(limit.key), limit, "-1", "max");
+        reset_unless(limits.hugepages.contains_key(limit.key), limit, "-1", "max");
     }
-    Ok(out)
+    Ok(settings)
 }
 
-/// Returns how much swap a guest may use. Without a limit, a guest that exceeds its memory would fill the host's swap.
+/// Returns how much swap a guest may use, in bytes. Without a limit, a guest that exceeds its memory would fill the
+/// host's swap.
 fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
     if limits.no_swap {
         Some(0)
@@ -215,13 +218,13 @@ fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
     }
 }
 
-/// `None` if this version sets the value elsewhere.
-fn setting(limit: &Limit, version: Version, v1: String, v2: String) -> Option<Setting> {
+/// The setting of a limit for this cgroup version; `None` if this version sets the value in another limit's file.
+fn setting(limit: &Limit, version: Version, v1_value: String, v2_value: String) -> Option<Setting> {
     let (file, value) = match version {
-        Version::V1 => (limit.v1, v1),
+        Version::V1 => (limit.v1, v1_value),
         // Version 2 has one file for quota and period.
-        Version::V2 if limit.v2 == CPU_PERIOD.v2 && v2.is_empty() => return None,
-        Version::V2 => (limit.v2, v2),
+        Version::V2 if limit.v2 == CPU_PERIOD.v2 && v2_value.is_empty() => return None,
+        Version::V2 => (limit.v2, v2_value),
     };
     Some(Setting { controller: limit.controller, version, file, value })
 }
@@ -233,8 +236,9 @@ fn cpu_list(set: &[u32]) -> String {
 /// Returns the I/O weight settings for a priority. The default priority has a weight of 100.
 pub(super) fn disk_weights(priority: u32, layout: &Layout) -> impl Iterator<Item = Setting> {
     let weight = (100 * priority / DEFAULT_DISK_PRIORITY).max(1);
-    let has = move |(controller, version, _): &(&str, Version, &str)| layout.version(controller) == Some(*version);
-    DISK_WEIGHTS.into_iter().filter(has).map(move |(controller, version, file)| {
+    let is_available =
+        move |(controller, version, _): &(&str, Version, &str)| layout.version(controller) == Some(*version);
+    DISK_WEIGHTS.into_iter().filter(is_available).map(move |(controller, version, file)| {
         let value = match version {
             Version::V1 => weight.to_string(),
             // The file can also hold per-device weights.

@@ -1,4 +1,5 @@
-//! Whether the kernel has soft limits on memory. Newer ones accept them on version 1, and discard them.
+//! Probes whether the kernel supports soft limits on memory. Newer kernels accept them on cgroup version 1, but discard
+//! them.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Limits on disks, as version 2's `io.max` has them: a line for each, `8:0 rbps=1000000 wbps=max riops=max wiops=500`.
+//! Disk I/O limits in the format of cgroup version 2's `io.max`, one line per disk: `8:0 rbps=1000000 wbps=max
+//! riops=max wiops=500`.
 
 use std::collections::BTreeMap;
 
@@ -9,36 +10,40 @@ use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
 pub(super) const FILE: &str = "io.max";
 const NO_LIMITS: &str = "rbps=max wbps=max riops=max wiops=max";
 
-/// Returns the content of the file with these limits, which are by major and minor number.
+/// Returns the content of `io.max` for these limits, which are keyed by the disk's major and minor number.
 pub(super) fn content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String {
-    let text = |limit: Option<u64>| limit.map_or("max".to_owned(), |limit| limit.to_string());
+    let format_limit = |limit: Option<u64>| limit.map_or("max".to_owned(), |limit| limit.to_string());
     let lines = disks.iter().map(|((major, minor), limits)| {
-        let [read, written] = [limits.read_bytes, limits.written_bytes].map(text);
-        let [reads, writes] = [limits.reads, limits.writes].map(text);
-        format!("{major}:{minor} rbps={read} wbps={written} riops={reads} wiops={writes}")
+        let [read_bytes, written_bytes] = [limits.read_bytes, limits.written_bytes].map(format_limit);
+        let [reads, writes] = [limits.reads, limits.writes].map(format_limit);
+        format!("{major}:{minor} rbps={read_bytes} wbps={written_bytes} riops={reads} wiops={writes}")
     });
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the configuration key to name in errors about these limits, judging by the first disk.
 pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
-    let first = disks.values().next().copied().unwrap_or_default();
-    let read = (first.read_bytes, first.reads);
-    let written = (first.written_bytes, first.writes);
+    let first_disk = disks.values().next().copied().unwrap_or_default();
+    let read_limits = (first_disk.read_bytes, first_disk.reads);
+    let write_limits = (first_disk.written_bytes, first_disk.writes);
     match () {
-        () if read == written => LIMITS_MAX.name(),
-        () if read != (None, None) => LIMITS_READ.name(),
+        () if read_limits == write_limits => LIMITS_MAX.name(),
+        () if read_limits != (None, None) => LIMITS_READ.name(),
         () => LIMITS_WRITE.name(),
     }
 }
 
-/// Returns the lines that turn one content into another. The kernel takes only one at a time, and keeps the limits of
-/// disks that no line names.
-pub(super) fn changes(old: &str, new: &str) -> Vec<String> {
-    let has_disk = |line: &str| new.lines().any(|other| device_number(other) == device_number(line));
-    let gone = old.lines().filter(|line| !has_disk(line)).map(|line| format!("{} {NO_LIMITS}", device_number(line)));
-    let changed = new.lines().filter(|line| !old.lines().any(|other| other == *line)).map(str::to_owned);
-    gone.chain(changed).collect()
+/// Returns the lines to write to turn `old_content` into `new_content`. The kernel takes only one line at a time, and
+/// keeps the limits of disks that no line names.
+pub(super) fn changes(old_content: &str, new_content: &str) -> Vec<String> {
+    let has_disk = |line: &str| new_content.lines().any(|other_line| device_number(other_line) == device_number(line));
+    let removal_lines =
+        old_content.lines().filter(|line| !has_disk(line)).map(|line| format!("{} {NO_LIMITS}", device_number(line)));
+    let changed_lines = new_content
+        .lines()
+        .filter(|line| !old_content.lines().any(|other_line| other_line == *line))
+        .map(str::to_owned);
+    removal_lines.chain(changed_lines).collect()
 }
 
 fn device_number(line: &str) -> &str {

@@ -25,8 +25,8 @@ impl Group<'_> {
             Some(Version::V2) => self.memory_v2(),
             None => Usage::default(),
         };
-        let host = total_memory_bytes();
-        usage.memory_total = if usage.memory_total == 0 { host } else { usage.memory_total.min(host) };
+        let host_memory = total_memory_bytes();
+        usage.memory_total = if usage.memory_total == 0 { host_memory } else { usage.memory_total.min(host_memory) };
         usage.processes = self.read_number("pids", "pids.current").unwrap_or(0);
         usage.cpus = self.cpu_count();
         usage.disks = self.disk_usage();
@@ -37,16 +37,16 @@ impl Group<'_> {
     /// Disk traffic, as far as it is counted. Version 1 counts only what its throttle sees: on a host where no limit
     /// was ever set, its files list no devices.
     fn disk_usage(&self) -> BTreeMap<String, DiskUsage> {
-        let read = |controller, file| self.read(controller, file).unwrap_or_default();
-        let by_number = match (self.layout.version("blkio"), self.layout.version("io")) {
+        let read_file = |controller, file| self.read(controller, file).unwrap_or_default();
+        let usage_by_number = match (self.layout.version("blkio"), self.layout.version("io")) {
             (Some(_), _) => disk::parse_throttle(
-                &read("blkio", "blkio.throttle.io_service_bytes_recursive"),
-                &read("blkio", "blkio.throttle.io_serviced_recursive"),
+                &read_file("blkio", "blkio.throttle.io_service_bytes_recursive"),
+                &read_file("blkio", "blkio.throttle.io_serviced_recursive"),
             ),
-            (None, Some(_)) => disk::parse_io_stat(&read("io", "io.stat")),
+            (None, Some(_)) => disk::parse_io_stat(&read_file("io", "io.stat")),
             (None, None) => BTreeMap::new(),
         };
-        by_number.into_iter().map(|(number, used)| (disk::device_name(&number), used)).collect()
+        usage_by_number.into_iter().map(|(number, usage)| (disk::device_name(&number), usage)).collect()
     }
 
     /// Number of CPUs that the guest may use.
@@ -61,27 +61,27 @@ impl Group<'_> {
 
     fn add_cpu_times(&self, usage: &mut Usage) {
         if self.layout.version("cpuacct") == Some(Version::V1) {
-            let ns = |file| self.read_number("cpuacct", file).unwrap_or(0);
-            usage.cpu_ns = ns("cpuacct.usage");
-            usage.cpu_user_ns = ns("cpuacct.usage_user");
-            usage.cpu_system_ns = ns("cpuacct.usage_sys");
+            let read_ns = |file| self.read_number("cpuacct", file).unwrap_or(0);
+            usage.cpu_ns = read_ns("cpuacct.usage");
+            usage.cpu_user_ns = read_ns("cpuacct.usage_user");
+            usage.cpu_system_ns = read_ns("cpuacct.usage_sys");
             return;
         }
         let stat = self.read("cpu", "cpu.stat").unwrap_or_default();
-        let ns = |key| keyed_value(&stat, key).unwrap_or(0).saturating_mul(1000);
-        usage.cpu_ns = ns("usage_usec");
-        usage.cpu_user_ns = ns("user_usec");
-        usage.cpu_system_ns = ns("system_usec");
+        let read_ns = |key| keyed_value(&stat, key).unwrap_or(0).saturating_mul(1000);
+        usage.cpu_ns = read_ns("usage_usec");
+        usage.cpu_user_ns = read_ns("user_usec");
+        usage.cpu_system_ns = read_ns("system_usec");
     }
 
     fn memory_v1(&self) -> Usage {
-        let number = |file| self.read_number("memory", file).unwrap_or(0);
+        let read_bytes = |file| self.read_number("memory", file).unwrap_or(0);
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         let oom = self.read("memory", "memory.oom_control").unwrap_or_default();
         Usage {
-            memory: number("memory.usage_in_bytes"),
-            memory_peak: number("memory.max_usage_in_bytes"),
-            memory_total: number("memory.limit_in_bytes"),
+            memory: read_bytes("memory.usage_in_bytes"),
+            memory_peak: read_bytes("memory.max_usage_in_bytes"),
+            memory_total: read_bytes("memory.limit_in_bytes"),
             swap: keyed_value(&stat, "swap").unwrap_or(0),
             memory_parts: memory_parts(&stat, &MEMORY_STAT_V1),
             oom_kills: keyed_value(&oom, "oom_kill").unwrap_or(0),
@@ -90,15 +90,15 @@ impl Group<'_> {
     }
 
     fn memory_v2(&self) -> Usage {
-        // Counted as 0: the limit `max`, and the peak, which old kernels do not report.
-        let number = |file| self.read_number("memory", file).unwrap_or(0);
+        // The limit `max` is read as 0, as is the peak on old kernels, which do not report it.
+        let read_bytes = |file| self.read_number("memory", file).unwrap_or(0);
         let events = self.read("memory", "memory.events").unwrap_or_default();
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         Usage {
-            memory: number("memory.current"),
-            memory_peak: number("memory.peak"),
-            memory_total: number("memory.max"),
-            swap: number("memory.swap.current"),
+            memory: read_bytes("memory.current"),
+            memory_peak: read_bytes("memory.peak"),
+            memory_total: read_bytes("memory.max"),
+            swap: read_bytes("memory.swap.current"),
             oom_kills: keyed_value(&events, "oom_kill").unwrap_or(0),
             memory_parts: memory_parts(&stat, &MEMORY_STAT_V2),
             ..Usage::default()
@@ -106,8 +106,7 @@ impl Group<'_> {
     }
 }
 
-/// Names in `memory.stat`: those of version 2, which are reported, and their counterparts in version 1 that include the
-/// groups below.
+/// The reported names of memory statistics, each with its key in version 2's `memory.stat`.
 const MEMORY_STAT_V2: [(&str, &str); 10] = [
     ("active_anon", "active_anon"),
     ("active_file", "active_file"),
@@ -120,6 +119,7 @@ const MEMORY_STAT_V2: [(&str, &str); 10] = [
     ("shmem", "shmem"),
     ("unevictable", "unevictable"),
 ];
+/// The same names, each with the key in version 1's `memory.stat` that includes the child groups.
 const MEMORY_STAT_V1: [(&str, &str); 10] = [
     ("active_anon", "total_active_anon"),
     ("active_file", "total_active_file"),
@@ -139,11 +139,11 @@ fn memory_parts(stat: &str, names: &[(&str, &str)]) -> BTreeMap<String, u64> {
 
 /// Number of CPUs in a list like `0-2,5`.
 fn count_cpus(list: &str) -> u32 {
-    let range = |part: &str| -> Option<u32> {
+    let range_length = |part: &str| -> Option<u32> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         Some(last.parse::<u32>().ok()?.checked_sub(first.parse().ok()?)? + 1)
     };
-    list.trim().split(',').filter_map(range).sum()
+    list.trim().split(',').filter_map(range_length).sum()
 }
 
 #[cfg(test)]

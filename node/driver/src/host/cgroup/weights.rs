@@ -3,7 +3,8 @@
 use super::Version;
 use crate::Limits;
 
-/// Control files for I/O weights: those of the BFQ scheduler, and that of io.cost.
+/// The control files for I/O weights, each with its controller and cgroup version: those of the BFQ scheduler, and that
+/// of io.cost.
 pub(super) const DISK_WEIGHTS: [(&str, Version, &str); 3] = [
     ("blkio", Version::V1, "blkio.bfq.weight"),
     ("io", Version::V2, "io.bfq.weight"),
