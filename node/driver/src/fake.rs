@@ -130,7 +130,7 @@ impl InstanceDriver for FakeDriver {
     }
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
-        self.host.guest(id).ok().flatten().is_some_and(|guest| guest.unreleased.as_deref() == Some(source))
+        self.host.guest(id).ok().flatten().is_some_and(|guest| guest.unreleased_disk.as_deref() == Some(source))
     }
 
     async fn probe(&self) -> Probe {
@@ -171,7 +171,7 @@ impl InstanceDriver for FakeDriver {
                 }),
                 State::Stopped => {
                     guest.mark_started(spec.start, boot, pid);
-                    guest.went_on = memory::take(id, guest)?;
+                    guest.has_resumed = memory::take(id, guest)?;
                     Ok(())
                 }
             }
@@ -288,7 +288,7 @@ impl GuestAccess for FakeDriver {
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         let guest = self.host.guest(id)?.ok_or(Error::NotFound { id })?;
-        let is_log_empty = guest.start == 0 || guest.start == guest.cleared;
+        let is_log_empty = guest.start == 0 || guest.start == guest.cleared_start;
         let log = if is_log_empty { String::new() } else { format!("{} started as {}\n", guest.name, guest.start) };
         Ok(log.into_bytes())
     }
@@ -296,7 +296,7 @@ impl GuestAccess for FakeDriver {
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
         self.host.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
-            guest.cleared = guest.start;
+            guest.cleared_start = guest.start;
             Ok(())
         })?
     }

@@ -70,12 +70,12 @@ impl FakeHost {
 
     /// The next `op` on `id` fails with `text` and has no effect.
     pub fn fail_next(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
-        self.add_failure(id, Failure { op, text: text.to_owned(), after: false })
+        self.add_failure(id, Failure { op, text: text.to_owned(), takes_effect: false })
     }
 
     /// The next `op` on `id` takes effect, but is reported as failed with `text`.
     pub fn fail_after(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
-        self.add_failure(id, Failure { op, text: text.to_owned(), after: true })
+        self.add_failure(id, Failure { op, text: text.to_owned(), takes_effect: true })
     }
 
     fn add_failure(&self, id: InstanceId, failure: Failure) -> Result<(), Error> {
@@ -151,7 +151,7 @@ impl FakeHost {
     pub fn keep_disk(&self, id: InstanceId, device: &str) -> Result<(), Error> {
         self.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
-            guest.unreleased = guest.disks.get(device).cloned();
+            guest.unreleased_disk = guest.disks.get(device).cloned();
             Ok(())
         })?
     }

@@ -19,7 +19,7 @@ const MEMORY_BYTES: u64 = 8 << 20;
 impl FakeHost {
     /// Whether a guest resumed from saved memory at its last start.
     pub fn resumed_from_memory(&self, id: InstanceId) -> Result<bool, Error> {
-        Ok(self.guest(id)?.is_some_and(|guest| guest.went_on))
+        Ok(self.guest(id)?.is_some_and(|guest| guest.has_resumed))
     }
 }
 
