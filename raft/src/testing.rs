@@ -1,4 +1,4 @@
-//! A cluster of one without consensus: the same apply, in memory.
+//! Test doubles of the Raft group. `LocalCluster` applies commands to a state in memory, without consensus.
 
 pub mod light;
 
@@ -11,25 +11,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// Same apply, no consensus: for tests of code that uses the `Cluster` port, and for the simulation.
+/// A cluster without consensus, which uses the real state machine: for tests of code that uses the `Cluster` port, and
+/// for the simulation.
 #[derive(Debug)]
 pub struct LocalCluster {
-    me: NodeId,
+    local_id: NodeId,
     view: watch::Sender<StateView>,
     failures: Mutex<Vec<Failure>>,
     /// The outdated state that this replica shows while it lags.
-    old: Mutex<Option<StateView>>,
+    outdated_view: Mutex<Option<StateView>>,
     reads: AtomicU64,
     has_quorum: AtomicBool,
 }
 
-/// Which proposal fails, and how.
+/// A predicate that selects the proposal that fails, and its error.
 type Failure = (fn(&Command) -> bool, ProposeError);
 
 impl LocalCluster {
-    /// A cluster that is not initialised yet, seen from member `me`.
-    pub fn new(me: NodeId) -> Arc<Self> {
-        Self::with(me, watch::Sender::new(StateView::default()))
+    /// A cluster that is not initialised yet, seen from the member `local_id`.
+    pub fn new(local_id: NodeId) -> Arc<Self> {
+        Self::with_view(local_id, watch::Sender::new(StateView::default()))
     }
 
     /// A cluster that was initialised with `init`, seen from member 1.
@@ -41,14 +42,20 @@ impl LocalCluster {
         cluster
     }
 
-    fn with(me: NodeId, view: watch::Sender<StateView>) -> Arc<Self> {
-        let (failures, old, reads) = Default::default();
-        Arc::new(LocalCluster { me, view, failures, old, reads, has_quorum: AtomicBool::new(true) })
+    fn with_view(local_id: NodeId, view: watch::Sender<StateView>) -> Arc<Self> {
+        Arc::new(LocalCluster {
+            local_id,
+            view,
+            failures: Mutex::default(),
+            outdated_view: Mutex::default(),
+            reads: AtomicU64::default(),
+            has_quorum: AtomicBool::new(true),
+        })
     }
 
     /// Lets the replica of this member lag behind: until this is called with `None`, it shows an old state.
-    pub fn lag(&self, old: Option<StateView>) {
-        *self.old.lock() = old;
+    pub fn lag(&self, outdated_view: Option<StateView>) {
+        *self.outdated_view.lock() = outdated_view;
     }
 
     /// Without a quorum, proposals and linearizable reads fail.
@@ -56,7 +63,7 @@ impl LocalCluster {
         self.has_quorum.store(has_quorum, Ordering::Relaxed);
     }
 
-    /// Number of times that a quorum was asked.
+    /// Returns the number of linearizable reads so far.
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
@@ -69,8 +76,8 @@ impl LocalCluster {
 
     fn take_failure(&self, command: &Command) -> Result<(), ProposeError> {
         let mut failures = self.failures.lock();
-        let next = failures.iter().position(|(predicate, _)| predicate(command));
-        next.map_or(Ok(()), |next| Err(failures.remove(next).1))
+        let position = failures.iter().position(|(predicate, _)| predicate(command));
+        position.map_or(Ok(()), |position| Err(failures.remove(position).1))
     }
 
     /// Applies a command at once.
@@ -88,7 +95,7 @@ impl LocalCluster {
         Ok(Applied { version })
     }
 
-    /// Changes with every command.
+    /// Returns a receiver of the state, which changes with every command.
     pub fn watch(&self) -> watch::Receiver<StateView> {
         self.view.subscribe()
     }
@@ -97,8 +104,8 @@ impl LocalCluster {
 #[async_trait]
 impl Cluster for LocalCluster {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        let initialises = matches!(command, Command::Cluster(basalt_model::command::ClusterCommand::Init(_)));
-        if !initialises && !self.view.borrow().is_initialised() {
+        let is_init = matches!(command, Command::Cluster(basalt_model::command::ClusterCommand::Init(_)));
+        if !is_init && !self.view.borrow().is_initialised() {
             return Err(ProposeError::NoLeader(crate::handle::NOT_INITIALISED.into()));
         }
         if !self.has_quorum.load(Ordering::Relaxed) {
@@ -109,8 +116,8 @@ impl Cluster for LocalCluster {
     }
 
     fn view(&self) -> StateView {
-        let old = self.old.lock().clone();
-        old.unwrap_or_else(|| self.view.borrow().clone())
+        let outdated_view = self.outdated_view.lock().clone();
+        outdated_view.unwrap_or_else(|| self.view.borrow().clone())
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
@@ -122,15 +129,15 @@ impl Cluster for LocalCluster {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        let mut watch = self.view.subscribe();
-        let changed = watch.wait_for(|view| view.version > version).await;
-        changed.expect("the sender lives in self").clone()
+        let mut views = self.view.subscribe();
+        let result = views.wait_for(|view| view.version > version).await;
+        result.expect("the sender lives in self").clone()
     }
 
     fn raft_status(&self) -> RaftStatus {
         let view = self.view();
         RaftStatus {
-            me: self.me,
+            me: self.local_id,
             leader: view.is_initialised().then_some(NodeId(1)),
             term: 1,
             voters: view.members.keys().copied().take(3).collect(),

@@ -25,7 +25,7 @@ const PROTOCOLS: [&[u8]; 3] = [FRAMES_PROTOCOL, b"h2", b"http/1.1"];
 
 /// Settings with which a member accepts other members.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error> {
-    let tls_error = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
+    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { what: subject, why: e.to_string() };
     let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, basalt_tls::provider())
         .build()
         .map_err(|e| tls_error("the cluster's CA")(&e))?;
@@ -43,7 +43,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
 /// Settings with which a member connects to other members, under the name from [`crate::pki::node_server_name`]. No ALPN is
 /// set: HTTP clients that negotiate set their own in a clone.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
-    let tls_error = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
+    let tls_error = |subject| move |e: &dyn std::fmt::Display| Error::Tls { what: subject, why: e.to_string() };
     let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -56,18 +56,18 @@ pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error
 
 /// The fingerprint of the peer's certificate, from `peer_certificates()` of a connection.
 pub fn peer_fingerprint(chain: Option<&[CertificateDer<'_>]>) -> Option<Fingerprint> {
-    chain.and_then(<[_]>::first).map(|end| fingerprint_of_der(end))
+    chain.and_then(<[_]>::first).map(|end_entity| fingerprint_of_der(end_entity))
 }
 
 fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
-    let what = "the cluster's CA";
+    let subject = "the cluster's CA";
     for authority in CertificateDer::pem_slice_iter(identity.ca_certificate.as_bytes()) {
-        let authority = authority.map_err(|_| Error::Pem { what })?;
-        roots.add(authority).map_err(|e| Error::Tls { what, why: e.to_string() })?;
+        let authority = authority.map_err(|_| Error::Pem { what: subject })?;
+        roots.add(authority).map_err(|e| Error::Tls { what: subject, why: e.to_string() })?;
     }
     if roots.is_empty() {
-        return Err(Error::Pem { what });
+        return Err(Error::Pem { what: subject });
     }
     Ok(Arc::new(roots))
 }
@@ -92,12 +92,12 @@ impl ClientCertVerifier for LoggingVerifier {
 
     fn verify_client_cert(
         &self,
-        end: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(end, intermediates, now).inspect_err(|error| {
-            warn!(fingerprint = %fingerprint_of_der(end), %error, "rejected a certificate on the cluster port");
+        self.0.verify_client_cert(end_entity, intermediates, now).inspect_err(|error| {
+            warn!(fingerprint = %fingerprint_of_der(end_entity), %error, "rejected a certificate on the cluster port");
         })
     }
 

@@ -33,35 +33,36 @@ pub(crate) mod proto {
 }
 
 impl proto::Message {
-    /// The engine's message.
+    /// Returns the consensus engine's message, from whichever field the sender has used.
     pub(crate) fn content(&self) -> &[u8] {
         level::used_field(&self.body, &self.gated_body)
     }
 }
 
-/// Purpose of a connection: calls that could delay each other use separate ones.
+/// Purpose of a connection: calls that could delay each other use separate connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Replication,
     Heartbeat,
     Snapshot,
     Proposal,
+    /// A spare member fetches the log from another member.
     Follow,
 }
 
-/// Progress of one member, or its refusal, as it is sent. Unlike the engine's own result, it has no hint of where two logs
-/// diverge, so the leader finds that by binary search.
+/// A follower's answer to an append request, as it is sent: its progress or its refusal. Unlike the engine's own
+/// result, it has no hint of where two logs diverge, so the leader finds that point by binary search.
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
 /// Maximum number of unanswered messages on one connection. The follower's engine queues as many.
 pub(crate) const MAX_UNANSWERED_MESSAGES: usize = 64;
-/// Largest message. The outbox merges two batches at most, each of [`crate::types::MAX_BATCH_BYTES`] and one more command.
+/// Largest message. The leader merges at most two batches, each of [`crate::types::MAX_BATCH_BYTES`] plus one command.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// A message takes no more entries once it has this many, or [`crate::types::MAX_BATCH_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;
 
-/// Time that a deadline allows for sending so many bytes. A message that misses its deadline is sent again from its
-/// beginning, so a member behind a slower link would never catch up.
+/// Time that a deadline allows for sending this many bytes. A message that misses its deadline is sent again from its
+/// beginning, so with a fixed deadline a member behind a slow link would never catch up.
 fn time_to_send(bytes: u64) -> Duration {
     const BYTES_PER_SECOND: u64 = 64 << 10;
     Duration::from_millis(bytes.saturating_mul(1000) / BYTES_PER_SECOND)

@@ -1,8 +1,8 @@
 //! Wakes the tasks that wait for the state to change.
 //!
 //! The agent and a dozen controllers inspect each change, which takes a fifth of the CPU time of a commit. So the
-//! wake-ups for a rapid series of edits to instance configurations are coalesced. Any other command wakes the watchers
-//! at once, so the steps of a creation, a start or a move never wait.
+//! wake-ups for a rapid series of edits (changes of instance configurations) are coalesced. Any other command wakes the
+//! watchers at once, so the steps of a creation, a start or a move never wait.
 
 use std::time::Duration;
 
@@ -21,9 +21,10 @@ const EDIT_WAKE_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Channels {
     /// Always holds the last applied state, even while its watchers have not been woken yet.
     pub(crate) view: watch::Sender<StateView>,
-    /// Version of `view`, for callers who wait for one entry. They are always woken at once.
+    /// Version of `view`, for callers that wait for one entry. These callers are always woken at once.
     pub(crate) applied: watch::Sender<Version>,
-    /// Version of the last change that was not about a single instance. Sent after the `view` that has it.
+    /// Version of the last change that was not about a single instance. It is sent after the `view` that contains the
+    /// change.
     pub(crate) settings: watch::Sender<Version>,
     pub(crate) proposals: Proposals,
 }
@@ -50,29 +51,31 @@ impl Watchers {
         });
     }
 
-    /// Notifies watchers of the stored state. `only_edits` indicates that only instance configurations changed since
+    /// Notifies watchers of the stored state. `has_only_edits` indicates that only instance configurations changed since
     /// the last call.
-    pub(super) fn wake(&mut self, settings: Version, only_edits: bool) {
+    pub(super) fn wake(&mut self, settings_version: Version, has_only_edits: bool) {
         let version = self.channels.view.borrow().version;
         self.channels.applied.send_replace(version);
         let now = Instant::now();
-        match self.quiet_until.filter(|until| only_edits && *until > now) {
+        match self.quiet_until.filter(|quiet_end| has_only_edits && *quiet_end > now) {
             Some(_) if self.delayed_wake.as_ref().is_some_and(|delayed_wake| !delayed_wake.is_finished()) => {}
-            Some(until) => {
+            Some(quiet_end) => {
                 let view = self.channels.view.clone();
-                self.quiet_until = Some(until + EDIT_WAKE_INTERVAL);
+                self.quiet_until = Some(quiet_end + EDIT_WAKE_INTERVAL);
                 self.delayed_wake = Some(basalt_runtime::spawn("raft-watchers", async move {
-                    sleep_until(until).await;
+                    sleep_until(quiet_end).await;
                     view.send_modify(|_| {});
                 }));
             }
             None => {
-                self.quiet_until = only_edits.then_some(now + EDIT_WAKE_INTERVAL);
+                self.quiet_until = has_only_edits.then_some(now + EDIT_WAKE_INTERVAL);
                 self.delayed_wake = None;
                 self.channels.view.send_modify(|_| {});
             }
         }
-        self.channels.settings.send_if_modified(|reported| std::mem::replace(reported, settings) != settings);
+        self.channels.settings.send_if_modified(|published_version| {
+            std::mem::replace(published_version, settings_version) != settings_version
+        });
     }
 }
 

@@ -1,10 +1,10 @@
-//! The only thread that writes the log: everything that waits is written and synced together (group commit).
+//! The only thread that writes the log. All queued operations are written and synced together (group commit).
 //!
 //! ```text
 //!   Op ... Op ---> [collect what is there] -> one frame -> fdatasync -> acknowledge each
 //!                          | does not fit: the spare becomes the next segment, a new spare is made (`spare`)
 //! ```
-//! After a failed write or sync nothing more is written: the page cache can no longer be trusted to match the disk.
+//! After a failed write or sync nothing more is written, because the page cache cannot be trusted to match the disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -24,6 +24,7 @@ use crate::types::{IoFlushed, LogId, Vote};
 /// Waiting operations are not added to a commit beyond this size.
 const MAX_COMMIT_BYTES: usize = 1 << 20;
 
+/// The way in which the caller of an operation is notified of its result.
 enum Caller {
     Flushed(IoFlushed),
     Reply(Reply),
@@ -33,7 +34,7 @@ impl Caller {
     fn notify(self, result: io::Result<()>) {
         match self {
             Caller::Flushed(flushed) => flushed.io_completed(result),
-            // The caller may have gone; the write is valid all the same.
+            // The caller may have stopped waiting; the write is valid all the same.
             Caller::Reply(reply) => drop(reply.send(result)),
         }
     }
@@ -88,21 +89,21 @@ impl Writer {
     /// Runs until a stop is requested, its queue is closed, or a write fails.
     pub(crate) fn run(mut self, queue: &Queue) {
         let _close_queue = CloseQueueOnDrop(queue);
-        while let Some(first) = queue.pop() {
+        while let Some(first_op) = queue.pop() {
             let mut batch = Batch::default();
-            self.add_to_batch(first, &mut batch);
+            self.add_to_batch(first_op, &mut batch);
             while batch.payload.len() < MAX_COMMIT_BYTES && !batch.should_stop {
                 let Some(op) = queue.try_pop() else { break };
                 self.add_to_batch(op, &mut batch);
             }
-            let stop = batch.should_stop;
-            if let Err(failed) = queue.track_write(|| self.commit(batch)) {
-                error!(error = %failed, path = %self.current.path.display(), "the replicated log cannot be written");
+            let should_stop = batch.should_stop;
+            if let Err(write_error) = queue.track_write(|| self.commit(batch)) {
+                error!(error = %write_error, path = %self.current.path.display(), "the replicated log cannot be written");
                 // Answers all later operations with the error.
-                refuse_all(queue, &failed);
+                refuse_all(queue, &write_error);
                 return;
             }
-            if stop {
+            if should_stop {
                 return;
             }
         }
@@ -110,23 +111,23 @@ impl Writer {
 
     fn add_to_batch(&mut self, op: Op, batch: &mut Batch) {
         match op {
-            Op::Entries { records, last, done } => {
+            Op::Entries { records, last: last_index, done: on_flushed } => {
                 batch.payload.extend_from_slice(&records);
-                batch.last_index = Some(batch.last_index.map_or(last, |l| l.max(last)));
-                batch.callers.push(Caller::Flushed(done));
+                batch.last_index = Some(batch.last_index.map_or(last_index, |l| l.max(last_index)));
+                batch.callers.push(Caller::Flushed(on_flushed));
             }
             Op::Vote(vote, reply) => {
                 batch.add_record(Kind::Vote, &vote);
                 self.hard_state.vote = Some(vote);
                 batch.callers.push(Caller::Reply(reply));
             }
-            Op::Truncate(after, reply) => {
-                batch.add_record(Kind::Truncate, &after);
+            Op::Truncate(last_kept, reply) => {
+                batch.add_record(Kind::Truncate, &last_kept);
                 batch.callers.push(Caller::Reply(reply));
             }
-            Op::Purge(upto, reply) => {
-                batch.add_record(Kind::Purge, &upto);
-                self.hard_state.purged = Some(upto);
+            Op::Purge(last_purged, reply) => {
+                batch.add_record(Kind::Purge, &last_purged);
+                self.hard_state.purged = Some(last_purged);
                 batch.callers.push(Caller::Reply(reply));
             }
             Op::Committed(committed) => {
@@ -145,31 +146,32 @@ impl Writer {
         if let Some(committed) = batch.committed {
             batch.add_record(Kind::Committed, &committed);
         }
-        let written = match batch.error.take() {
+        let result = match batch.error.take() {
             Some(error) => Err(error),
             None if batch.payload.is_empty() => Ok(()),
             None => self.write(&batch),
         };
-        match &written {
+        match &result {
             Ok(()) => self.remove_purged_segments(),
-            // Before the callers are notified: the engine then stops, and the cause decides whether it is restarted.
+            // Record the failure before the callers are notified: the consensus engine then stops, and the cause
+            // decides whether it is restarted.
             Err(error) => self.spare.record_write_failure(error),
         }
         for caller in batch.callers {
-            caller.notify(written.as_ref().copied().map_err(clone_error));
+            caller.notify(result.as_ref().copied().map_err(clone_error));
         }
-        written
+        result
     }
 
     fn write(&mut self, batch: &Batch) -> io::Result<()> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let size = segment::frame_size(batch.payload.len()) as u64;
         let mut bytes = Vec::with_capacity(size as usize);
         if self.current.offset + size > self.current.length {
             self.rotate(size)?;
             bytes.extend(self.current.head.encode());
-            let repeated = self.hard_state_payload()?;
-            segment::put_frame(&mut bytes, &repeated, self.next_sequence, self.current.head.salt);
+            let hard_state = self.hard_state_payload()?;
+            segment::put_frame(&mut bytes, &hard_state, self.next_sequence, self.current.head.salt);
             self.next_sequence += 1;
             self.current.offset = 0;
         }
@@ -180,7 +182,7 @@ impl Writer {
         self.current.offset += bytes.len() as u64;
         self.current.last_index = self.current.last_index.max(batch.last_index);
         self.spare.set_free_bytes(self.current.length - self.current.offset);
-        self.metrics.fsync_seconds.observe(began.elapsed().as_secs_f64());
+        self.metrics.fsync_seconds.observe(started_at.elapsed().as_secs_f64());
         Ok(())
     }
 
@@ -198,29 +200,32 @@ impl Writer {
         Ok(payload)
     }
 
-    fn rotate(&mut self, needed: u64) -> io::Result<()> {
+    /// Switches to the next segment, which must have room for a frame of `frame_bytes`.
+    fn rotate(&mut self, frame_bytes: u64) -> io::Result<()> {
         let number = self.current.head.number + 1;
         let path = segment_path(&self.dir, number);
-        let repeated = self.hard_state_payload()?.len();
-        let length = self.spare.take(&path, (segment::HEAD_BYTES + segment::frame_size(repeated)) as u64 + needed)?;
+        let hard_state_bytes = self.hard_state_payload()?.len();
+        let length = self
+            .spare
+            .take(&path, (segment::HEAD_BYTES + segment::frame_size(hard_state_bytes)) as u64 + frame_bytes)?;
         let file = open_segment(&path)?;
         debug!(number, "a new log segment");
         let head = Head { number, salt: rand::random(), first_sequence: self.next_sequence };
-        let next = ActiveSegment { file, path, head, offset: 0, length, last_index: None };
-        let full = std::mem::replace(&mut self.current, next);
-        self.full_segments.push_back(FullSegment { path: full.path, last_index: full.last_index });
+        let next_segment = ActiveSegment { file, path, head, offset: 0, length, last_index: None };
+        let full_segment = std::mem::replace(&mut self.current, next_segment);
+        self.full_segments.push_back(FullSegment { path: full_segment.path, last_index: full_segment.last_index });
         Ok(())
     }
 
     /// Deletes the oldest segments as long as they hold nothing but purged entries.
     fn remove_purged_segments(&mut self) {
-        let purged = self.hard_state.purged.as_ref().map(|id| id.index());
-        while let Some(first) = self.full_segments.front()
-            && (first.last_index.is_none() || first.last_index <= purged)
+        let purged_index = self.hard_state.purged.as_ref().map(|id| id.index());
+        while let Some(oldest_segment) = self.full_segments.front()
+            && (oldest_segment.last_index.is_none() || oldest_segment.last_index <= purged_index)
         {
-            if let Err(error) = fs::remove_file(&first.path) {
+            if let Err(error) = fs::remove_file(&oldest_segment.path) {
                 // This only costs space, and is retried after the next commit.
-                error!(%error, path = %first.path.display(), "an old log segment cannot be removed");
+                error!(%error, path = %oldest_segment.path.display(), "an old log segment cannot be removed");
                 return;
             }
             self.full_segments.pop_front();
@@ -267,7 +272,7 @@ pub(crate) fn clone_error(error: &io::Error) -> io::Error {
 fn refuse_all(queue: &Queue, error: &io::Error) {
     while let Some(op) = queue.pop() {
         match op {
-            Op::Entries { done, .. } => done.io_completed(Err(clone_error(error))),
+            Op::Entries { done: on_flushed, .. } => on_flushed.io_completed(Err(clone_error(error))),
             Op::Vote(_, reply) | Op::Truncate(_, reply) | Op::Purge(_, reply) => {
                 drop(reply.send(Err(clone_error(error))))
             }

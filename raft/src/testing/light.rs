@@ -1,7 +1,8 @@
-//! A member without a log or a state, so that one host can run a thousand.
+//! A simulated member without a log or a state, so that one host can run a thousand of them.
 //!
-//! It uses the real protocol under its own identity: the leader and the relays send it everything that they send to any
-//! member. It discards that, and shows the state of a real replica in the same process. It cannot vote or relay.
+//! It uses the real protocol under its own identity: the leader and the relays (members that pass the log on) send it
+//! everything that they send to any member. It discards those messages, and shows the state of a real replica in the
+//! same process. It cannot vote or relay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,28 +32,34 @@ use crate::transport::{Progress, Purpose, level};
 use crate::types::{AppendRequest, Request, SnapshotMeta, SnapshotResponse};
 use crate::{Error, NodeIdentity, tls};
 
-/// How long the leader sends nothing before a relay is asked.
-const SILENCE: Duration = Duration::from_millis(250);
+/// How long the leader must be silent before a relay is asked.
+const LEADER_SILENCE_LIMIT: Duration = Duration::from_millis(250);
 
 /// A simulated member that receives the log and discards it.
 #[derive(Debug)]
 pub struct LightMember {
-    me: NodeId,
+    local_id: NodeId,
     replica: Arc<RaftCluster>,
     dialer: Dialer,
     /// Index of the last entry received.
-    last: AtomicU64,
+    last_index: AtomicU64,
     /// When the leader has last sent something.
-    contact: Mutex<Instant>,
+    last_contact: Mutex<Instant>,
 }
 
 impl LightMember {
     /// Creates a member that shows the state of `replica`. Fails if the key or a certificate of `identity` is invalid.
     pub fn new(identity: &NodeIdentity, replica: Arc<RaftCluster>) -> Result<Arc<Self>, Error> {
-        let me = identity.node_id;
+        let local_id = identity.node_id;
         let view = replica.subscribe_views();
-        let dialer = Dialer::new(me, view, &*tls::client_config(identity)?, watch::Sender::default());
-        Ok(Arc::new(LightMember { me, replica, dialer, last: AtomicU64::new(0), contact: Mutex::new(Instant::now()) }))
+        let dialer = Dialer::new(local_id, view, &*tls::client_config(identity)?, watch::Sender::default());
+        Ok(Arc::new(LightMember {
+            local_id,
+            replica,
+            dialer,
+            last_index: AtomicU64::new(0),
+            last_contact: Mutex::new(Instant::now()),
+        }))
     }
 
     /// The last entry that this member has received.
@@ -70,13 +77,13 @@ impl LightMember {
     }
 
     fn append(&self, request: &AppendRequest) -> Progress {
-        *self.contact.lock() = Instant::now();
-        if let Some(missing) = request.prev_log_id.filter(|id| id.index() > self.received().0) {
-            return Err(StreamAppendError::Conflict(missing));
+        *self.last_contact.lock() = Instant::now();
+        if let Some(missing_id) = request.prev_log_id.filter(|id| id.index() > self.received().0) {
+            return Err(StreamAppendError::Conflict(missing_id));
         }
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.last.fetch_max(last.map_or(0, |id| id.index()), Ordering::Relaxed);
-        Ok(last)
+        let last_id = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.last.fetch_max(last_id.map_or(0, |id| id.index()), Ordering::Relaxed);
+        Ok(last_id)
     }
 
     /// Like [`RaftCluster::service`], but it only takes snapshots.
@@ -104,9 +111,9 @@ impl LightMember {
 
     /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
     pub async fn follow_relays(&self) {
-        let is_silent = || self.contact.lock().elapsed() >= SILENCE;
+        let is_silent = || self.last_contact.lock().elapsed() >= LEADER_SILENCE_LIMIT;
         loop {
-            tokio::time::sleep(SILENCE).await;
+            tokio::time::sleep(LEADER_SILENCE_LIMIT).await;
             let Ok(core) = self.replica.core() else { continue };
             if self.received().0 == 0 {
                 continue;
@@ -115,18 +122,19 @@ impl LightMember {
             while let Some(relay) = relays.next()
                 && is_silent()
             {
-                let ended = self.follow(relay, Purpose::Follow, None).await;
+                let result = self.follow(relay, Purpose::Follow, None).await;
                 self.dialer.close(relay, Purpose::Follow);
-                if ended.is_err_and(|status| status.code() == Code::OutOfRange) {
+                if result.is_err_and(|status| status.code() == Code::OutOfRange) {
                     relays = Vec::from_iter(relays.next_back()).into_iter();
                 }
             }
         }
     }
 
-    async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
-        let asked = FollowRequest { from: self.me.0, after: self.received().0, until, sender_level: FEATURE_LEVEL };
-        let mut replies = self.dialer.client(relay, "", purpose)?.follow(asked).await?.into_inner();
+    async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
+        let request =
+            FollowRequest { from: self.me.0, after: self.received().0, until: last_index, sender_level: FEATURE_LEVEL };
+        let mut replies = self.dialer.client(relay, "", purpose)?.follow(request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             self.last.fetch_max(reply.last, Ordering::Relaxed);
         }

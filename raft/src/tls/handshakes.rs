@@ -1,5 +1,5 @@
-//! Outgoing handshakes that are under way. A member that has replaced its certificate waits for those that still present the
-//! old one, before it lets the others drop the old CA.
+//! Tracks outgoing TLS handshakes that are under way. A member that has replaced its certificate waits for the
+//! handshakes that still present the old one, before it lets the other members drop the old CA.
 
 use std::time::Duration;
 
@@ -17,15 +17,16 @@ pub struct Handshake {
 }
 
 impl Handshakes {
-    /// Must be called before the TLS settings are read.
+    /// Registers a handshake. Must be called before the TLS settings are read.
     pub fn begin(&self) -> Handshake {
         Handshake { _receiver: self.0.lock().subscribe() }
     }
 
-    /// Waits for the handshakes that have begun so far, at most for `time_limit`: by then, an abandoned one has failed.
+    /// Waits for the handshakes that have begun so far, for at most `time_limit`. By then, an abandoned handshake has
+    /// timed out.
     pub async fn wait_for_earlier(&self, time_limit: Duration) {
-        let earlier = std::mem::take(&mut *self.0.lock());
-        let _ = tokio::time::timeout(time_limit, earlier.closed()).await;
+        let earlier_handshakes = std::mem::take(&mut *self.0.lock());
+        let _ = tokio::time::timeout(time_limit, earlier_handshakes.closed()).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The calling side: the engine's calls to one member, each with a deadline.
+//! The client side of the Raft protocol: the consensus engine's calls to one member, each with a deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +76,8 @@ pub(crate) struct PeerNetwork {
     target: u64,
     address: String,
     purpose: Purpose,
-    /// Only accessed through `get_mut`. The mutex makes this type `Sync`, which the engine requires and a future is
-    /// not.
+    /// Only accessed through `get_mut`. The engine requires this type to be `Sync`. `Link` holds a future, which is
+    /// not, so it is wrapped in a mutex.
     link: tokio::sync::Mutex<Link>,
 }
 
@@ -89,14 +89,14 @@ impl PeerNetwork {
     /// Runs a call with a deadline.
     async fn call_with_timeout<T>(
         &self,
-        limit: Duration,
+        time_limit: Duration,
         purpose: Purpose,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Unreachable<TypeConfig>> {
-        let timeout_error = || Err(Status::deadline_exceeded(format!("no answer within {limit:?}")));
-        let ended = timeout(limit, call).await.unwrap_or_else(|_| timeout_error());
-        self.dialer.record_outcome(self.target, purpose, ended.as_ref().map(|_| ()));
-        ended.map_err(|status| unreachable_error(&status))
+        let timeout_error = || Err(Status::deadline_exceeded(format!("no answer within {time_limit:?}")));
+        let result = timeout(time_limit, call).await.unwrap_or_else(|_| timeout_error());
+        self.dialer.record_outcome(self.target, purpose, result.as_ref().map(|_| ()));
+        result.map_err(|status| unreachable_error(&status))
     }
 
     /// Sends `requests`, and returns the stream of answers, which ends after the first rejection or error.
@@ -104,28 +104,29 @@ impl PeerNetwork {
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        // The engine delays its next request after a failure: do not connect before there is one.
-        let Some(first) = requests.next().await else { return Box::pin(stream::empty()) };
+        // The engine delays its next request after a failure, so do not connect before there is a request.
+        let Some(first_request) = requests.next().await else { return Box::pin(stream::empty()) };
         let dialer = &*self.dialer;
         let target = self.target;
         let purpose = self.purpose;
         let address = self.address.as_str();
-        let opened = self.link.get_mut().open(dialer.tls_generation(), || dialer.connect_frames(target, address)).await;
-        let pipeline =
-            opened.and_then(|connection| Pipeline::start(dialer, target, address, connection, first, requests));
+        let open_result =
+            self.link.get_mut().open(dialer.tls_generation(), || dialer.connect_frames(target, address)).await;
+        let pipeline = open_result
+            .and_then(|connection| Pipeline::start(dialer, target, address, connection, first_request, requests));
         Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {
-            let (answer, rest) = match pipeline? {
+            let (answer, next_state) = match pipeline? {
                 Ok(mut pipeline) => (pipeline.next().await.transpose()?, Some(Ok(pipeline))),
                 Err(status) => (Err(status), None),
             };
             dialer.record_outcome(target, purpose, answer.as_ref().map(drop));
             // After a conflict, a higher vote or a failure, the engine begins a new stream.
-            let rest = if matches!(answer, Ok(Ok(_))) { rest } else { None };
+            let next_state = if matches!(answer, Ok(Ok(_))) { next_state } else { None };
             let answer = match answer {
                 Ok(progress) => Ok(progress.map_err(Into::into)),
                 Err(status) => Err(RPCError::Unreachable(unreachable_error(&status))),
             };
-            Some((answer, rest))
+            Some((answer, next_state))
         }))
     }
 }
@@ -134,7 +135,7 @@ fn unreachable_error(status: &Status) -> Unreachable<TypeConfig> {
     Unreachable::from_string(format!("{}: {}", status.code(), status.message()))
 }
 
-/// Makes a call of an election. It shares the connection that [`Dialer::preconnect`] keeps open.
+/// Makes an election call, such as a vote request. It uses the connection that [`Dialer::preconnect`] keeps open.
 macro_rules! unary {
     ($peer:expr, $option:expr, $method:ident, $rpc:expr) => {{
         let peer: &PeerNetwork = $peer;
@@ -148,7 +149,7 @@ macro_rules! unary {
 }
 
 impl NetStreamAppend<TypeConfig> for PeerNetwork {
-    /// The engine sets no deadline of its own, even for a heartbeat: it relies on those of the [`Link`].
+    /// The engine sets no deadline of its own, even for a heartbeat: it relies on the deadlines of the [`Link`].
     fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Result<Answers<'s>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
@@ -192,7 +193,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let peer = &*self;
-        let limit = SNAPSHOT_TIMEOUT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
+        let time_limit = SNAPSHOT_TIMEOUT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
         let call = async {
             let vote = peer.dialer.content(encode(&vote)?);
             let head = SnapshotHead {
@@ -209,8 +210,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         };
         // Either arm may be dropped: the receiver discards an incomplete snapshot.
         tokio::select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = peer.call_with_timeout(limit, Purpose::Snapshot, call) => sent.map_err(StreamingError::Unreachable),
+            reason = cancel => Err(StreamingError::Closed(reason)),
+            result = peer.call_with_timeout(time_limit, Purpose::Snapshot, call) => result.map_err(StreamingError::Unreachable),
         }
     }
 }
@@ -219,13 +220,13 @@ fn chunks(head: SnapshotHead, file: SnapshotFile) -> impl Stream<Item = Snapshot
     let head = SnapshotChunk { part: Some(Part::Head(head)) };
     let data = stream::unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();
-        let read =
+        let result =
             basalt_runtime::spawn_blocking("raft-snapshot-send", move || reader.read_chunk(offset, CHUNK_SIZE)).await;
-        match read {
+        match result {
             Ok(Ok(chunk)) if chunk.is_empty() => None,
             Ok(Ok(chunk)) => {
-                let next = offset + chunk.len() as u64;
-                Some((SnapshotChunk { part: Some(Part::Data(chunk.into())) }, (file, next)))
+                let next_offset = offset + chunk.len() as u64;
+                Some((SnapshotChunk { part: Some(Part::Data(chunk.into())) }, (file, next_offset)))
             }
             // The stream ends short of the announced length, and the receiver refuses it.
             Ok(Err(error)) => {

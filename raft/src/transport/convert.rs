@@ -1,4 +1,4 @@
-//! Conversion between the engine's messages and bytes.
+//! Conversion between the consensus engine's messages and bytes.
 
 use basalt_model::codec;
 use bytes::Bytes;

@@ -45,15 +45,18 @@ const URGENT_PERIOD: Duration = Duration::from_millis(20);
 pub(crate) struct Dialer {
     pub(super) me: NodeId,
     view: watch::Receiver<StateView>,
-    /// TLS settings that offer only gRPC, and those that offer only frames.
+    /// TLS settings that offer only gRPC, and settings that offer only the protocol for entries and heartbeats
+    /// (`frames`).
     grpc: Arc<TlsSettings>,
     frames: Arc<TlsSettings>,
+    /// The gRPC channels by member and purpose, each with the address that it connects to.
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
     /// For each member, the time until which a caller on it is assumed to wait for entries.
     urgent_until: Mutex<BTreeMap<u64, watch::Sender<Instant>>>,
     /// Members without a vote.
     pub(crate) learners: ArcSwap<BTreeSet<u64>>,
+    /// Set when a refusal says that this member was removed from the cluster.
     removed: watch::Sender<bool>,
 }
 
@@ -84,13 +87,13 @@ impl TlsSettings {
 
 impl Dialer {
     pub(crate) fn new(
-        me: NodeId,
+        local_id: NodeId,
         view: watch::Receiver<StateView>,
         tls: &ClientConfig,
         removed: watch::Sender<bool>,
     ) -> Self {
         Dialer {
-            me,
+            local_id,
             view,
             grpc: TlsSettings::new(with_protocol(tls, GRPC_PROTOCOL)),
             frames: TlsSettings::new(with_protocol(tls, tls::FRAMES_PROTOCOL)),
@@ -112,11 +115,13 @@ impl Dialer {
 
     /// The address of member `id`; `fallback_address` if the state does not have one yet.
     fn address(&self, id: u64, fallback_address: &str) -> String {
-        let announced = self.view.borrow().members.get(&NodeId(id)).map(|m| m.announced.cluster_address.clone());
-        announced.filter(|a| !a.is_empty()).unwrap_or_else(|| fallback_address.to_owned())
+        let announced_address =
+            self.view.borrow().members.get(&NodeId(id)).map(|m| m.announced.cluster_address.clone());
+        announced_address.filter(|a| !a.is_empty()).unwrap_or_else(|| fallback_address.to_owned())
     }
 
-    /// Rises when the TLS settings for frames are replaced. Members will soon refuse connections of an earlier generation.
+    /// Returns a counter that increases when the TLS settings for frames are replaced. Members will soon refuse
+    /// connections of an earlier generation.
     pub(super) fn tls_generation(&self) -> u64 {
         self.frames.generation.load(Ordering::SeqCst)
     }
@@ -124,25 +129,25 @@ impl Dialer {
     /// Opens a connection for frames to member `id`.
     pub(super) fn connect_frames(&self, id: u64, fallback_address: &str) -> Connecting {
         let generation = self.tls_generation();
-        let connecting = dial(Arc::clone(&self.frames), id, self.address(id, fallback_address));
+        let dial_future = dial(Arc::clone(&self.frames), id, self.address(id, fallback_address));
         Box::pin(async move {
-            let failed = |error: io::Error| Status::unavailable(error.to_string());
-            let stream = connecting.await.map_err(failed)?;
-            Ok(Connection::new(Frames::new(stream.into()).map_err(failed)?, generation))
+            let to_status = |error: io::Error| Status::unavailable(error.to_string());
+            let stream = dial_future.await.map_err(to_status)?;
+            Ok(Connection::new(Frames::new(stream.into()).map_err(to_status)?, generation))
         })
     }
 
     /// Suspends the batching of entries for member `id` briefly, because a caller on that member waits for them.
     pub(crate) fn mark_urgent(&self, id: u64) {
-        if let Some(waiting) = self.urgent_until.lock().get(&id) {
-            waiting.send_replace(Instant::now() + URGENT_PERIOD);
+        if let Some(sender) = self.urgent_until.lock().get(&id) {
+            sender.send_replace(Instant::now() + URGENT_PERIOD);
         }
     }
 
     /// Watches the time until which entries for member `id` are sent without delay.
     pub(super) fn subscribe_urgent_until(&self, id: u64) -> watch::Receiver<Instant> {
-        let mut waiting = self.urgent_until.lock();
-        waiting.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
+        let mut senders = self.urgent_until.lock();
+        senders.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
     }
 
     /// A client for member `id`; `fallback_address` is its address if the state does not have one yet.
@@ -155,7 +160,7 @@ impl Dialer {
         let address = self.address(id, fallback_address);
         let mut channels = self.channels.lock();
         let channel = match channels.get(&(id, purpose)) {
-            Some((at, channel)) if *at == address => channel.clone(),
+            Some((channel_address, channel)) if *channel_address == address => channel.clone(),
             Some(_) | None => {
                 let channel = self.connect(id, address.clone())?;
                 channels.insert((id, purpose), (address, channel.clone()));
@@ -177,12 +182,12 @@ impl Dialer {
         let host = pki::node_server_name(NodeId(id)).to_str().into_owned();
         let settings = Arc::clone(&self.grpc);
         let connector = tower::service_fn(move |_: Uri| {
-            let connecting = dial(Arc::clone(&settings), id, address.clone());
+            let dial_future = dial(Arc::clone(&settings), id, address.clone());
             async move {
-                // In a separate task: the call that needs the connection may time out before it is up. The attempt must
-                // continue across calls, or a slow host would never connect.
-                let connecting = basalt_runtime::spawn("raft-connect", connecting);
-                let stream = connecting.join().await.map_err(io::Error::other)??;
+                // Connect in a separate task, because the call that needs the connection may time out before it is up.
+                // The attempt must continue across calls, or a slow host would never connect.
+                let dial_task = basalt_runtime::spawn("raft-connect", dial_future);
+                let stream = dial_task.join().await.map_err(io::Error::other)??;
                 Ok::<_, io::Error>(TokioIo::new(stream))
             }
         });
@@ -195,7 +200,7 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// Opens the connections for vote requests before they are needed.
+    /// Opens the connections for vote requests before they are needed. `voters` yields each voter's id and address.
     pub(crate) async fn preconnect(&self, voters: impl Iterator<Item = (u64, String)>) {
         let calls = voters.filter(|(id, _)| *id != self.me.0).map(|(id, address)| async move {
             let mut client = self.client(id, &address, Purpose::Heartbeat)?;
@@ -204,7 +209,7 @@ impl Dialer {
             self.record_outcome(id, Purpose::Heartbeat, answer.as_ref().copied());
             answer
         });
-        // Members that cannot be reached now are tried again in the next round, and by the vote itself.
+        // Unreachable members are tried again by the next call of this function, and by the vote itself.
         let _ = timeout(CONNECT_TIMEOUT, futures_util::future::join_all(calls)).await;
     }
 
@@ -213,6 +218,7 @@ impl Dialer {
         Message { from: self.me.0, to, body: content.plain, sender_level: FEATURE_LEVEL, gated_body: content.gated }
     }
 
+    /// Puts `bytes` into the message field that the cluster's feature level requires.
     pub(super) fn content(&self, bytes: Bytes) -> Content {
         Content::new(bytes, self.view.borrow().feature_level)
     }
@@ -232,8 +238,8 @@ impl Dialer {
     /// Logs a failed call. If the refusal says that this member was removed from the cluster, publishes that.
     pub(crate) fn report_failure(&self, target: u64, status: &Status) {
         if removed::is_removal_error(status) {
-            let first = !self.removed.send_replace(true);
-            if first {
+            let is_first_notice = !self.removed.send_replace(true);
+            if is_first_notice {
                 warn!(by = target, "this member was removed from the cluster");
             }
         }
@@ -252,11 +258,11 @@ fn with_protocol(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
 async fn dial(settings: Arc<TlsSettings>, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
     let _handshake = settings.handshakes.begin();
     let tls = TlsConnector::from(settings.config.load_full());
-    let connected = timeout(CONNECT_TIMEOUT, async {
+    let connection = timeout(CONNECT_TIMEOUT, async {
         let tcp = TcpStream::connect(&address).await?;
         tcp.set_nodelay(true)?;
         tls.connect(pki::node_server_name(NodeId(id)), tcp).await
     });
     let timeout_message = || format!("no connection to {address} within {CONNECT_TIMEOUT:?}");
-    connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timeout_message()))?
+    connection.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timeout_message()))?
 }

@@ -1,7 +1,7 @@
-//! Length-prefixed messages straight on a TLS stream: the protocol of entries and heartbeats.
+//! Length-prefixed messages directly on a TLS stream: the protocol for entries and heartbeats.
 //!
-//! A frame is a length of 4 bytes, most significant first, and a message of `raft.proto`. The leader sends `Message`s;
-//! the follower answers each with a `FrameReply`, in order. An answer other than progress is the last of its connection.
+//! A frame is a 4-byte big-endian length, and a message of `raft.proto`. The leader sends `Message`s; the follower
+//! answers each with a `FrameReply`, in order. After an answer other than progress, the connection is closed.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,8 +1,8 @@
-//! Keeps a member out of the group while its program is below the feature level of the cluster. It would apply commands
-//! differently from the others, and must neither lead, vote nor get the log.
+//! Keeps a member out of the Raft group while its program is below the feature level of the cluster. Such a member
+//! would apply commands differently from the others, and must not lead, vote or get the log.
 //!
-//! Release 0.1.0 does not check that itself. So each call names the level of its sender, and from level 11 on the content
-//! of a message travels in a field that 0.1.0 does not read.
+//! Release 0.1.0 does not check that itself. So each call names the level of its sender, and from level 11 on the
+//! content of a message is in a field that 0.1.0 does not read (the gated field).
 
 use basalt_model::ClusterState;
 use basalt_model::level::{LEVEL_10, LEVEL_11};
@@ -12,7 +12,9 @@ use tonic::Status;
 /// The content of a message, in one of its two fields.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
+    /// The field that all releases read.
     pub(crate) plain: Bytes,
+    /// The field that only releases with level 11 or higher read.
     pub(crate) gated: Bytes,
 }
 

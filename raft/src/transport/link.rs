@@ -1,5 +1,5 @@
-//! The leader's connection to one member for entries or for heartbeats. It outlives the engine's calls, which may be
-//! dropped at any moment.
+//! The leader's connection to one member for entries or for heartbeats. It outlives the consensus engine's calls, which
+//! may be dropped at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::frames::Frames;
 use super::proto::{FrameReply, Message, frame_reply::Outcome};
 use super::{Progress, removed, time_to_send};
 
-/// Time limit for the next answer while one is due, besides the time to send its message: the member's disk may be slow.
+/// Time limit for the next answer, in addition to the time for sending its message. It allows for a slow disk on the
+/// member.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Connecting = BoxFuture<'static, Result<Connection, Status>>;
@@ -41,11 +42,11 @@ impl Link {
             match self {
                 Link::Open(connection) => return Ok(connection),
                 Link::Closed => *self = Link::Connecting(connect()),
-                Link::Connecting(connecting) => {
-                    let connected = connecting.await;
+                Link::Connecting(connect_future) => {
+                    let result = connect_future.await;
                     // A future that has failed must not be polled again.
                     *self = Link::Closed;
-                    *self = Link::Open(Box::new(connected?));
+                    *self = Link::Open(Box::new(result?));
                 }
             }
         }
@@ -57,10 +58,10 @@ pub(super) struct Connection {
     frames: Frames,
     /// Sizes of the unanswered messages, oldest first.
     unanswered: VecDeque<usize>,
-    /// When the oldest of them times out.
+    /// When the oldest unanswered message times out.
     deadline: Instant,
     is_usable: bool,
-    /// The generation of the TLS settings with which it was opened.
+    /// The generation of the TLS settings with which the connection was opened. It increases when they are replaced.
     pub(super) generation: u64,
 }
 
@@ -94,10 +95,11 @@ impl Connection {
         REPLY_TIMEOUT + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
     }
 
-    /// Waits for the answer to the oldest message or, without one, until the connection breaks. Cancel-safe.
+    /// Waits for the answer to the oldest message or, if no message is unanswered, until the connection breaks.
+    /// Cancel-safe.
     pub(super) async fn receive_reply(&mut self) -> Result<Progress, Status> {
-        let limit = self.reply_timeout();
-        let timeout_error = |_| Err(Status::deadline_exceeded(format!("no reply within {limit:.0?}")));
+        let time_limit = self.reply_timeout();
+        let timeout_error = |_| Err(Status::deadline_exceeded(format!("no reply within {time_limit:.0?}")));
         let reply = if self.unanswered.is_empty() {
             self.frames.receive().await
         } else {

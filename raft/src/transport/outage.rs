@@ -1,5 +1,5 @@
-//! Logs outages of other members. Several calls fail per second, so an outage is only logged when it has lasted for a
-//! moment, when its kind changes, and when it ends.
+//! Logs outages of other members. Several calls fail per second, so an outage is only logged when it has lasted for
+//! `MIN_LOGGED_DURATION`, when its kind changes, and when it ends.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -29,12 +29,12 @@ struct Outage {
     kind: Kind,
     /// The purpose of the last failed call. Calls for other purposes may keep succeeding.
     purpose: Purpose,
-    since: Instant,
+    started_at: Instant,
     last_failure: Instant,
-    logged: Option<Kind>,
+    logged_kind: Option<Kind>,
 }
 
-/// The present outages, by member.
+/// The current outages, by member.
 #[derive(Debug, Default)]
 pub(super) struct Outages(Mutex<BTreeMap<u64, Outage>>);
 
@@ -45,8 +45,8 @@ impl Outages {
             Ok(()) if self.record_success(member, purpose) => info!("member {member} answers again"),
             Ok(()) => {}
             Err(status) => {
-                if let Some(what) = self.record_failure(member, purpose, status, Instant::now()) {
-                    warn!("member {member} {what}");
+                if let Some(description) = self.record_failure(member, purpose, status, Instant::now()) {
+                    warn!("member {member} {description}");
                 }
             }
         }
@@ -54,29 +54,29 @@ impl Outages {
 
     /// Returns what to log of a failed call, if anything.
     fn record_failure(&self, target: u64, purpose: Purpose, status: &Status, now: Instant) -> Option<String> {
-        let silent =
+        let is_silent =
             [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown].contains(&status.code());
-        let kind = if silent { Kind::Silent } else { Kind::Refuses };
+        let kind = if is_silent { Kind::Silent } else { Kind::Refuses };
         let mut outages = self.0.lock();
-        let new_outage = || Outage { kind, purpose, since: now, last_failure: now, logged: None };
+        let new_outage = || Outage { kind, purpose, started_at: now, last_failure: now, logged_kind: None };
         let outage = outages.entry(target).or_insert_with(new_outage);
         if now.duration_since(outage.last_failure) > OUTAGE_EXPIRY {
             *outage = new_outage();
         }
         if outage.kind != kind {
             outage.kind = kind;
-            outage.since = now;
+            outage.started_at = now;
         }
         outage.purpose = purpose;
         outage.last_failure = now;
-        if outage.logged == Some(kind) || now.duration_since(outage.since) < MIN_LOGGED_DURATION {
+        if outage.logged_kind == Some(kind) || now.duration_since(outage.started_at) < MIN_LOGGED_DURATION {
             return None;
         }
-        outage.logged = Some(kind);
-        let why = status.source().map_or_else(|| status.message().to_owned(), chain);
+        outage.logged_kind = Some(kind);
+        let reason = status.source().map_or_else(|| status.message().to_owned(), chain);
         Some(match kind {
-            Kind::Silent => format!("does not answer: {why}"),
-            Kind::Refuses => format!("refuses calls: {why}"),
+            Kind::Silent => format!("does not answer: {reason}"),
+            Kind::Refuses => format!("refuses calls: {reason}"),
         })
     }
 
@@ -85,7 +85,7 @@ impl Outages {
         let mut outages = self.0.lock();
         let is_over = |outage: &Outage| outage.purpose == purpose || purpose == Purpose::Replication;
         match outages.get(&target).is_some_and(is_over) {
-            true => outages.remove(&target).is_some_and(|outage| outage.logged.is_some()),
+            true => outages.remove(&target).is_some_and(|outage| outage.logged_kind.is_some()),
             false => false,
         }
     }

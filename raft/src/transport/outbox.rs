@@ -1,10 +1,10 @@
-//! Decides when the engine's requests go to a member. Those that wait are merged into one message, because a message
-//! costs both sides far more than an entry does. No I/O; the caller passes the time.
+//! Decides when the consensus engine's requests are sent to a member. Waiting requests are merged into one message,
+//! because a message costs both sides far more than an entry does. This module does no I/O; the caller passes the time.
 //!
-//! | to | what | goes |
+//! | recipient | content | when it is sent |
 //! |---|---|---|
-//! | any member | much (it catches up) | at once |
-//! | a member with a caller who waits | anything | at once |
+//! | any member | a full message (the member is catching up) | at once |
+//! | a member on which a caller waits | anything | at once |
 //! | a voter | entries | at once, unless [`MAX_UNANSWERED`] messages are unanswered |
 //! | a voter | only the commit index | with the next entries, or after [`COMMIT_INDEX_DELAY`] |
 //! | a learner | anything | once committed: [`LEARNER_BURST`] messages at once, then one per [`LEARNER_INTERVAL`] |
@@ -19,8 +19,8 @@ use crate::types::{AppendRequest, MAX_BATCH_BYTES, entry_bytes};
 /// Maximum number of unanswered messages: one that the follower is syncing, and the next. More would only wait for the
 /// same sync.
 const MAX_UNANSWERED: usize = 2;
-/// How long a new commit index waits for entries to go with. A client that writes in a loop sends its next command
-/// sooner. Timers round it up to at most 2 ms.
+/// How long a new commit index waits to be sent together with entries. A client that writes in a loop sends its next
+/// command sooner. Timers round the delay up to at most 2 ms.
 const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
 const LEARNER_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages that a learner gets without delay: enough for the commits of a launch in an otherwise idle cluster.
@@ -29,7 +29,7 @@ const LEARNER_BURST: u32 = 8;
 /// How soon a member needs what is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// It has forwarded a command or a read, whose caller waits until it has applied the result.
+    /// The member has forwarded a command or a read, whose caller waits until the member has applied the result.
     CallerWaiting,
     Voter,
     Learner,
@@ -39,8 +39,7 @@ pub(super) enum Urgency {
 pub(super) struct Outbox {
     /// The message that waits, and since when.
     pending: Option<(AppendRequest, Instant)>,
-    /// State of the rate limit for learners: the time until which the messages sent so far, at one per `LEARNER_INTERVAL`, use
-    /// it up.
+    /// State of the rate limit for learners. Each message that is sent advances this time by `LEARNER_INTERVAL`.
     budget_used_until: Instant,
 }
 
@@ -73,20 +72,20 @@ impl Outbox {
     }
 
     /// When to send the message; `None` if there is none, or if it waits for an answer to an earlier one.
-    pub(super) fn send_time(&self, urgency: Urgency, unanswered: usize) -> Option<Instant> {
-        let (message, since) = self.pending.as_ref()?;
-        let last = message.entries.last().map(|entry| entry.log_id);
+    pub(super) fn send_time(&self, urgency: Urgency, unanswered_count: usize) -> Option<Instant> {
+        let (message, queued_at) = self.pending.as_ref()?;
+        let last_id = message.entries.last().map(|entry| entry.log_id);
         match urgency {
-            _ if self.is_full() => Some(*since),
-            _ if unanswered >= MAX_UNANSWERED => None,
-            Urgency::CallerWaiting => Some(*since),
-            Urgency::Voter if last.is_some() => Some(*since),
-            Urgency::Voter => Some(*since + COMMIT_INDEX_DELAY),
-            Urgency::Learner if last > message.leader_commit => Some(*since + LEARNER_INTERVAL),
+            _ if self.is_full() => Some(*queued_at),
+            _ if unanswered_count >= MAX_UNANSWERED => None,
+            Urgency::CallerWaiting => Some(*queued_at),
+            Urgency::Voter if last_id.is_some() => Some(*queued_at),
+            Urgency::Voter => Some(*queued_at + COMMIT_INDEX_DELAY),
+            Urgency::Learner if last_id > message.leader_commit => Some(*queued_at + LEARNER_INTERVAL),
             Urgency::Learner => Some(
                 self.budget_used_until
                     .checked_sub(LEARNER_INTERVAL * (LEARNER_BURST - 1))
-                    .map_or(*since, |at| at.max(*since)),
+                    .map_or(*queued_at, |allowed_at| allowed_at.max(*queued_at)),
             ),
         }
     }

@@ -34,27 +34,28 @@ pub(super) struct Pipeline<'a, S> {
     /// The engine's requests; `None` once the stream has ended.
     requests: Option<S>,
     outbox: Outbox,
-    /// Until when a caller on the member waits.
+    /// The time until which a caller on the member is assumed to wait for entries.
     urgent_until: watch::Receiver<Instant>,
     /// Number of outstanding answers that belong to an earlier, dropped stream.
     stale_replies: usize,
-    /// The generation of the TLS settings, read once per round so that all its decisions agree.
+    /// The generation of the TLS settings. It is read once per iteration of `next`, so that all decisions in that
+    /// iteration agree.
     generation: u64,
 }
 
 impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
-    /// Sends `first`, which precedes `requests`. It does not wait in the outbox, as it may be a heartbeat.
+    /// Sends `first_request`, which precedes `requests`. It does not wait in the outbox, because it may be a heartbeat.
     pub(super) fn start(
         dialer: &'a Dialer,
         target: u64,
         address: &'a str,
         connection: &'a mut Connection,
-        first: AppendRequest,
+        first_request: AppendRequest,
         requests: S,
     ) -> Result<Self, Status> {
-        let stale = connection.unanswered();
+        let stale_replies = connection.unanswered();
         let generation = connection.generation;
-        let waiting = dialer.subscribe_urgent_until(target);
+        let urgent_until = dialer.subscribe_urgent_until(target);
         let outbox = Outbox::new(Instant::now());
         let mut pipeline = Pipeline {
             dialer,
@@ -63,14 +64,14 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             connection,
             requests: Some(requests),
             outbox,
-            urgent_until: waiting,
-            stale_replies: stale,
+            urgent_until,
+            stale_replies,
             generation,
         };
         if pipeline.has_space() {
-            pipeline.send(&first)?
+            pipeline.send(&first_request)?
         } else {
-            pipeline.outbox.add(first, Instant::now())
+            pipeline.outbox.add(first_request, Instant::now())
         }
         Ok(pipeline)
     }
@@ -82,8 +83,8 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             if self.has_outdated_certificate() && self.connection.unanswered() == 0 {
                 *self.connection = self.dialer.connect_frames(self.target, self.address).await?;
             }
-            let due = self.send_if_due()?;
-            let has_pending_message = due.is_some();
+            let send_at = self.send_if_due()?;
+            let has_pending_message = send_at.is_some();
             // All arms are cancel-safe: a stream keeps the items that it has not yielded.
             tokio::select! {
                 biased;
@@ -96,14 +97,14 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
                     Some(request) => self.outbox.add(request, Instant::now()),
                     None => self.requests = None,
                 },
-                () = sleep_until_if_set(due) => {}
+                () = sleep_until_if_set(send_at) => {}
                 Ok(()) = self.urgent_until.changed(), if has_pending_message => {}
             }
         }
         Ok(None)
     }
 
-    /// Sends what waits in the outbox, or returns when that is due.
+    /// Sends the message in the outbox if it is due. Otherwise returns the time at which it will be due.
     fn send_if_due(&mut self) -> Result<Option<Instant>, Status> {
         if self.outbox.is_empty() || !self.has_space() {
             return Ok(None);
@@ -114,13 +115,13 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             false if self.dialer.learners.load().contains(&self.target) => Urgency::Learner,
             false => Urgency::Voter,
         };
-        let due = self.outbox.send_time(urgency, self.connection.unanswered());
-        if due.is_some_and(|due| due <= now)
+        let send_at = self.outbox.send_time(urgency, self.connection.unanswered());
+        if send_at.is_some_and(|send_at| send_at <= now)
             && let Some(request) = self.outbox.take(now)
         {
             return self.send(&request).map(|()| None);
         }
-        Ok(due)
+        Ok(send_at)
     }
 
     /// Whether the connection uses replaced TLS settings. It then gets no more messages, and is reopened once all are

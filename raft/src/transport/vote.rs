@@ -1,7 +1,8 @@
 //! A vote request as it is sent between members.
 //!
-//! The engine names the leader that has authorized a leadership transfer, but the protocol has only a flag. The voter
-//! derives the leader from the terms: a successor always campaigns in the term after that of its leader.
+//! The consensus engine's request names the leader that has authorized a leadership transfer, but the wire protocol has
+//! only a flag. The voter derives the leader from the terms: a successor always campaigns in the term after that of its
+//! leader.
 
 use serde::{Deserialize, Serialize};
 
