@@ -1,4 +1,4 @@
-//! `restricted.snapshots`, for every command by which a project gains snapshots.
+//! Enforces `restricted.snapshots` for every command that adds snapshots to a project.
 //!
 //! The API checks this before each proposal. Apply does not: a project keeps the snapshots that it had before they were
 //! blocked, and a recovery brings them back with the same commands.
@@ -12,11 +12,12 @@ use crate::{ClusterState, Command, ProjectName, volume};
 impl ClusterState {
     /// Checks that a command adds no snapshots to a project that blocks them.
     pub fn check_new_snapshots(&self, command: &Command) -> Result<(), String> {
-        let without = ". To leave them out, copy or export with --instance-only or --volume-only, or delete them first";
-        let gain = project_taking_snapshot(self, command)
+        let copy_advice =
+            ". To leave them out, copy or export with --instance-only or --volume-only, or delete them first";
+        let project_and_advice = project_taking_snapshot(self, command)
             .map(|name| (name, ""))
-            .or_else(|| Some((project_receiving_snapshots(self, command)?, without)));
-        let Some((name, alternative)) = gain else { return Ok(()) };
+            .or_else(|| Some((project_receiving_snapshots(self, command)?, copy_advice)));
+        let Some((name, alternative)) = project_and_advice else { return Ok(()) };
         let key = &RESTRICTED_SNAPSHOTS;
         if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
             let name = name.as_str();
@@ -57,9 +58,9 @@ fn project_receiving_snapshots<'a>(state: &'a ClusterState, command: &'a Command
             (&plan.project, state.snapshots_of(*id).filter(|snapshot| snapshot.holds_name()).count())
         }
         Command::Volume(VolumeCommand::Create { volume, snapshots }) => {
-            let stays = matches!(&volume.origin, volume::Origin::Copy(copy)
+            let stays_in_project = matches!(&volume.origin, volume::Origin::Copy(copy)
                 if copy.moves && state.owning_project(copy.source) == Some(&volume.project));
-            (&volume.project, if stays { 0 } else { snapshots.len() })
+            (&volume.project, if stays_in_project { 0 } else { snapshots.len() })
         }
         Command::Volume(VolumeCommand::Begin { id, snapshots, .. }) => (state.owning_project(*id)?, snapshots.len()),
         _ => return None,

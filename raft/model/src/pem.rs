@@ -8,15 +8,15 @@ const PRIVATE_KEY_MARKER_END: &str = "PRIVATE KEY-----";
 /// Returns the certificates in `text`, in their order, and nothing else. Markers need not have lines of their own, as
 /// files without a final line break are often concatenated.
 pub fn certificates(text: &str) -> String {
-    let mut found = String::new();
+    let mut certificates = String::new();
     for block in text.split(BEGIN_MARKER).skip(1) {
         if let Some((body, _)) = block.split_once(END_MARKER)
             && !body.contains("-----")
         {
-            found.extend([BEGIN_MARKER, body, END_MARKER, "\n"]);
+            certificates.extend([BEGIN_MARKER, body, END_MARKER, "\n"]);
         }
     }
-    found
+    certificates
 }
 
 pub fn has_private_key(text: &str) -> bool {

@@ -51,23 +51,23 @@ impl Change for PendingCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             PendingCommand::Set { object, driver, node, config } => {
-                let (taken, field) = match object {
+                let (exists_error, field) = match object {
                     Object::Pool(name) => (already_exists("storage pool", name), "driver"),
                     Object::Network(name) => (already_exists("network", name), "type"),
                 };
                 if object.exists(state) {
-                    return Err(taken);
+                    return Err(exists_error);
                 }
                 if !state.members.contains_key(node) {
                     return Err(not_found("member", node));
                 }
-                let first = || PendingSettings { driver: driver.clone(), ..PendingSettings::default() };
-                let mut parts = state.pending_objects.get(object).cloned().unwrap_or_else(first);
-                if parts.driver != *driver {
-                    return Err(invalid(field, format!("must be {}, as set for the members", parts.driver)));
+                let initial_settings = || PendingSettings { driver: driver.clone(), ..PendingSettings::default() };
+                let mut settings = state.pending_objects.get(object).cloned().unwrap_or_else(initial_settings);
+                if settings.driver != *driver {
+                    return Err(invalid(field, format!("must be {}, as set for the members", settings.driver)));
                 }
-                parts.members.insert(*node, config.clone());
-                state.pending_objects.insert(object.clone(), parts);
+                settings.members.insert(*node, config.clone());
+                state.pending_objects.insert(object.clone(), settings);
             }
             PendingCommand::Remove(object) => {
                 state.pending_objects.remove(object);

@@ -13,9 +13,9 @@ pub const ZFS_FUSE: &str = "zfs-fuse";
 
 /// Storage driver of a pool.
 ///
-/// Its methods are the table of capabilities. Code outside the storage drivers calls them and names no variant, so
-/// that a new driver has to answer each question here. Apply depends on the answers: changing one for an existing
-/// driver needs a feature level.
+/// The methods of this type report the driver's capabilities. Code outside the storage drivers calls them and names no
+/// variant, so that a new driver must define each capability here. Apply depends on the capabilities: changing one for
+/// an existing driver needs a feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PoolKind {
@@ -128,7 +128,8 @@ impl PoolKind {
         }
     }
 
-    /// Whether a container can create subvolumes, which the size of its volume does not limit at first.
+    /// Whether a container can create subvolumes, which the size limit of its volume does not cover when they are
+    /// created.
     pub fn has_guest_subvolumes(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
@@ -175,7 +176,7 @@ impl PoolKind {
 
     /// Whether a configuration key has an effect on such a pool.
     pub fn uses_key(self, key: &str) -> bool {
-        self.unused_keys().all(|unused| unused != key)
+        self.unused_keys().all(|unused_key| unused_key != key)
     }
 
     /// Returns the lowest feature level at which all members know such pools.

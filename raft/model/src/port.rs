@@ -34,6 +34,7 @@ pub struct ReadError(pub String);
 /// State of the Raft group, as seen by this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
+    /// This member's id.
     pub me: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -44,8 +45,9 @@ pub struct RaftStatus {
     pub last_contact: Option<Duration>,
     /// Whether [`Cluster::view`] may return an old state: no leader, or silence for longer than an election timeout.
     pub stale: bool,
-    /// Index of the last entry known to this member; `applied` is the last one applied.
+    /// Index of the last log entry known to this member.
     pub last_log: u64,
+    /// Index of the last applied entry.
     pub applied: Version,
 }
 
@@ -95,6 +97,6 @@ pub struct Load {
 
 /// Last heartbeat, load and free capacity of members. Held in the leader's memory, never in the log.
 pub trait Liveness: Send + Sync {
-    /// Returns `None` if this leader has not heard from the member since it took office.
+    /// Returns `None` if this leader has not heard from the member since its election.
     fn load(&self, node: NodeId) -> Option<Load>;
 }

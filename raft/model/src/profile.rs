@@ -1,6 +1,6 @@
-//! Profiles: configuration and devices shared by instances. A project has its own profiles, or uses those of the
-//! default project; profile names in its instances resolve there and nowhere else. Names in the devices of a shared
-//! profile resolve in the project of each instance.
+//! Profiles: configuration and devices shared by instances. A project either has its own profiles, or uses those of the
+//! default project; the profile names of its instances are resolved only in that one project. Names in the devices of a
+//! shared profile are resolved in the project of each instance.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ impl ClusterState {
     /// Returns the project whose profiles `project` uses: itself or the default project.
     pub fn profile_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if !has_own_profiles(project, &found.config) => ProjectName::default_project(),
+            Some(record) if !has_own_profiles(project, &record.config) => ProjectName::default_project(),
             Some(_) | None => project.clone(),
         }
     }
@@ -47,7 +47,7 @@ impl ClusterState {
 
     /// Returns the instances that use a profile, in all projects that share it.
     pub fn profile_users(&self, project: &ProjectName, name: &ProfileName) -> impl Iterator<Item = &Instance> {
-        let named = self.instances.values().filter(move |i| i.spec.profiles.contains(name));
-        named.filter(move |i| self.profile_project(&i.project) == *project)
+        let instances = self.instances.values().filter(move |i| i.spec.profiles.contains(name));
+        instances.filter(move |i| self.profile_project(&i.project) == *project)
     }
 }

@@ -27,7 +27,7 @@ pub struct Project {
 pub struct TrafficExcess {
     /// In UTC, such as 203001 for January 2030.
     pub month: u32,
-    /// In bytes.
+    /// Bytes sent in that month.
     pub sent: u64,
 }
 

@@ -5,8 +5,8 @@
 //! exceed a limit together, and the API shows the same sums.
 //!
 //! If a project limits a resource, each of its instances must declare an amount, itself or through a profile, and in
-//! absolute figures: a share of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if the
-//! project limits those of disks. Limits apply to declared amounts, not to actual usage.
+//! absolute figures: a percentage of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if
+//! the project limits disk space. Limits apply to declared amounts, not to actual usage.
 //!
 //! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a
 //! project over its limit. So can a recovery, or a failed operation that restores the previous data. Such a project may
@@ -63,6 +63,7 @@ pub enum Resource {
     /// Addresses of one family on an uplink.
     UplinkIps {
         uplink: NetworkName,
+        /// True for IPv4, false for IPv6.
         v4: bool,
     },
     VirtualMachines,
@@ -105,9 +106,9 @@ impl Resource {
     }
 
     fn of_key(key: &str) -> Option<Self> {
-        let v4 = project::LIMITS_NETWORKS_UPLINK_IPS_IPV4.wildcard_part(key);
-        if let Some(uplink) = v4.or(project::LIMITS_NETWORKS_UPLINK_IPS_IPV6.wildcard_part(key)) {
-            return Some(Resource::UplinkIps { uplink: NetworkName::new(uplink).ok()?, v4: v4.is_some() });
+        let ipv4_uplink = project::LIMITS_NETWORKS_UPLINK_IPS_IPV4.wildcard_part(key);
+        if let Some(uplink) = ipv4_uplink.or(project::LIMITS_NETWORKS_UPLINK_IPS_IPV6.wildcard_part(key)) {
+            return Some(Resource::UplinkIps { uplink: NetworkName::new(uplink).ok()?, v4: ipv4_uplink.is_some() });
         }
         Some(match key.strip_prefix("limits.")? {
             "backups" => Resource::Backups,
@@ -139,7 +140,7 @@ impl Resource {
         let tenths = [(u128::from(limit) * 10) >> 20, (u128::from(used) * 10).div_ceil(1 << 20)];
         tenths.map(|tenths| match tenths % 10 {
             0 => format!("{}MiB", tenths / 10),
-            rest => format!("{}.{rest}MiB", tenths / 10),
+            decimal_digit => format!("{}.{decimal_digit}MiB", tenths / 10),
         })
     }
 
@@ -171,8 +172,8 @@ enum Demand {
 }
 
 fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Demand {
-    let value = |key: &str| state.config_value(&instance.project, &instance.spec, key);
-    let count_if = |counts: bool| Demand::Amount(u64::from(counts));
+    let config_value = |key: &str| state.config_value(&instance.project, &instance.spec, key);
+    let count_if = |is_counted: bool| Demand::Amount(u64::from(is_counted));
     // Members of an earlier release count the processes of virtual machines, too.
     let has_own_kernel = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= LEVEL_9;
     match resource {
@@ -184,24 +185,24 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
         | Resource::Networks
         | Resource::Snapshots
         | Resource::UplinkIps { .. } => Demand::Amount(0),
-        Resource::Cpu => match value(instance::LIMITS_CPU.name()).map(limit::parse_cpu) {
+        Resource::Cpu => match config_value(instance::LIMITS_CPU.name()).map(limit::parse_cpu) {
             Some(Ok(Cpu::Count(count))) => Demand::Amount(u64::from(count)),
             Some(Ok(Cpu::Set(_))) => Demand::Relative("a set of CPUs; it must be a count"),
             Some(Err(_)) | None => Demand::Unset,
         },
-        Resource::Memory => match value(instance::LIMITS_MEMORY.name()).map(limit::parse_memory) {
+        Resource::Memory => match config_value(instance::LIMITS_MEMORY.name()).map(limit::parse_memory) {
             Some(Ok(Memory::Bytes(bytes))) => Demand::Amount(bytes),
             Some(Ok(Memory::Percent(_))) => Demand::Relative("a share of the host; it must be a size"),
             Some(Err(_)) | None => Demand::Unset,
         },
         Resource::Processes if has_own_kernel => Demand::Amount(0),
-        Resource::Processes => match value(instance::LIMITS_PROCESSES.name()).map(str::parse) {
+        Resource::Processes => match config_value(instance::LIMITS_PROCESSES.name()).map(str::parse) {
             Some(Ok(count)) => Demand::Amount(count),
             Some(Err(_)) | None => Demand::Unset,
         },
         Resource::Disk => root_disk_demand(state, instance).map_or(Demand::Unset, |(_, size)| size),
         Resource::DiskIn(pool) => match root_disk_demand(state, instance) {
-            Some((lies, size)) if lies == *pool => size,
+            Some((root_pool, size)) if root_pool == *pool => size,
             Some(_) => Demand::Amount(0),
             None => Demand::Unset,
         },
@@ -218,12 +219,12 @@ fn root_disk_demand(state: &ClusterState, instance: &Instance) -> Option<(PoolNa
 }
 
 fn limits(project: &Project) -> BTreeMap<Resource, u64> {
-    let limit = |(key, value): (&String, &String)| {
+    let parse_limit = |(key, value): (&String, &String)| {
         let resource = Resource::of_key(key)?;
         let amount = if resource.is_in_bytes() { limit::parse_bytes(value).ok()? } else { value.parse().ok()? };
         Some((resource, amount))
     };
-    project.config.iter().filter_map(limit).collect()
+    project.config.iter().filter_map(parse_limit).collect()
 }
 
 /// Returns the number of networks that the project owns.
@@ -249,11 +250,11 @@ fn counts_towards(state: &ClusterState, volume: &CustomVolume, project: &Project
         | Resource::UplinkIps { .. }
         | Resource::VirtualMachines => false,
     };
-    let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready);
+    let takes_space = matches!(volume.stage, Stage::Pending | Stage::Ready);
     let is_adopted = || {
         state.feature_level >= LEVEL_10 && (volume.generation.0 > 1 || state.instances_using(volume).next().is_some())
     };
-    is_limited && volume.project == *project && is_there && (volume.origin != Origin::Abandoned || is_adopted())
+    is_limited && volume.project == *project && takes_space && (volume.origin != Origin::Abandoned || is_adopted())
 }
 
 /// Returns the storage volumes of a project that count towards a resource.
@@ -271,10 +272,10 @@ fn volume_usage(
     state: &ClusterState,
     volume: &CustomVolume,
     resource: &Resource,
-    standbys: &BTreeMap<VolumeId, u64>,
+    standby_counts: &BTreeMap<VolumeId, u64>,
 ) -> Option<u64> {
     let source = stored::predecessor(state, volume);
-    let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
+    let copies = 1 + standby_counts.get(&source.unwrap_or(volume).id).unwrap_or(&0);
     let source = source.filter(|source| counts_towards(state, source, &volume.project, resource));
     Some(volume.size()?.saturating_sub(source.and_then(CustomVolume::size).unwrap_or_default()).saturating_mul(copies))
 }
@@ -307,19 +308,19 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
         match demand(state, instance, resource) {
             Demand::Amount(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
             Demand::Unset => undeclared.push(undeclared_error(project, resource, instance, "does not set it")),
-            Demand::Relative(what) => {
-                undeclared.push(undeclared_error(project, resource, instance, &format!("sets {what}")))
+            Demand::Relative(description) => {
+                undeclared.push(undeclared_error(project, resource, instance, &format!("sets {description}")))
             }
         }
     }
-    let standbys = LazyCell::new(|| stored::volume_standby_counts(state, name));
+    let standby_counts = LazyCell::new(|| stored::volume_standby_counts(state, name));
     for volume in counted_volumes(state, name, resource) {
-        match volume_usage(state, volume, resource, &standbys) {
+        match volume_usage(state, volume, resource, &standby_counts) {
             Some(amount) => used = used.saturating_add(amount),
             None => {
-                let of = name.as_str();
+                let project_name = name.as_str();
                 let name = volume.name.as_str();
-                let why = format!("project {of:?} is limited, so storage volume {name:?} must have a size");
+                let why = format!("project {project_name:?} is limited, so storage volume {name:?} must have a size");
                 undeclared.push(invalid(&resource.key(), why));
             }
         }
@@ -335,7 +336,7 @@ fn instances<'a>(state: &'a ClusterState, project: &'a ProjectName) -> impl Iter
 /// as zero.
 pub fn limits_and_use(state: &ClusterState, project: &Project) -> BTreeMap<Resource, LimitAndUse> {
     let limits = limits(project);
-    let always = [
+    let standard_resources = [
         Resource::Backups,
         Resource::Containers,
         Resource::Cpu,
@@ -348,14 +349,15 @@ pub fn limits_and_use(state: &ClusterState, project: &Project) -> BTreeMap<Resou
         Resource::Snapshots,
         Resource::VirtualMachines,
     ];
-    let mut shares: BTreeMap<Resource, LimitAndUse> = always.into_iter().map(|r| (r, LimitAndUse::default())).collect();
+    let mut entries: BTreeMap<Resource, LimitAndUse> =
+        standard_resources.into_iter().map(|r| (r, LimitAndUse::default())).collect();
     for (resource, limit) in limits {
-        shares.entry(resource).or_default().limit = Some(limit);
+        entries.entry(resource).or_default().limit = Some(limit);
     }
-    for (resource, share) in &mut shares {
-        share.used = usage(state, project, resource).used;
+    for (resource, entry) in &mut entries {
+        entry.used = usage(state, project, resource).used;
     }
-    shares
+    entries
 }
 
 /// Returns how much more of a resource a project may use; `None` if it is unlimited.
@@ -367,14 +369,17 @@ pub fn remaining(state: &ClusterState, project: &ProjectName, resource: &Resourc
 /// Lists the required settings that a new instance lacks: a root disk, and an amount of each resource that its project
 /// limits. Apply would only report the first of them.
 pub fn missing_settings(state: &ClusterState, instance: &Instance) -> Vec<String> {
-    let root = state.root_disk(&instance.project, &instance.spec).is_none().then(|| "a root disk".to_owned());
-    let limited = state.projects.get(&instance.project).map(limits).unwrap_or_default().into_keys();
+    let missing_root = state.root_disk(&instance.project, &instance.spec).is_none().then(|| "a root disk".to_owned());
+    let limited_resources = state.projects.get(&instance.project).map(limits).unwrap_or_default().into_keys();
     // Without a root disk, it is not known yet which pool's limit applies.
-    let limited = limited.filter(|resource| root.is_none() || !matches!(resource, Resource::DiskIn(_)));
-    let unset = limited.filter(|resource| matches!(demand(state, instance, resource), Demand::Unset));
-    let mut all: Vec<String> = root.clone().into_iter().chain(unset.map(|resource| resource.declared_by())).collect();
-    all.dedup();
-    all
+    let limited_resources =
+        limited_resources.filter(|resource| missing_root.is_none() || !matches!(resource, Resource::DiskIn(_)));
+    let undeclared_resources =
+        limited_resources.filter(|resource| matches!(demand(state, instance, resource), Demand::Unset));
+    let mut settings: Vec<String> =
+        missing_root.clone().into_iter().chain(undeclared_resources.map(|resource| resource.declared_by())).collect();
+    settings.dedup();
+    settings
 }
 
 /// Whether a project has any limit.
@@ -392,19 +397,19 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
     limits(project).get(&Resource::DiskIn(pool.clone())) == Some(&0)
 }
 
-/// Checks a project against its limits, after a change from the state `before`. Refuses an exceeded limit, an instance
+/// Checks a project against its limits, after a change from the state `old_state`. Refuses an exceeded limit, an instance
 /// that does not declare a limited resource, and a new disk whose size its pool would not enforce.
-pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
+pub(crate) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
         let Usage { used, undeclared } = usage(state, project, &resource);
         if used <= limit && undeclared.is_empty() {
             continue;
         }
-        let tolerated = tolerated_usage(before, &project.name, &resource, limit);
-        if let Some(refusal) = undeclared.into_iter().find(|refusal| !tolerated.undeclared.contains(refusal)) {
+        let previous_usage = tolerated_usage(old_state, &project.name, &resource, limit);
+        if let Some(refusal) = undeclared.into_iter().find(|refusal| !previous_usage.undeclared.contains(refusal)) {
             return Err(refusal);
         }
-        if used > limit.max(tolerated.used) {
+        if used > limit.max(previous_usage.used) {
             let [limit, used] = resource.format_limit_and_use(limit, used);
             let name = project.name.as_str();
             let advice = retained::advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
@@ -412,16 +417,17 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
             return Err(invalid(&resource.key(), why));
         }
     }
-    processes::check(before, state, project)?;
-    unenforced::check(before, state, project)
+    processes::check(old_state, state, project)?;
+    unenforced::check(old_state, state, project)
 }
 
 /// Returns the use that a project may keep regardless of `limit`: its previous use, unless the limit is new or lower.
-fn tolerated_usage(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
-    let project = before.projects.get(project).filter(|project| {
-        before.feature_level >= LEVEL_10 && limits(project).get(resource).is_some_and(|former| *former <= limit)
+fn tolerated_usage(old_state: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
+    let project = old_state.projects.get(project).filter(|project| {
+        old_state.feature_level >= LEVEL_10
+            && limits(project).get(resource).is_some_and(|old_limit| *old_limit <= limit)
     });
-    project.map_or_else(|| Usage { used: 0, undeclared: Vec::new() }, |project| usage(before, project, resource))
+    project.map_or_else(|| Usage { used: 0, undeclared: Vec::new() }, |project| usage(old_state, project, resource))
 }
 
 /// Returns the end of the refusal for an exceeded limit.
@@ -444,10 +450,10 @@ fn advice(state: &ClusterState, resource: &Resource) -> &'static str {
     }
 }
 
-fn undeclared_error(project: &Project, resource: &Resource, instance: &Instance, what: &str) -> Rejected {
-    let must = resource.declared_by();
+fn undeclared_error(project: &Project, resource: &Resource, instance: &Instance, problem: &str) -> Rejected {
+    let setting = resource.declared_by();
     let why = format!(
-        "project {:?} is limited, so each instance must set {must} (or a profile of it): instance {:?} {what}",
+        "project {:?} is limited, so each instance must set {setting} (or a profile of it): instance {:?} {problem}",
         project.name.as_str(),
         instance.name.as_str(),
     );

@@ -1,5 +1,5 @@
-//! Limits on the number of snapshots and backups. A disk quota does not count their data, so it bounds a tenant only
-//! together with these.
+//! Limits on the number of snapshots and backups. A disk quota does not count their data, so a tenant's disk use is
+//! bounded only if these limits are set too.
 
 use super::{Resource, usage};
 use crate::keys::project::{LIMITS_DISK, RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS};
@@ -27,13 +27,14 @@ pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
 /// Sets the limits that a stored project lacks. Each is at least twice the current count, so that scheduled snapshots
 /// and backups with an expiry continue. Returns whether the project was changed.
 pub fn add_count_limits(state: &ClusterState, project: &mut Project) -> bool {
-    let missing = missing_count_limits(project);
-    for resource in &missing {
-        let default = if *resource == Resource::Snapshots { DEFAULT_SNAPSHOT_LIMIT } else { DEFAULT_BACKUP_LIMIT };
-        let limit = default.max(2 * usage(state, project, resource).used);
+    let missing_limits = missing_count_limits(project);
+    for resource in &missing_limits {
+        let default_limit =
+            if *resource == Resource::Snapshots { DEFAULT_SNAPSHOT_LIMIT } else { DEFAULT_BACKUP_LIMIT };
+        let limit = default_limit.max(2 * usage(state, project, resource).used);
         project.config.insert(resource.key(), limit.to_string());
     }
-    !missing.is_empty()
+    !missing_limits.is_empty()
 }
 
 /// Applies [`add_count_limits`] to all projects.

@@ -28,8 +28,9 @@ fn configured_state_size(state: &ClusterState, instance: &Instance, spec: &Spec)
 
 fn has_quota(state: &ClusterState, instance: &Instance) -> bool {
     let pool = state.root_pool(&instance.project, &instance.spec);
-    let place = state.projects.get(&instance.project).zip(pool);
-    state.feature_level >= LEVEL_10 && place.is_some_and(|(project, pool)| super::has_disk_quota(project, &pool))
+    let project_and_pool = state.projects.get(&instance.project).zip(pool);
+    state.feature_level >= LEVEL_10
+        && project_and_pool.is_some_and(|(project, pool)| super::has_disk_quota(project, &pool))
 }
 
 /// Records the size of the memory that is about to be saved, in the `config` of the instance or of its new snapshot.
@@ -51,8 +52,9 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
     let is_missing = has_memory && SIZE.of(config).is_none();
     // Until the latest request is settled, the save of an earlier one may still be running.
     let is_obsolete = !has_memory && instance.is_settled() && instance.run.memory != Memory::Save;
-    let changes = state.feature_level >= LEVEL_10 && (is_missing || is_obsolete && config.contains_key(SIZE.name()));
-    let mut config = changes.then(|| config.clone())?;
+    let needs_change =
+        state.feature_level >= LEVEL_10 && (is_missing || is_obsolete && config.contains_key(SIZE.name()));
+    let mut config = needs_change.then(|| config.clone())?;
     config.remove(SIZE.name());
     if has_memory {
         record_size(state, instance, &mut config);
@@ -60,10 +62,12 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
     Some(config)
 }
 
-/// Returns the maximum number of bytes of memory that may be saved. `requested` is the spec of the instance or of its
-/// new snapshot; it is `None` if the host saves the memory without a request.
-pub fn save_limit(state: &ClusterState, instance: &Instance, requested: Option<&Spec>) -> Option<u64> {
-    requested.and_then(|spec| SIZE.of(&spec.config)).or_else(|| configured_state_size(state, instance, &instance.spec))
+/// Returns the maximum number of bytes of memory that may be saved. `request_spec` is the spec of the instance or of
+/// its new snapshot; it is `None` if the host saves the memory without a request.
+pub fn save_limit(state: &ClusterState, instance: &Instance, request_spec: Option<&Spec>) -> Option<u64> {
+    request_spec
+        .and_then(|spec| SIZE.of(&spec.config))
+        .or_else(|| configured_state_size(state, instance, &instance.spec))
 }
 
 /// Returns the bytes of saved memory that an instance and its snapshots hold, or are about to.
@@ -71,19 +75,20 @@ pub(super) fn saved_bytes(state: &ClusterState, instance: &Instance) -> u64 {
     if state.feature_level < LEVEL_10 || instance.spec.kind != Kind::VirtualMachine {
         return 0;
     }
-    let size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
-    let snapshots = || {
-        let held = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
-        held.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, size(&snapshot.spec))))
+    let size_of = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
+    // The id and the size of the saved memory of each snapshot.
+    let snapshot_memories = || {
+        let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
+        snapshots.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, size_of(&snapshot.spec))))
     };
-    let own = match instance.spec.saved_memory() {
-        _ if instance.run.memory == Memory::Save => size(&instance.spec),
+    let instance_bytes = match instance.spec.saved_memory() {
+        _ if instance.run.memory == Memory::Save => size_of(&instance.spec),
         // Memory that is shared with a snapshot counts once, so that it never causes a restore to be refused.
-        Some(name) => {
-            let shared = snapshots().filter(|(other, _)| *other == name).map(|(_, size)| size).max();
-            size(&instance.spec).saturating_sub(shared.unwrap_or(0))
+        Some(memory_id) => {
+            let shared_bytes = snapshot_memories().filter(|(id, _)| *id == memory_id).map(|(_, size)| size).max();
+            size_of(&instance.spec).saturating_sub(shared_bytes.unwrap_or(0))
         }
         None => SIZE.of(&instance.spec.config).unwrap_or(0),
     };
-    snapshots().map(|(_, size)| size).fold(own, u64::saturating_add)
+    snapshot_memories().map(|(_, size)| size).fold(instance_bytes, u64::saturating_add)
 }

@@ -11,7 +11,8 @@ use crate::{ClusterState, restriction};
 /// Default and maximum number of processes and threads of one container.
 const MAX_PROCESSES: u64 = 10_000;
 
-/// Whether the maximum applies. With a quota, an administrator has chosen another bound.
+/// Whether `MAX_PROCESSES` applies to the project. It does not if an administrator has set the project's
+/// `limits.processes`.
 fn is_capped(project: &Project) -> bool {
     restriction::is_restricted(project) && project::LIMITS_PROCESSES.of(&project.config).is_none()
 }
@@ -22,30 +23,33 @@ fn configured_limit(state: &ClusterState, container: &Instance) -> Option<u64> {
 
 /// Returns the limit on the processes of a container; `None` if it has none.
 pub fn process_limit(state: &ClusterState, container: &Instance) -> Option<u64> {
-    let own = configured_limit(state, container);
+    let container_limit = configured_limit(state, container);
     if state.projects.get(&container.project).is_some_and(is_capped) {
-        Some(own.unwrap_or(MAX_PROCESSES).min(MAX_PROCESSES))
+        Some(container_limit.unwrap_or(MAX_PROCESSES).min(MAX_PROCESSES))
     } else {
-        own
+        container_limit
     }
 }
 
 /// Returns the configured limit of a container, if it exceeds the maximum.
 fn excessive_limit(state: &ClusterState, container: &Instance) -> Option<u64> {
-    configured_limit(state, container).filter(|own| Some(*own) != process_limit(state, container))
+    configured_limit(state, container).filter(|limit| Some(*limit) != process_limit(state, container))
 }
 
-/// Refuses a value that would have no effect, unless the container had it `before`, as it may after an upgrade.
-pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
+/// Refuses a `limits.processes` above the maximum, which would have no effect. A value that the container already had
+/// in `old_state` is accepted, because an upgrade can leave such values.
+pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     if state.feature_level < LEVEL_11 || !is_capped(project) {
         return Ok(());
     }
     for container in instances(state, &project.name).filter(|instance| instance.spec.kind == Kind::Container) {
-        let Some(wanted) = excessive_limit(state, container) else { continue };
-        if before.instances.get(&container.id).and_then(|earlier| excessive_limit(before, earlier)) != Some(wanted) {
+        let Some(requested_limit) = excessive_limit(state, container) else { continue };
+        if old_state.instances.get(&container.id).and_then(|old_container| excessive_limit(old_state, old_container))
+            != Some(requested_limit)
+        {
             let key = project::LIMITS_PROCESSES.name();
             let why = format!(
-                "project {:?} allows {MAX_PROCESSES} for each container, and {:?} would have {wanted}: lower it, or \
+                "project {:?} allows {MAX_PROCESSES} for each container, and {:?} would have {requested_limit}: lower it, or \
                  set {key} on the project",
                 project.name.as_str(),
                 container.name.as_str(),

@@ -14,21 +14,28 @@ pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
     }
 }
 
-/// Returns the resources that an instance retains, if it is a virtual machine whose limits were lowered since `before`.
-pub(crate) fn newly_retained(before: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
+/// Returns the resources that an instance retains, if it is a virtual machine whose limits were lowered since `old_state`.
+pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
     if instance.spec.kind != Kind::VirtualMachine {
         return None;
     }
     // After a failed request, the guest may still be running.
-    let may_have_guest = |earlier: &&Instance| earlier.may_run() || earlier.phase() == Some(Phase::Failed);
-    let earlier = before.instances.get(&instance.id).filter(may_have_guest)?;
-    let is_lowered =
-        |resource: &Resource| declared_amount(state, instance, resource) < declared_amount(before, earlier, resource);
+    let may_have_guest =
+        |old_instance: &&Instance| old_instance.may_run() || old_instance.phase() == Some(Phase::Failed);
+    let old_instance = old_state.instances.get(&instance.id).filter(may_have_guest)?;
+    let is_lowered = |resource: &Resource| {
+        declared_amount(state, instance, resource) < declared_amount(old_state, old_instance, resource)
+    };
     if !is_lowered(&Resource::Memory) && !is_lowered(&Resource::Cpu) {
         return None;
     }
-    let most = |resource: &Resource| declared_amount(before, earlier, resource).max(amount(earlier, resource));
-    Some(Retained { memory: most(&Resource::Memory), cpus: most(&Resource::Cpu), start: earlier.run.start })
+    let peak_amount =
+        |resource: &Resource| declared_amount(old_state, old_instance, resource).max(amount(old_instance, resource));
+    Some(Retained {
+        memory: peak_amount(&Resource::Memory),
+        cpus: peak_amount(&Resource::Cpu),
+        start: old_instance.run.start,
+    })
 }
 
 fn declared_amount(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
@@ -53,7 +60,7 @@ pub(crate) fn release_retained(instance: &mut Instance) {
 
 /// Returns the end of the refusal for an exceeded limit, if a restart would make room.
 pub(super) fn advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
-    let retains = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
-    let name = &instances(state, &project.name).find(retains)?.name;
+    let retains_more = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
+    let name = &instances(state, &project.name).find(retains_more)?.name;
     Some(format!(", counting what {name} had before its limit was lowered: restart or stop it"))
 }

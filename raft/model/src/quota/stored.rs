@@ -21,7 +21,7 @@ pub(super) fn standby_count(state: &ClusterState, instance: &Instance) -> u64 {
 /// Returns the number of standby copies of each storage volume that has any: the highest that one of its instances
 /// requests.
 pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
-    let mut all = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for instance in instances(state, project) {
         let copies = standby_count(state, instance);
         if copies == 0 {
@@ -31,12 +31,12 @@ pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName)
             |volume: &&CustomVolume| instance.placement.owner().is_none_or(|(owner, _)| owner == volume.owner);
         for (_, disk) in state.volume_disks(project, &instance.spec) {
             for volume in state.volumes_named(&disk.pool, project, &disk.volume).filter(is_attached) {
-                let most = all.entry(volume.id).or_insert(0);
-                *most = copies.max(*most);
+                let highest_count = counts.entry(volume.id).or_insert(0);
+                *highest_count = copies.max(*highest_count);
             }
         }
     }
-    all
+    counts
 }
 
 /// Returns the volume that this one replaces at the end of a move.
@@ -49,21 +49,21 @@ pub(super) fn image_bytes(state: &ClusterState, project: &ProjectName) -> u64 {
     if state.feature_level < LEVEL_10 {
         return 0;
     }
-    let own = state.images.values().filter(|image| image.quota_project() == project);
-    own.map(|image| image.size).fold(0, u64::saturating_add)
+    let images = state.images.values().filter(|image| image.quota_project() == project);
+    images.map(|image| image.size).fold(0, u64::saturating_add)
 }
 
 /// Returns the number of snapshots. Those of a volume that moves within the project count once.
 pub(super) fn snapshot_count(state: &ClusterState, project: &ProjectName) -> u64 {
-    let of_instances = instances(state, project).flat_map(|instance| state.snapshots_of(instance.id));
-    let of_volumes = counted_volumes(state, project, &Resource::Disk)
+    let instance_snapshots = instances(state, project).flat_map(|instance| state.snapshots_of(instance.id));
+    let volume_snapshots = counted_volumes(state, project, &Resource::Disk)
         .filter(|volume| predecessor(state, volume).is_none_or(|source| source.project != *project))
         .flat_map(|volume| state.snapshots_of_volume(volume.id));
-    (of_instances.filter(|one| one.holds_name()).count() + of_volumes.filter(|one| one.holds_name()).count()) as u64
+    (instance_snapshots.filter(|s| s.holds_name()).count() + volume_snapshots.filter(|s| s.holds_name()).count()) as u64
 }
 
 /// Returns the number of backups, except those that exist only until they are in a backup target.
 pub(super) fn backup_count(state: &ClusterState, project: &ProjectName) -> u64 {
-    let own = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
-    own.filter(|backup| backup.stage.holds_name() && !state.is_in_transit_to_target(backup)).count() as u64
+    let backups = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
+    backups.filter(|backup| backup.stage.holds_name() && !state.is_in_transit_to_target(backup)).count() as u64
 }

@@ -17,12 +17,12 @@ use crate::{ClusterState, PoolName, VolumeId, restriction};
 
 /// Whether a project may put new containers and filesystem volumes into a pool.
 pub fn allows_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool {
-    let is_closed = if state.feature_level >= LEVEL_11 {
+    let is_forbidden = if state.feature_level >= LEVEL_11 {
         escapes_quota(project, pool)
     } else {
         required_alternative_pool(state, project, pool).is_some()
     };
-    !hides_pool(project, &pool.name) && !is_closed
+    !hides_pool(project, &pool.name) && !is_forbidden
 }
 
 /// Whether a tenant could store more in a pool than its quota allows.
@@ -33,42 +33,45 @@ fn escapes_quota(project: &Project, pool: &Pool) -> bool {
 /// Returns a pool that the project has to use instead of this one, at feature level 10.
 fn required_alternative_pool<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
     let is_set = |resource: Resource| project.config.contains_key(&resource.key());
-    let is_closed = state.feature_level >= LEVEL_10
+    let is_forbidden = state.feature_level >= LEVEL_10
         && !pool.kind.enforces_file_system_size()
         && restriction::is_restricted(project)
         && is_set(Resource::Disk)
         && !is_set(Resource::DiskIn(pool.name.clone()));
-    let enforces =
-        |other: &&Pool| is_closed && other.kind.enforces_file_system_size() && !hides_pool(project, &other.name);
-    state.pools.values().find(enforces).map(|other| &other.name)
+    let is_alternative =
+        |other: &&Pool| is_forbidden && other.kind.enforces_file_system_size() && !hides_pool(project, &other.name);
+    state.pools.values().find(is_alternative).map(|other| &other.name)
 }
 
-/// Refuses disks that were added to such a pool since `before`. Existing disks keep working, and can move to other
+/// Refuses disks that were added to such a pool since `old_state`. Existing disks keep working, and can move to other
 /// members. A new quota is refused if it would cover such a disk.
-pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
+pub(super) fn check(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     if state.feature_level < LEVEL_11 {
-        return check_at_level_10(before, state, project);
+        return check_at_level_10(old_state, state, project);
     }
     if !state.pools.values().any(|pool| escapes_quota(project, pool)) {
         return Ok(());
     }
-    let former = file_systems(before, project);
-    for (place, what) in file_systems(state, project) {
-        let Some(pool) = state.pools.get(&place.1).filter(|pool| escapes_quota(project, pool)) else { continue };
-        let was_limited = before.projects.get(&project.name).is_some_and(|earlier| escapes_quota(earlier, pool));
-        if was_limited && former.contains_key(&place) {
+    let old_file_systems = file_systems(old_state, project);
+    for (volume_and_pool, description) in file_systems(state, project) {
+        let Some(pool) = state.pools.get(&volume_and_pool.1).filter(|pool| escapes_quota(project, pool)) else {
+            continue;
+        };
+        let was_limited =
+            old_state.projects.get(&project.name).is_some_and(|old_project| escapes_quota(old_project, pool));
+        if was_limited && old_file_systems.contains_key(&volume_and_pool) {
             continue;
         }
         let is_alternative =
             |other: &&Pool| allows_pool(state, project, other) && other.kind.enforces_file_system_size();
-        let other = match state.pools.values().find(is_alternative) {
+        let alternative = match state.pools.values().find(is_alternative) {
             Some(other) => format!("pool {}", other.name),
             None => "a ZFS or Btrfs pool".to_owned(),
         };
-        let for_pool = Resource::DiskIn(pool.name.clone()).key();
-        let key = if project.config.contains_key(&for_pool) { for_pool } else { Resource::Disk.key() };
+        let pool_key = Resource::DiskIn(pool.name.clone()).key();
+        let key = if project.config.contains_key(&pool_key) { pool_key } else { Resource::Disk.key() };
         let why = format!(
-            "pool {} consists of plain directories, and cannot enforce the size of {what}: use {other}, or leave \
+            "pool {} consists of plain directories, and cannot enforce the size of {description}: use {alternative}, or leave \
              project {:?} without this limit",
             pool.name,
             project.name.as_str()
@@ -78,22 +81,22 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
     Ok(())
 }
 
-fn check_at_level_10(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
-    let closed =
+fn check_at_level_10(old_state: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
+    let alternatives =
         state.pools.values().filter_map(|pool| Some((&pool.name, required_alternative_pool(state, project, pool)?)));
-    let closed: BTreeMap<&PoolName, &PoolName> = closed.collect();
-    if closed.is_empty() {
+    let alternatives: BTreeMap<&PoolName, &PoolName> = alternatives.collect();
+    if alternatives.is_empty() {
         return Ok(());
     }
-    let former = file_systems(before, project);
-    for (place, what) in file_systems(state, project) {
-        let pool = &place.1;
-        if let Some(other) = closed.get(pool)
-            && !former.contains_key(&place)
+    let old_file_systems = file_systems(old_state, project);
+    for (volume_and_pool, description) in file_systems(state, project) {
+        let pool = &volume_and_pool.1;
+        if let Some(alternative) = alternatives.get(pool)
+            && !old_file_systems.contains_key(&volume_and_pool)
         {
             let key = Resource::DiskIn(pool.clone()).key();
             let why = format!(
-                "pool {pool} consists of plain directories, and may not enforce the size of {what}: use pool {other}, or \
+                "pool {pool} consists of plain directories, and may not enforce the size of {description}: use pool {alternative}, or \
                  allow this one by setting {key} on project {:?}",
                 project.name.as_str()
             );
@@ -105,19 +108,23 @@ fn check_at_level_10(before: &ClusterState, state: &ClusterState, project: &Proj
 
 /// Describes the root disks of a project's containers and its filesystem volumes, by the pool that they are in or move to.
 fn file_systems(state: &ClusterState, project: &Project) -> BTreeMap<(VolumeId, PoolName), String> {
-    let mut all = BTreeMap::new();
+    let mut descriptions = BTreeMap::new();
     for instance in state.instances.values().filter(|instance| instance.spec.kind == Kind::Container) {
-        let planned = instance.placement.moving().map(|moving| (&moving.plan.project, &moving.plan.spec));
-        let specs = planned.into_iter().chain([(&instance.project, &instance.spec)]);
-        for pool in specs.filter(|(of, _)| **of == project.name).filter_map(|(of, spec)| state.root_pool(of, spec)) {
-            all.insert((instance.id.into(), pool), format!("container {:?}", instance.name.as_str()));
+        let planned_spec =
+            instance.placement.moving().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
+        let specs = planned_spec.into_iter().chain([(&instance.project, &instance.spec)]);
+        for pool in specs
+            .filter(|(spec_project, _)| **spec_project == project.name)
+            .filter_map(|(spec_project, spec)| state.root_pool(spec_project, spec))
+        {
+            descriptions.insert((instance.id.into(), pool), format!("container {:?}", instance.name.as_str()));
         }
     }
     for volume in counted_volumes(state, &project.name, &Resource::Disk) {
         if volume.content == Content::Files && volume.origin != Origin::Abandoned {
             let id = stored::predecessor(state, volume).unwrap_or(volume).id;
-            all.insert((id, volume.pool.clone()), format!("storage volume {:?}", volume.name.as_str()));
+            descriptions.insert((id, volume.pool.clone()), format!("storage volume {:?}", volume.name.as_str()));
         }
     }
-    all
+    descriptions
 }

@@ -1,5 +1,5 @@
-//! Contents of a zone: a pure function of the state and of the addresses observed on guests on bridges. DHCP assigns
-//! the latter, so the state does not contain them.
+//! Computes the records of a DNS zone from the cluster state, and from the addresses observed on guests on bridges.
+//! DHCP assigns those addresses, so the state does not contain them.
 //!
 //! ```text
 //!  INSTANCE.ZONE        addresses of instances of the zone's project, on networks that name the zone
@@ -43,8 +43,8 @@ struct Host<'a> {
 }
 
 impl Host<'_> {
-    /// Returns the host's name in a zone, if it has one. Networks of the same name in two projects must not share a
-    /// name.
+    /// Returns the host's DNS name in a zone, if it has one. Networks of other projects get none, because two projects
+    /// may have networks of the same name.
     fn name(&self, zone: &ZoneName, project: &ProjectName) -> Option<String> {
         let label = match self.instance {
             Some(instance) if instance.project == *project => instance.name.to_string(),
@@ -55,17 +55,17 @@ impl Host<'_> {
             None => return None,
         };
         // Network names may contain dots.
-        let plain = label.split('.').all(|part| !part.is_empty() && part.len() < 64);
-        plain.then(|| format!("{label}.{zone}").to_ascii_lowercase())
+        let is_valid_name = label.split('.').all(|part| !part.is_empty() && part.len() < 64);
+        is_valid_name.then(|| format!("{label}.{zone}").to_ascii_lowercase())
     }
 }
 
 /// Returns all records of the zone except its SOA, sorted and without duplicates.
-pub fn content(state: &ClusterState, zone: &Zone, observed: &ObservedAddresses) -> Vec<ResourceRecord> {
+pub fn content(state: &ClusterState, zone: &Zone, observed_addresses: &ObservedAddresses) -> Vec<ResourceRecord> {
     let apex = zone.name.as_str();
-    let own =
+    let ns_records =
         zone.nameservers().into_iter().map(|ns| resource_record(apex, DEFAULT_TTL, Data::Ns(ns.to_ascii_lowercase())));
-    let records = zone.records.values().flat_map(|record| {
+    let user_records = zone.records.values().flat_map(|record| {
         let name = match record.name.as_str() {
             "@" => apex.to_owned(),
             label => format!("{label}.{apex}"),
@@ -73,18 +73,18 @@ pub fn content(state: &ClusterState, zone: &Zone, observed: &ObservedAddresses) 
         let entries = record.entries.iter().filter_map(|entry| Some((entry.effective_ttl(), entry.data().ok()?)));
         entries.map(move |(ttl, data)| resource_record(&name, ttl, with_absolute_names(data, apex))).collect::<Vec<_>>()
     });
-    let mut all: Vec<ResourceRecord> = own.chain(records).collect();
+    let mut all_records: Vec<ResourceRecord> = ns_records.chain(user_records).collect();
     // A CNAME is the only record of its name (RFC 1034, 3.6.2). One that a user added replaces generated records.
-    let aliases: BTreeSet<String> =
-        all.iter().filter(|rr| matches!(rr.data, Data::Cname(_))).map(|rr| rr.name.clone()).collect();
-    let found = hosts(state, zone, observed);
-    let generated =
-        found.iter().flat_map(|host| [forward_record(zone, host), reverse_record(state, zone, host)]).flatten();
-    all.extend(generated.filter(|rr| !aliases.contains(&rr.name)));
-    unify_ttls(&mut all);
-    all.sort();
-    all.dedup();
-    all
+    let cname_names: BTreeSet<String> =
+        all_records.iter().filter(|rr| matches!(rr.data, Data::Cname(_))).map(|rr| rr.name.clone()).collect();
+    let zone_hosts = hosts(state, zone, observed_addresses);
+    let generated_records =
+        zone_hosts.iter().flat_map(|host| [forward_record(zone, host), reverse_record(state, zone, host)]).flatten();
+    all_records.extend(generated_records.filter(|rr| !cname_names.contains(&rr.name)));
+    unify_ttls(&mut all_records);
+    all_records.sort();
+    all_records.dedup();
+    all_records
 }
 
 fn resource_record(name: &str, ttl: u32, data: Data) -> ResourceRecord {
@@ -92,31 +92,31 @@ fn resource_record(name: &str, ttl: u32, data: Data) -> ResourceRecord {
 }
 
 /// Gives records of the same name and type the same time to live (RFC 2181, 5.2): the shortest.
-fn unify_ttls(all: &mut [ResourceRecord]) {
-    let mut shortest: BTreeMap<(String, u16), u32> = BTreeMap::new();
-    for rr in all.iter() {
-        let ttl = shortest.entry((rr.name.clone(), rr.data.type_number())).or_insert(rr.ttl);
+fn unify_ttls(records: &mut [ResourceRecord]) {
+    let mut shortest_ttls: BTreeMap<(String, u16), u32> = BTreeMap::new();
+    for rr in records.iter() {
+        let ttl = shortest_ttls.entry((rr.name.clone(), rr.data.type_number())).or_insert(rr.ttl);
         *ttl = rr.ttl.min(*ttl);
     }
-    for rr in all {
-        rr.ttl = shortest.get(&(rr.name.clone(), rr.data.type_number())).copied().unwrap_or(rr.ttl);
+    for rr in records {
+        rr.ttl = shortest_ttls.get(&(rr.name.clone(), rr.data.type_number())).copied().unwrap_or(rr.ttl);
     }
 }
 
 /// Makes names in user data absolute. They are relative to the zone unless they end in a dot.
 fn with_absolute_names(data: Data, apex: &str) -> Data {
-    let name = |name: String| match (name.as_str(), name.strip_suffix('.')) {
+    let to_absolute = |name: String| match (name.as_str(), name.strip_suffix('.')) {
         ("@", _) => apex.to_owned(),
         (_, Some(absolute)) => absolute.to_owned(),
         (relative, None) => format!("{relative}.{apex}"),
     };
     match data {
-        Data::Cname(host) => Data::Cname(name(host)),
-        Data::Ns(host) => Data::Ns(name(host)),
-        Data::Ptr(host) => Data::Ptr(name(host)),
-        Data::Mx(preference, host) => Data::Mx(preference, name(host)),
-        Data::Srv(priority, weight, port, host) => Data::Srv(priority, weight, port, name(host)),
-        plain @ (Data::A(_) | Data::Aaaa(_) | Data::Caa(..) | Data::Sshfp(..) | Data::Tlsa(..) | Data::Txt(_)) => plain,
+        Data::Cname(host) => Data::Cname(to_absolute(host)),
+        Data::Ns(host) => Data::Ns(to_absolute(host)),
+        Data::Ptr(host) => Data::Ptr(to_absolute(host)),
+        Data::Mx(preference, host) => Data::Mx(preference, to_absolute(host)),
+        Data::Srv(priority, weight, port, host) => Data::Srv(priority, weight, port, to_absolute(host)),
+        other @ (Data::A(_) | Data::Aaaa(_) | Data::Caa(..) | Data::Sshfp(..) | Data::Tlsa(..) | Data::Txt(_)) => other,
     }
 }
 
@@ -135,11 +135,11 @@ fn reverse_record(state: &ClusterState, zone: &Zone, host: &Host<'_>) -> Option<
     if host.network.reverse_zone(host.ip.is_ipv4())? != zone.name {
         return None;
     }
-    let owner = reverse_name(host.ip);
-    owner.strip_suffix(zone.name.as_str()).filter(|rest| rest.is_empty() || rest.ends_with('.'))?;
+    let record_name = reverse_name(host.ip);
+    record_name.strip_suffix(zone.name.as_str()).filter(|rest| rest.is_empty() || rest.ends_with('.'))?;
     let zones = host.network.forward_zones();
-    let named = |name: &ZoneName| host.name(name, &state.zones.get(name)?.project);
-    Some(resource_record(&owner, DEFAULT_TTL, Data::Ptr(zones.iter().find_map(named)?)))
+    let name_in_zone = |name: &ZoneName| host.name(name, &state.zones.get(name)?.project);
+    Some(resource_record(&record_name, DEFAULT_TTL, Data::Ptr(zones.iter().find_map(name_in_zone)?)))
 }
 
 /// Returns the reverse DNS name of an address.
@@ -158,12 +158,12 @@ fn reverse_name(ip: IpAddr) -> String {
 }
 
 /// Returns all hosts on the networks that name the zone.
-fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed: &ObservedAddresses) -> Vec<Host<'a>> {
-    let names = |network: &&Network| {
-        let reverse = [true, false].into_iter().filter_map(|v4| network.reverse_zone(v4));
-        network.forward_zones().into_iter().chain(reverse).any(|name| name == zone.name)
+fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed_addresses: &ObservedAddresses) -> Vec<Host<'a>> {
+    let uses_zone = |network: &&Network| {
+        let reverse_zones = [true, false].into_iter().filter_map(|is_ipv4| network.reverse_zone(is_ipv4));
+        network.forward_zones().into_iter().chain(reverse_zones).any(|name| name == zone.name)
     };
-    let networks: BTreeMap<_, _> = state.networks.values().filter(names).map(|n| (n.id(), n)).collect();
+    let networks: BTreeMap<_, _> = state.networks.values().filter(uses_zone).map(|n| (n.id(), n)).collect();
     let mut hosts = Vec::new();
     for network in networks.values().copied() {
         hosts.extend(gateway_addresses(network).map(|net| Host { instance: None, network, ip: net.addr() }));
@@ -174,13 +174,13 @@ fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed: &ObservedAddresses)
     }
     if networks.values().any(|network| network.kind == NetworkKind::Bridge) {
         for instance in state.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
-            for (network, ip) in addresses_on_bridges(state, instance, &networks, observed) {
+            for (network, ip) in addresses_on_bridges(state, instance, &networks, observed_addresses) {
                 hosts.push(Host { instance: Some(instance), network, ip });
             }
         }
     }
-    let reported = |host: &Host<'_>| zone.publishes_nat() || !host.network.has_nat(host.ip.is_ipv4());
-    hosts.retain(reported);
+    let is_published = |host: &Host<'_>| zone.publishes_nat() || !host.network.has_nat(host.ip.is_ipv4());
+    hosts.retain(is_published);
     hosts
 }
 
@@ -195,28 +195,28 @@ fn addresses_on_bridges<'a>(
     state: &ClusterState,
     instance: &Instance,
     networks: &BTreeMap<NetworkKey, &'a Network>,
-    observed: &ObservedAddresses,
+    observed_addresses: &ObservedAddresses,
 ) -> Vec<(&'a Network, IpAddr)> {
-    let mut found = Vec::new();
-    for (device, parsed) in state.parsed_devices(&instance.project, &instance.spec) {
-        let Some(nic) = parsed.nic() else { continue };
-        let on = state.network_of_nic(&instance.project, nic).filter(|network| network.kind == NetworkKind::Bridge);
-        let Some(network) = on.and_then(|network| networks.get(&network.id()).copied()) else { continue };
+    let mut addresses = Vec::new();
+    for (device, parsed_device) in state.parsed_devices(&instance.project, &instance.spec) {
+        let Some(nic) = parsed_device.nic() else { continue };
+        let bridge = state.network_of_nic(&instance.project, nic).filter(|network| network.kind == NetworkKind::Bridge);
+        let Some(network) = bridge.and_then(|network| networks.get(&network.id()).copied()) else { continue };
         let mac = instance.spec.mac(&device, nic.mac);
-        let fits = |ip: &IpAddr| gateway_addresses(network).any(|net| net.contains(ip) && net.addr() != *ip);
-        let reported = mac
-            .and_then(|mac| observed.get(&mac))
+        let is_in_subnet = |ip: &IpAddr| gateway_addresses(network).any(|net| net.contains(ip) && net.addr() != *ip);
+        let observed_ips = mac
+            .and_then(|mac| observed_addresses.get(&mac))
             .into_iter()
             .flatten()
             .copied()
-            .filter(fits)
+            .filter(is_in_subnet)
             .take(MAX_OBSERVED_ADDRESSES);
-        let assigned = state.addresses.get(&(instance.id, device)).and_then(|held| held.ipv4).map(IpAddr::V4);
-        let mut all: Vec<IpAddr> = nic.addresses().chain(reported).collect();
-        all.extend(assigned.filter(|ip| !all.contains(ip)));
-        found.extend(all.into_iter().map(|ip| (network, ip)));
+        let assigned_ip = state.addresses.get(&(instance.id, device)).and_then(|address| address.ipv4).map(IpAddr::V4);
+        let mut ips: Vec<IpAddr> = nic.addresses().chain(observed_ips).collect();
+        ips.extend(assigned_ip.filter(|ip| !ips.contains(ip)));
+        addresses.extend(ips.into_iter().map(|ip| (network, ip)));
     }
-    found
+    addresses
 }
 
 #[cfg(test)]

@@ -83,13 +83,13 @@ impl Entry {
 
     /// Parses the value. An error names the invalid field: `type`, `ttl` or `value`.
     pub fn data(&self) -> Result<Data, InvalidKey> {
-        let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
+        let field_error = |key: &str, why: String| InvalidKey { key: key.into(), why };
         if self.ttl > MAX_TTL {
-            return Err(bad("ttl", format!("{} is more than {MAX_TTL}", self.ttl)));
+            return Err(field_error("ttl", format!("{} is more than {MAX_TTL}", self.ttl)));
         }
         match parse_data(&self.kind.to_ascii_uppercase(), &self.value) {
-            None => Err(bad("type", format!("{:?} is not one of {SUPPORTED_TYPES}", self.kind))),
-            Some(Err(why)) => Err(bad("value", format!("{:?} {why}", self.value))),
+            None => Err(field_error("type", format!("{:?} is not one of {SUPPORTED_TYPES}", self.kind))),
+            Some(Err(why)) => Err(field_error("value", format!("{:?} {why}", self.value))),
             Some(Ok(data)) => Ok(data),
         }
     }
@@ -97,9 +97,9 @@ impl Entry {
 
 /// Parses record data; `None` if the type is unknown.
 fn parse_data(kind: &str, value: &str) -> Option<Result<Data, String>> {
-    let words = |count: usize, shape: &str| -> Result<Vec<&str>, String> {
+    let split_words = |count: usize, syntax: &str| -> Result<Vec<&str>, String> {
         let words: Vec<&str> = value.split_whitespace().collect();
-        if words.len() == count { Ok(words) } else { Err(format!("is not `{shape}`")) }
+        if words.len() == count { Ok(words) } else { Err(format!("is not `{syntax}`")) }
     };
     Some(match kind {
         "A" => value.parse().map(Data::A).map_err(|_| "is not an IPv4 address".into()),
@@ -108,13 +108,13 @@ fn parse_data(kind: &str, value: &str) -> Option<Result<Data, String>> {
         "CNAME" => parse_host(value).map(Data::Cname),
         "NS" => parse_host(value).map(Data::Ns),
         "PTR" => parse_host(value).map(Data::Ptr),
-        "MX" => words(2, "preference host").and_then(|w| Ok(Data::Mx(parse_number(w[0])?, parse_host(w[1])?))),
-        "SRV" => words(4, "priority weight port host").and_then(|w| {
+        "MX" => split_words(2, "preference host").and_then(|w| Ok(Data::Mx(parse_number(w[0])?, parse_host(w[1])?))),
+        "SRV" => split_words(4, "priority weight port host").and_then(|w| {
             Ok(Data::Srv(parse_number(w[0])?, parse_number(w[1])?, parse_number(w[2])?, parse_host(w[3])?))
         }),
-        "SSHFP" => words(3, "algorithm type fingerprint")
+        "SSHFP" => split_words(3, "algorithm type fingerprint")
             .and_then(|w| Ok(Data::Sshfp(parse_number(w[0])?, parse_number(w[1])?, parse_hex(w[2])?))),
-        "TLSA" => words(4, "usage selector type data").and_then(|w| {
+        "TLSA" => split_words(4, "usage selector type data").and_then(|w| {
             Ok(Data::Tlsa(parse_number(w[0])?, parse_number(w[1])?, parse_number(w[2])?, parse_hex(w[3])?))
         }),
         "TXT" => parse_strings(value).map(Data::Txt),
@@ -127,20 +127,20 @@ fn parse_number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
 }
 
 fn parse_hex(word: &str) -> Result<Vec<u8>, String> {
-    let bad = || format!("holds {word:?}, which is not hexadecimal");
+    let invalid = || format!("holds {word:?}, which is not hexadecimal");
     if word.is_empty() || word.len() % 2 == 1 || word.len() > 2048 || !word.is_ascii() {
-        return Err(bad());
+        return Err(invalid());
     }
-    let pairs = (0..word.len()).step_by(2).map(|at| u8::from_str_radix(&word[at..at + 2], 16));
-    pairs.collect::<Result<_, _>>().map_err(|_| bad())
+    let pairs = (0..word.len()).step_by(2).map(|offset| u8::from_str_radix(&word[offset..offset + 2], 16));
+    pairs.collect::<Result<_, _>>().map_err(|_| invalid())
 }
 
 /// Parses a host name: `@` is the zone itself, `www` is relative to the zone, `www.example.org.` is absolute.
 fn parse_host(word: &str) -> Result<String, String> {
     let labels = word.trim_suffix('.');
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(plain);
-    if word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(label)) {
+    let is_label_character = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
+    let is_label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(is_label_character);
+    if word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(is_label)) {
         Ok(word.to_ascii_lowercase())
     } else {
         Err(format!("holds {word:?}, which is not the name of a host"))
@@ -148,50 +148,52 @@ fn parse_host(word: &str) -> Result<String, String> {
 }
 
 fn parse_caa(value: &str) -> Result<Data, String> {
-    let shape = || "is not `flags tag \"value\"`".to_owned();
-    let (flags, rest) = value.trim().split_once(char::is_whitespace).ok_or_else(shape)?;
-    let (tag, rest) = rest.trim_start().split_once(char::is_whitespace).ok_or_else(shape)?;
+    let syntax_error = || "is not `flags tag \"value\"`".to_owned();
+    let (flags, rest) = value.trim().split_once(char::is_whitespace).ok_or_else(syntax_error)?;
+    let (tag, rest) = rest.trim_start().split_once(char::is_whitespace).ok_or_else(syntax_error)?;
     if tag.is_empty() || tag.len() > 15 || !tag.bytes().all(|b| b.is_ascii_alphanumeric()) {
-        return Err(shape());
+        return Err(syntax_error());
     }
     match parse_strings(rest)?.as_slice() {
-        [one] => Ok(Data::Caa(parse_number(flags)?, tag.to_ascii_lowercase(), one.clone())),
-        _ => Err(shape()),
+        [text] => Ok(Data::Caa(parse_number(flags)?, tag.to_ascii_lowercase(), text.clone())),
+        _ => Err(syntax_error()),
     }
 }
 
 /// Parses character strings as in zone files: bare words or quoted text, with the escapes `\"`, `\\` and `\123`.
 /// Strings of more than 255 bytes are split, because users paste long keys.
 fn parse_strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
-    let mut all: Vec<Vec<u8>> = Vec::new();
+    let mut strings: Vec<Vec<u8>> = Vec::new();
     let mut bytes = value.bytes().peekable();
     loop {
         while bytes.next_if(u8::is_ascii_whitespace).is_some() {}
-        let Some(&first) = bytes.peek() else { break };
-        let quoted = first == b'"';
-        if quoted {
+        let Some(&first_byte) = bytes.peek() else { break };
+        let is_quoted = first_byte == b'"';
+        if is_quoted {
             bytes.next();
         }
-        let (text, closed) = parse_string(&mut bytes, quoted)?;
-        if quoted && !closed {
+        let (text, is_closed) = parse_string(&mut bytes, is_quoted)?;
+        if is_quoted && !is_closed {
             return Err("has a quote that does not end".into());
         }
-        if text.is_empty() { all.push(text) } else { all.extend(text.chunks(255).map(<[u8]>::to_vec)) }
+        if text.is_empty() { strings.push(text) } else { strings.extend(text.chunks(255).map(<[u8]>::to_vec)) }
     }
-    match (all.len(), all.iter().map(|text| text.len() + 1).sum::<usize>()) {
+    match (strings.len(), strings.iter().map(|text| text.len() + 1).sum::<usize>()) {
         (0, _) => Err("holds no text".into()),
-        (_, ..=8192) => Ok(all),
+        (_, ..=8192) => Ok(strings),
         (_, _) => Err("is longer than 8 KiB".into()),
     }
 }
 
-fn parse_string(bytes: &mut impl Iterator<Item = u8>, quoted: bool) -> Result<(Vec<u8>, bool), String> {
+/// Reads one string. Returns its bytes, and whether a closing quote or white space ended it before the end of the
+/// input.
+fn parse_string(bytes: &mut impl Iterator<Item = u8>, is_quoted: bool) -> Result<(Vec<u8>, bool), String> {
     let mut text = Vec::new();
     while let Some(byte) = bytes.next() {
         match byte {
-            b'"' if quoted => return Ok((text, true)),
+            b'"' if is_quoted => return Ok((text, true)),
             b'"' => return Err("has a quote inside a word".into()),
-            b if !quoted && b.is_ascii_whitespace() => return Ok((text, true)),
+            b if !is_quoted && b.is_ascii_whitespace() => return Ok((text, true)),
             b'\\' => text.push(parse_escape(bytes)?),
             b if b.is_ascii_control() => return Err("holds a control character".into()),
             b => text.push(b),
@@ -201,17 +203,17 @@ fn parse_string(bytes: &mut impl Iterator<Item = u8>, quoted: bool) -> Result<(V
 }
 
 fn parse_escape(bytes: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
-    let bad = || "ends in the middle of an escape, or escapes more than a byte".to_owned();
-    let first = bytes.next().ok_or_else(bad)?;
-    if !first.is_ascii_digit() {
-        return Ok(first);
+    let invalid = || "ends in the middle of an escape, or escapes more than a byte".to_owned();
+    let first_byte = bytes.next().ok_or_else(invalid)?;
+    if !first_byte.is_ascii_digit() {
+        return Ok(first_byte);
     }
-    let mut value = u16::from(first - b'0');
+    let mut value = u16::from(first_byte - b'0');
     for _ in 0..2 {
-        let digit = bytes.next().filter(u8::is_ascii_digit).ok_or_else(bad)?;
+        let digit = bytes.next().filter(u8::is_ascii_digit).ok_or_else(invalid)?;
         value = value * 10 + u16::from(digit - b'0');
     }
-    u8::try_from(value).map_err(|_| bad())
+    u8::try_from(value).map_err(|_| invalid())
 }
 
 /// Decodes base64 (RFC 4648, with padding).
