@@ -64,7 +64,7 @@ impl LightMember {
 
     /// The last entry that this member has received.
     pub fn received(&self) -> Version {
-        Version(self.last.load(Ordering::Relaxed))
+        Version(self.last_index.load(Ordering::Relaxed))
     }
 
     /// Like [`RaftCluster::serve_frames`].
@@ -82,7 +82,7 @@ impl LightMember {
             return Err(StreamAppendError::Conflict(missing_id));
         }
         let last_id = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.last.fetch_max(last_id.map_or(0, |id| id.index()), Ordering::Relaxed);
+        self.last_index.fetch_max(last_id.map_or(0, |id| id.index()), Ordering::Relaxed);
         Ok(last_id)
     }
 
@@ -103,7 +103,7 @@ impl LightMember {
         };
         while chunks.message().await?.is_some() {}
         let meta: SnapshotMeta = decode(&head.meta)?;
-        self.last.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
+        self.last_index.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
         Ok(tonic::Response::new(Reply {
             body: encode(&SnapshotResponse::new(decode(level::used_field(&head.vote, &head.gated_vote))?))?,
         }))
@@ -118,7 +118,7 @@ impl LightMember {
             if self.received().0 == 0 {
                 continue;
             }
-            let mut relays = relays(self.me.0, &core.engine_metrics(), &self.view()).into_iter();
+            let mut relays = relays(self.local_id.0, &core.engine_metrics(), &self.view()).into_iter();
             while let Some(relay) = relays.next()
                 && is_silent()
             {
@@ -132,11 +132,15 @@ impl LightMember {
     }
 
     async fn follow(&self, relay: u64, purpose: Purpose, last_index: Option<u64>) -> Result<(), Status> {
-        let request =
-            FollowRequest { from: self.me.0, after: self.received().0, until: last_index, sender_level: FEATURE_LEVEL };
+        let request = FollowRequest {
+            from: self.local_id.0,
+            after: self.received().0,
+            until: last_index,
+            sender_level: FEATURE_LEVEL,
+        };
         let mut replies = self.dialer.client(relay, "", purpose)?.follow(request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
-            self.last.fetch_max(reply.last, Ordering::Relaxed);
+            self.last_index.fetch_max(reply.last, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -149,7 +153,7 @@ impl LightMember {
         let command = request.as_bytes().clone();
         let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
         let proposal =
-            ProposeRequest { from: self.me.0, command, feature_level, sender_level: FEATURE_LEVEL, term: None };
+            ProposeRequest { from: self.local_id.0, command, feature_level, sender_level: FEATURE_LEVEL, term: None };
         let reply = client.propose(proposal).await?.into_inner();
         if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));
@@ -187,6 +191,6 @@ impl Cluster for LightMember {
     }
 
     fn raft_status(&self) -> RaftStatus {
-        RaftStatus { me: self.me, ..self.replica.raft_status() }
+        RaftStatus { me: self.local_id, ..self.replica.raft_status() }
     }
 }

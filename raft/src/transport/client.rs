@@ -197,7 +197,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let call = async {
             let vote = peer.dialer.content(encode(&vote)?);
             let head = SnapshotHead {
-                from: peer.dialer.me.0,
+                from: peer.dialer.local_id.0,
                 to: peer.target,
                 vote: vote.plain,
                 gated_vote: vote.gated,

@@ -43,7 +43,7 @@ const URGENT_PERIOD: Duration = Duration::from_millis(20);
 /// Connects to members.
 #[derive(Debug)]
 pub(crate) struct Dialer {
-    pub(super) me: NodeId,
+    pub(super) local_id: NodeId,
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and settings that offer only the protocol for entries and heartbeats
     /// (`frames`).
@@ -202,7 +202,7 @@ impl Dialer {
 
     /// Opens the connections for vote requests before they are needed. `voters` yields each voter's id and address.
     pub(crate) async fn preconnect(&self, voters: impl Iterator<Item = (u64, String)>) {
-        let calls = voters.filter(|(id, _)| *id != self.me.0).map(|(id, address)| async move {
+        let calls = voters.filter(|(id, _)| *id != self.local_id.0).map(|(id, address)| async move {
             let mut client = self.client(id, &address, Purpose::Heartbeat)?;
             // Any call would do; a member that does not lead refuses this one at once.
             let answer = client.read_index(self.read_index_request()).await.map(drop);
@@ -215,7 +215,13 @@ impl Dialer {
 
     pub(crate) fn message(&self, to: u64, body: Bytes) -> Message {
         let content = self.content(body);
-        Message { from: self.me.0, to, body: content.plain, sender_level: FEATURE_LEVEL, gated_body: content.gated }
+        Message {
+            from: self.local_id.0,
+            to,
+            body: content.plain,
+            sender_level: FEATURE_LEVEL,
+            gated_body: content.gated,
+        }
     }
 
     /// Puts `bytes` into the message field that the cluster's feature level requires.
@@ -224,7 +230,7 @@ impl Dialer {
     }
 
     pub(crate) fn read_index_request(&self) -> ReadIndexRequest {
-        ReadIndexRequest { from: self.me.0, sender_level: FEATURE_LEVEL }
+        ReadIndexRequest { from: self.local_id.0, sender_level: FEATURE_LEVEL }
     }
 
     /// Records the outcome of a periodic call, such as replication or a heartbeat, for the logging of outages.
