@@ -115,7 +115,7 @@ struct Feed {
 }
 
 impl Feed {
-    fn new(view: StateView, standing: &RaftStatus, samples: &Samples) -> Self {
+    fn new(view: StateView, raft_status: &RaftStatus, samples: &Samples) -> Self {
         let mut feed = Feed {
             view: view.clone(),
             frame: Frame::default(),
@@ -130,7 +130,7 @@ impl Feed {
         };
         feed.apply_samples(samples);
         feed.outdated_rows.extend(view.instances.keys());
-        feed.update_rows(view, standing);
+        feed.update_rows(view, raft_status);
         feed.starting_guests.clear();
         feed
     }
@@ -172,14 +172,14 @@ impl Feed {
     }
 
     /// Renders the rows that may differ in `view`.
-    fn update_rows(&mut self, view: StateView, standing: &RaftStatus) {
+    fn update_rows(&mut self, view: StateView, raft_status: &RaftStatus) {
         let mut ids = std::mem::take(&mut self.outdated_rows);
         ids.extend(affected_instances(&self.view, &view));
-        if self.is_cut_off != is_cut_off(standing) {
+        if self.is_cut_off != is_cut_off(raft_status) {
             self.is_cut_off = !self.is_cut_off;
             ids.extend(view.instances.keys());
         }
-        let mut assessor = ProtectionAssessor::new(&view, standing, Some(&self.copies), clock::now());
+        let mut assessor = ProtectionAssessor::new(&view, raft_status, Some(&self.copies), clock::now());
         for id in ids {
             let Some(instance) = view.instances.get(&id) else {
                 self.frame.rows.remove(&id);
@@ -187,7 +187,7 @@ impl Feed {
             };
             let mut row = row::build_row(&view, instance, self.addresses.get(&id), assessor.assess(instance));
             if self.is_cut_off {
-                row = row::without_quorum(row, instance, standing.me);
+                row = row::without_quorum(row, instance, raft_status.me);
             }
             let old_row = self.frame.rows.get(&id).map(|entry| &entry.1);
             if old_row == Some(&row) {

@@ -25,7 +25,7 @@ const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Listener {
     cluster: Arc<dyn Cluster>,
-    who: Identity,
+    caller: Identity,
     /// `None` for all projects that the caller sees.
     project: Option<ProjectName>,
     frames: Frames,
@@ -42,7 +42,7 @@ impl Listener {
     pub(super) fn new(call: &Call, project: Option<ProjectName>, frames: Arc<Frames>) -> Self {
         Listener {
             cluster: call.tasks.cluster.clone(),
-            who: call.caller.clone(),
+            caller: call.caller.clone(),
             project,
             frames: Frames::clone(&frames),
             _shared: frames,
@@ -78,7 +78,7 @@ impl Listener {
     fn visible_row<'a>(&self, frame: &'a Frame, id: &InstanceId) -> Option<&'a Row> {
         let (project, row) = &**frame.rows.get(id)?;
         (self.project.as_ref().is_none_or(|selected_project| selected_project == project)
-            && self.who.is_allowed_in(project))
+            && self.caller.is_allowed_in(project))
         .then_some(row)
     }
 
@@ -103,13 +103,13 @@ impl Listener {
             Some(_) if rows.is_empty() && removed_ids.is_empty() && usage.is_none() => "heartbeat",
             Some(_) => "changes",
         };
-        let standing = self.cluster.raft_status();
+        let raft_status = self.cluster.raft_status();
         Message {
             kind: kind.into(),
             time: clock::now_text(),
-            stale: standing.stale,
-            quorum: standing.leader.is_some() && !is_cut_off(&standing),
-            contact_age: standing.last_contact.map(|elapsed| elapsed.as_secs()),
+            stale: raft_status.stale,
+            quorum: raft_status.leader.is_some() && !is_cut_off(&raft_status),
+            contact_age: raft_status.last_contact.map(|elapsed| elapsed.as_secs()),
             rows,
             removed: removed_ids,
             usage,
@@ -118,7 +118,7 @@ impl Listener {
 
     /// Hides from tenants why a backup has failed: the reason may name paths and servers of the provider.
     fn redact_backup_errors(&self, mut row: Row) -> Row {
-        let backup = if self.who.has_full_access() { None } else { row.backup.as_mut() };
+        let backup = if self.caller.has_full_access() { None } else { row.backup.as_mut() };
         let errors = backup.into_iter().flat_map(|backup| [&mut backup.error, &mut backup.trial_error]);
         for error in errors.filter(|error| !error.is_empty()) {
             *error = "it has failed: contact the cluster administrators".into();
