@@ -1,12 +1,13 @@
-//! Versions of the replicated state that members exchange, so that clients read their own writes: a change that another
-//! member made for a client must be visible on the member that the client is connected to.
+//! Passes versions of the replicated state between members, so that clients read their own writes: a change that
+//! another member made for a client must be visible on the member that the client is connected to.
 //!
 //! ```text
 //!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or owner of the instance
 //!  client <-- 200 ---- has applied version 7 <-- 200, version 7 ----- has applied version 7
 //! ```
-//! Events of other members are preceded by a version in the same way. A forwarded request has the version of its sender,
-//! so that the response is not older than what the client has seen there. Clients never see these versions.
+//! Events relayed from other members are preceded by a version in the same way. A forwarded request carries the version
+//! of the forwarding member, so that the response is not older than what the client has already seen there. Clients
+//! never see these versions.
 
 use std::time::Duration;
 
@@ -44,13 +45,13 @@ pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &Header
 
 /// Waits until this member has applied `version`. Returns false if that takes longer than `time_limit`.
 pub(crate) async fn wait_for_version(cluster: &dyn Cluster, version: Version, time_limit: Duration) -> bool {
-    let caught_up = async {
+    let catch_up = async {
         let mut view = cluster.view();
         while view.version < version {
             view = cluster.changed_since(view.version).await;
         }
     };
-    tokio::time::timeout(time_limit, caught_up).await.is_ok()
+    tokio::time::timeout(time_limit, catch_up).await.is_ok()
 }
 
 /// Waits until this member has applied `version`, which another member reported with its response.

@@ -60,7 +60,7 @@ struct RouteFacts {
     creates_object: bool,
 }
 
-/// State of the layer.
+/// State of the middleware that records requests.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     api: Arc<Api>,
@@ -102,7 +102,8 @@ impl Recorder {
     }
 }
 
-/// A request that has no response yet. If the client disconnects, this is dropped together with the handler.
+/// A request that has no response yet. If the client disconnects, this value is dropped together with the handler, and
+/// records the request without a response.
 struct PendingRequest<'a> {
     api: &'a Api,
     attempt: Arc<AuditedRequest>,
@@ -112,8 +113,8 @@ struct PendingRequest<'a> {
 
 impl PendingRequest<'_> {
     fn write(&mut self, outcome: &Outcome) {
-        let Some(before) = self.state_before.take() else { return };
-        let record = describe::build_record(self.api, &self.attempt, before, outcome);
+        let Some(state_before) = self.state_before.take() else { return };
+        let record = describe::build_record(self.api, &self.attempt, state_before, outcome);
         if !self.attempt.is_forwarded {
             self.api.audit.record_request(record.clone(), self.attempt.caller.get().is_some_and(Identity::is_trusted));
         }
@@ -139,28 +140,28 @@ pub(crate) async fn record_request(
     let attempt = Arc::new(AuditedRequest::from_request(&request, facts));
     request.extensions_mut().insert(attempt.clone());
     if facts.is_recorded && facts.takes_json && !(facts.takes_files && has_file_body(request.headers())) {
-        request = request.map(|original| body::copy_while_reading(original, attempt.clone()));
+        request = request.map(|original_body| body::copy_while_reading(original_body, attempt.clone()));
     }
-    let before = Some(recorder.api.latest_view());
-    let mut pending = PendingRequest { api: &recorder.api, attempt, state_before: before };
+    let state_before = Some(recorder.api.latest_view());
+    let mut pending_request = PendingRequest { api: &recorder.api, attempt, state_before };
     let mut response = next.run(request).await;
     let login = response.extensions_mut().remove::<LoginOutcome>();
     let status = response.status();
     let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS);
-    let is_recorded_here = !pending.attempt.is_forwarded || status == StatusCode::ACCEPTED;
+    let is_recorded_here = !pending_request.attempt.is_forwarded || status == StatusCode::ACCEPTED;
     if !(is_recorded_here && (facts.is_recorded || is_refused || login.is_some())) {
-        pending.state_before = None;
+        pending_request.state_before = None;
         return response;
     }
     let (response, envelope) = body::peek_envelope(response).await;
-    pending.write(&Outcome::from_response(&response, envelope, login));
+    pending_request.write(&Outcome::from_response(&response, envelope, login));
     response
 }
 
 /// Notes the caller of a request, before it can be refused.
-pub(crate) fn set_caller(request: &Request, who: &Identity) {
+pub(crate) fn set_caller(request: &Request, caller: &Identity) {
     if let Some(attempt) = request.extensions().get::<Arc<AuditedRequest>>() {
-        attempt.caller.get_or_init(|| who.clone());
+        attempt.caller.get_or_init(|| caller.clone());
     }
 }
 

@@ -4,9 +4,10 @@
 //!  listener --Origin--> identify --Identity--> Access of the route --> handler --> project checks
 //! ```
 //! Callers on the unix socket are root. Over TLS, only one credential is used: a bearer token, else a login, else the
-//! client certificate. A browser sends the last two automatically, so they are ignored in cross-origin requests.
+//! client certificate. A browser sends login cookies and certificates automatically, so those are ignored in
+//! cross-origin requests.
 //!
-//! A request forwarded by another member includes the identity that this member established, in
+//! A request forwarded by another member includes the identity that the forwarding member established, in
 //! `FORWARDED_IDENTITY_HEADER`. The header is honoured only on the cluster listener, which accepts only members.
 
 pub(crate) mod browser;
@@ -51,17 +52,17 @@ impl Origin {
 
 fn identify_by_certificate(
     certificate: Option<&Arc<PeerCertificate>>,
-    remote: SocketAddr,
+    client_address: SocketAddr,
     view: &StateView,
 ) -> Identity {
     let stored_certificate = certificate.and_then(|c| view.certificates.get(&c.fingerprint));
     // Checked with every request: a certificate may expire while the cluster still trusts it.
     let is_valid = certificate.is_some_and(|c| check_certificate(&c.der).is_ok());
-    let access = certificate_trust(if is_valid { stored_certificate } else { None });
+    let trust = certificate_trust(if is_valid { stored_certificate } else { None });
     let username = certificate.map(|c| c.fingerprint.to_string()).unwrap_or_default();
     Identity {
         certificate: certificate.cloned(),
-        ..Identity::new(new_forwarded_identity(access, Protocol::Tls, username, remote.to_string()))
+        ..Identity::new(new_forwarded_identity(trust, Protocol::Tls, username, client_address.to_string()))
     }
 }
 
@@ -72,23 +73,23 @@ fn identify_by_certificate(
 pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Result<Identity, Error> {
     let origin = request.extensions.get::<Origin>();
     let headers = &request.headers;
-    if let Some(Origin::Tls { remote, .. }) = origin {
+    if let Some(Origin::Tls { remote: client_address, .. }) = origin {
         if let Some(token) = bearer_token(headers) {
-            return Box::pin(identify_by_token(api, token, *remote)).await;
+            return Box::pin(identify_by_token(api, token, *client_address)).await;
         }
-        let untrusted = || identify_by_certificate(None, *remote, &api.latest_view());
+        let untrusted_identity = || identify_by_certificate(None, *client_address, &api.latest_view());
         if browser::is_cross_origin(headers, &api.latest_view()) {
-            return Ok(untrusted());
+            return Ok(untrusted_identity());
         }
-        if let Some(presented) = browser::presented_login(request) {
+        if let Some(credentials) = browser::presented_login(request) {
             let login_identity = Box::pin(async {
-                let who = login::identify(api, &api.authenticator, &presented?, *remote).await?;
-                require_enabled(api, who, login::login_ended_error)
+                let identity = login::identify(api, &api.authenticator, &credentials?, *client_address).await?;
+                require_enabled(api, identity, login::login_ended_error)
             });
             // A page whose login has ended must be able to start another.
             return login_identity
                 .await
-                .or_else(|error| if access == Access::Public { Ok(untrusted()) } else { Err(error) });
+                .or_else(|error| if access == Access::Public { Ok(untrusted_identity()) } else { Err(error) });
         }
     }
     identify_by_connection(origin, headers, &api.latest_view())
@@ -101,52 +102,58 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-async fn identify_by_token(api: &Api, token: &str, remote: SocketAddr) -> Result<Identity, Error> {
+async fn identify_by_token(api: &Api, token: &str, client_address: SocketAddr) -> Result<Identity, Error> {
     if let Some(id) = api_token::unverified_subject(token) {
         return require_enabled(
             api,
-            api_token::identify(api, &id, token, remote).await?,
+            api_token::identify(api, &id, token, client_address).await?,
             api_token::invalid_token_error,
         );
     }
-    let who = Identity::authenticated(&api.oidc.identify(api, token).await?, None, remote.to_string());
+    let identity = Identity::authenticated(&api.oidc.identify(api, token).await?, None, client_address.to_string());
     // Not a 401: the client would log in at the provider again.
-    require_enabled(api, who, || Error::Forbidden("this identity is disabled: ask an administrator".into()))
+    require_enabled(api, identity, || Error::Forbidden("this identity is disabled: ask an administrator".into()))
 }
 
 /// Returns the caller unless its identity is disabled or has expired.
-fn require_enabled(api: &Api, who: Identity, refusal: fn() -> Error) -> Result<Identity, Error> {
-    if who.clone().with_rights_for(Need::Nothing, &api.latest_view()).is_trusted() { Ok(who) } else { Err(refusal()) }
+fn require_enabled(api: &Api, identity: Identity, refusal_error: fn() -> Error) -> Result<Identity, Error> {
+    if identity.clone().with_rights_for(Need::Nothing, &api.latest_view()).is_trusted() {
+        Ok(identity)
+    } else {
+        Err(refusal_error())
+    }
 }
 
 /// Identifies the caller by its connection.
 ///
 /// # Errors
-/// The peer on the cluster port is not (or no longer) a member, or the forwarded identity cannot be parsed.
+/// The peer on the cluster port is not a current member, or the forwarded identity cannot be parsed.
 fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &StateView) -> Result<Identity, Error> {
     match origin {
         None => Err(Error::NotTrusted),
         Some(Origin::Unix { user }) => {
             Ok(Identity::new(new_forwarded_identity(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
         }
-        Some(Origin::Tls { certificate, remote }) => Ok(identify_by_certificate(certificate.as_ref(), *remote, view)),
-        Some(Origin::Cluster { certificate, remote }) => {
+        Some(Origin::Tls { certificate, remote: client_address }) => {
+            Ok(identify_by_certificate(certificate.as_ref(), *client_address, view))
+        }
+        Some(Origin::Cluster { certificate, remote: client_address }) => {
             if view.member_with_certificate(certificate.fingerprint.as_str()).is_none() {
                 return Err(Error::NotTrusted);
             }
-            let seen = match headers.get(FORWARDED_IDENTITY_HEADER) {
+            let principal = match headers.get(FORWARDED_IDENTITY_HEADER) {
                 None => new_forwarded_identity(
                     Trust::Full,
                     Protocol::Cluster,
                     certificate.fingerprint.to_string(),
-                    remote.to_string(),
+                    client_address.to_string(),
                 ),
                 Some(value) => {
                     let text = value.to_str().map_err(|_| Error::NotTrusted)?;
                     token::decode(text).ok_or(Error::NotTrusted)?
                 }
             };
-            Ok(Identity { is_from_member: true, ..Identity::new(seen) })
+            Ok(Identity { is_from_member: true, ..Identity::new(principal) })
         }
     }
 }

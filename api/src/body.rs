@@ -16,7 +16,7 @@ use crate::lenient_json;
 
 /// Largest JSON body, in bytes.
 pub(crate) const MAX_JSON_BYTES: usize = 1 << 20;
-/// Most bytes of an oversized body that are read and discarded before the request is refused.
+/// Maximum number of bytes of an oversized body that are read and discarded before the request is refused.
 const MAX_DISCARDED_BYTES: usize = 256 << 20;
 /// Time that a JSON body may take to arrive.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(30);
@@ -40,7 +40,8 @@ pub(crate) async fn read_bytes(body: Body, limit: usize) -> Result<Vec<u8>, Erro
             total_bytes = total_bytes.saturating_add(chunk.len());
             match total_bytes {
                 _ if total_bytes <= limit => bytes.extend_from_slice(&chunk),
-                // Read and discard the rest: closing on a client that is still sending would lose our response.
+                // Read and discard the rest: if the connection is closed while the client is still sending, the client
+                // does not get the response.
                 _ if total_bytes <= MAX_DISCARDED_BYTES => bytes = Vec::new(),
                 _ => break,
             }
@@ -50,8 +51,8 @@ pub(crate) async fn read_bytes(body: Body, limit: usize) -> Result<Vec<u8>, Erro
     tokio::time::timeout(BODY_DEADLINE, read_all).await.unwrap_or(Err(Error::Timeout))
 }
 
-/// Reads and discards the rest of a body, if that is not too long: closing on a client that is still sending would lose our
-/// response.
+/// Reads and discards the rest of a body, up to `MAX_DISCARDED_BYTES`. If the connection is closed while the client is
+/// still sending, the client does not get the response.
 pub(crate) async fn discard(body: &mut BodyDataStream) {
     let read_to_end = async {
         let mut total_bytes = 0usize;
@@ -97,8 +98,8 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> 
 
 /// Rewrites a serde error such as "invalid type: integer `1`, expected a string" as "must be text, in quotes".
 fn reword_serde_error(error: &str) -> String {
-    let Some((_, expected)) = error.rsplit_once("expected ") else { return error.to_owned() };
-    let expected_text = match expected {
+    let Some((_, expected_type)) = error.rsplit_once("expected ") else { return error.to_owned() };
+    let expected_text = match expected_type {
         "a string" => "text, in quotes",
         "a boolean" => "true or false",
         "a sequence" => "a list",

@@ -5,9 +5,10 @@
 //!  small body -------------> read before anything is decided -----------------------------> handler
 //!  large body -> caller and access are known -> limit of the caller -> room in [`BodyBuffers`] -> handler
 //! ```
-//! A response sent while the request body is still in flight costs the connection: the rest of the body could not be
-//! distinguished from the next request. Python's `http.client` sends the body in a separate packet. Ansible sends a
-//! body (`null`) with every GET, and reports the server as unreachable if it closes the connection after a response.
+//! If a response is sent while the request body is still in transit, the connection must be closed, because the rest of
+//! the body could not be distinguished from the next request. This affects real clients: Python's `http.client` sends
+//! the body in a separate packet, and Ansible sends a body (`null`) with every GET and reports the server as
+//! unreachable if it closes the connection after a response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::body::{BODY_DEADLINE, MAX_JSON_BYTES, read_bytes};
 use crate::error::Error;
 
-/// Largest body that is read up front, in bytes. Callers that are not trusted may send no more: a certificate and a
-/// token fit.
+/// Size of the largest body that is read before the caller is identified, in bytes. It is also the limit for untrusted
+/// callers, and is enough for a certificate and a token.
 pub(crate) const MAX_SMALL_BODY_BYTES: usize = 16 * 1024;
 /// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
 const CAPACITY_BYTES: usize = 64 << 20;
@@ -66,28 +67,28 @@ impl BodyBuffers {
     /// The body is larger than the caller may send, does not arrive in time, or other requests occupy all buffer space.
     pub(crate) async fn read(
         &self,
-        who: &Identity,
+        caller: &Identity,
         request: Request,
     ) -> Result<(Request, Option<OwnedSemaphorePermit>), Error> {
-        let announced = announced_size(&request);
-        if announced.is_some_and(|size| size <= MAX_SMALL_BODY_BYTES) {
+        let announced_bytes = announced_size(&request);
+        if announced_bytes.is_some_and(|size| size <= MAX_SMALL_BODY_BYTES) {
             return Ok((request, None));
         }
-        let (limit, space) = if who.is_trusted() {
-            (MAX_JSON_BYTES, Some(self.reserve(announced.unwrap_or(MAX_JSON_BYTES).min(MAX_JSON_BYTES)).await?))
+        let (limit, buffer_permit) = if caller.is_trusted() {
+            (MAX_JSON_BYTES, Some(self.reserve(announced_bytes.unwrap_or(MAX_JSON_BYTES).min(MAX_JSON_BYTES)).await?))
         } else {
             (MAX_SMALL_BODY_BYTES, None)
         };
         let (head, body) = request.into_parts();
         let bytes = read_bytes(body, limit).await?;
-        Ok((Request::from_parts(head, Body::from(bytes)), space))
+        Ok((Request::from_parts(head, Body::from(bytes)), buffer_permit))
     }
 
     async fn reserve(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
         let size = u32::try_from(size).unwrap_or(u32::MAX);
-        let waiting = tokio::time::timeout(self.time_limit, self.free_bytes.clone().acquire_many_owned(size)).await;
+        let acquisition = tokio::time::timeout(self.time_limit, self.free_bytes.clone().acquire_many_owned(size)).await;
         let full_error = || Error::Unavailable("too many concurrent large requests: try again".into());
-        waiting.ok().and_then(Result::ok).ok_or_else(full_error)
+        acquisition.ok().and_then(Result::ok).ok_or_else(full_error)
     }
 }
 

@@ -68,14 +68,14 @@ impl From<HttpCall> for Call {
 }
 
 fn parse_parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Parameters {
-    let text = |name: &str| query.get(name).filter(|value| !value.is_empty()).cloned();
-    let flag = |name: &str| query.get(name).is_some_and(|value| is_true(value));
+    let get_text = |name: &str| query.get(name).filter(|value| !value.is_empty()).cloned();
+    let is_flag_set = |name: &str| query.get(name).is_some_and(|value| is_true(value));
     Parameters {
-        project: text("project"),
-        all_projects: flag("all-projects"),
-        target: text("target"),
-        force: flag("force"),
-        secret: text("secret"),
+        project: get_text("project"),
+        all_projects: is_flag_set("all-projects"),
+        target: get_text("target"),
+        force: is_flag_set("force"),
+        secret: get_text("secret"),
         kind: match parts.uri.path().split('/').nth(2) {
             Some("containers") => Some(Kind::Container),
             Some("virtual-machines") => Some(Kind::VirtualMachine),
@@ -101,37 +101,37 @@ pub(crate) struct UseConfirmedState;
 async fn select_view(
     api: &Api,
     parts: &Parts,
-    who: &mut Identity,
+    caller: &mut Identity,
     consistency: Consistency,
 ) -> Result<StateView, Error> {
-    let local = api.latest_view();
+    let local_view = api.latest_view();
     let is_local_enough = match consistency {
         Consistency::Local => true,
         // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
-        Consistency::Optimistic => parts.extensions.get::<UseConfirmedState>().is_none() && !who.is_revocable(),
+        Consistency::Optimistic => parts.extensions.get::<UseConfirmedState>().is_none() && !caller.is_revocable(),
         Consistency::Confirmed | Consistency::Merged | Consistency::Serialized(_) => false,
     };
-    let newer = match local.is_initialised() {
-        false => return Ok(bootstrap::placeholder_state(&local)),
-        true if is_local_enough => try_confirmed_view(api, who, &parts.method).await,
+    let newer_view = match local_view.is_initialised() {
+        false => return Ok(bootstrap::placeholder_state(&local_view)),
+        true if is_local_enough => try_confirmed_view(api, caller, &parts.method).await,
         true => Some(api.confirmed_view().await?),
     };
-    let Some(newer) = newer else { return Ok(local) };
-    who.revalidate(&newer)?;
-    Ok(newer)
+    let Some(newer_view) = newer_view else { return Ok(local_view) };
+    caller.revalidate(&newer_view)?;
+    Ok(newer_view)
 }
 
 /// Returns the confirmed state for a request that could use the local state, if this member may be behind and the
 /// confirmation arrives in time.
-async fn try_confirmed_view(api: &Api, who: &Identity, method: &Method) -> Option<StateView> {
-    let standing = api.tasks.cluster.raft_status();
-    let limit = match standing.stale {
-        true if who.is_revocable() && !method.is_safe() => TRUST_CHECK_TIMEOUT,
+async fn try_confirmed_view(api: &Api, caller: &Identity, method: &Method) -> Option<StateView> {
+    let raft_status = api.tasks.cluster.raft_status();
+    let time_limit = match raft_status.stale {
+        true if caller.is_revocable() && !method.is_safe() => TRUST_CHECK_TIMEOUT,
         // Non-voters receive changes in delayed batches, and the client may just have made one through another member.
-        false if !standing.voters.contains(&standing.me) => CATCH_UP_TIMEOUT,
+        false if !raft_status.voters.contains(&raft_status.me) => CATCH_UP_TIMEOUT,
         true | false => return None,
     };
-    tokio::time::timeout(limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
+    tokio::time::timeout(time_limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
 }
 
 impl HttpCall {
@@ -139,23 +139,18 @@ impl HttpCall {
     pub(crate) async fn from_request(api: &Arc<Api>, request: Request) -> Result<Self, Error> {
         let (parts, body) = request.into_parts();
         // Set by `router::admit`, which handles every request first.
-        let mut who = parts.extensions.get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
+        let mut caller = parts.extensions.get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
         let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|e| Error::invalid("query", e.body_text()))?;
-        if who.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
+        if caller.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
             isolation::check(&*api.tasks.cluster).await?;
         }
-        let view = select_view(api, &parts, &mut who, rules.consistency).await?;
+        let view = select_view(api, &parts, &mut caller, rules.consistency).await?;
         let query =
             pairs.0.into_iter().filter(|(name, value)| !dialect::is_standalone_target(&view, name, value)).collect();
         let mut call = HttpCall {
-            call: Call {
-                service: api.service.clone(),
-                caller: who,
-                view,
-                parameters: parse_parameters(&parts, &query),
-            },
+            call: Call { service: api.service.clone(), caller, view, parameters: parse_parameters(&parts, &query) },
             api: api.clone(),
             dialect: Dialect::from_user_agent(&parts.headers),
             headers: parts.headers.clone(),
@@ -178,12 +173,12 @@ impl HttpCall {
 
     /// Reads the body of a route that also takes files into memory, as the router does for other routes.
     pub(crate) async fn buffer_body(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
-        let (mut request, space) = self.api.body_buffers.read(&self.caller, self.request.take()?).await?;
-        let space = Arc::new(space);
+        let (mut request, buffer_permit) = self.api.body_buffers.read(&self.caller, self.request.take()?).await?;
+        let buffer_permit = Arc::new(buffer_permit);
         // The body also occupies its space while the request is forwarded.
-        request.extensions_mut().insert(space.clone());
+        request.extensions_mut().insert(buffer_permit.clone());
         self.request.put_back(request);
-        Ok(space)
+        Ok(buffer_permit)
     }
 
     /// Forwards the request to `node` with the caller's identity.
@@ -224,14 +219,14 @@ impl HttpCall {
         let names: Vec<&str> = field_list.split(',').filter(|f| !f.is_empty()).collect();
         match names.iter().find(|f| !STATE_FIELDS.contains(f)) {
             None => Ok(Some(names)),
-            Some(other) => {
-                Err(Error::invalid("fields", format!("{other:?} is not one of {}", STATE_FIELDS.join(", "))))
+            Some(unknown_field) => {
+                Err(Error::invalid("fields", format!("{unknown_field:?} is not one of {}", STATE_FIELDS.join(", "))))
             }
         }
     }
 
-    /// Waits for a project that another member may have created a moment ago. It is no error if there is none: clients
-    /// name their project in every request, also before they create it and after they have deleted it.
+    /// Waits for a project that another member may have created a moment ago. A missing project is not an error here:
+    /// clients name their project in every request, even before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
         // Restricted callers must not be able to discover which projects exist.
         let may_discover = self.caller.has_full_access() || self.caller.rights.has_anywhere(Need::Tenancy);

@@ -1,7 +1,7 @@
 //! Wire format of SFTP version 3 (draft-ietf-secsh-filexfer-02): parses and writes packets.
 //!
-//! Decoding is total: any input results in a request, a response or [`Malformed`], and takes no more memory than the
-//! packet holds.
+//! Decoding never panics: any input results in a request, a response or [`Malformed`], and takes no more memory than
+//! the packet holds.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +11,7 @@ use basalt_port::files::{FileAttributes, FileKind, SetAttributes};
 
 /// Largest accepted packet, in bytes. Clients send at most 256 KiB of data in one.
 pub(super) const MAX_PACKET_BYTES: usize = 257 * 1024;
-/// Most data in one response or write, in bytes.
+/// Maximum number of data bytes in one response or write.
 pub(super) const MAX_DATA_BYTES: usize = 256 * 1024;
 pub(super) const VERSION: u32 = 3;
 
@@ -49,7 +49,7 @@ pub(super) enum Request<'a> {
     Open {
         path: &'a Path,
         flags: u32,
-        set: SetAttributes,
+        changes: SetAttributes,
     },
     Close {
         handle: u32,
@@ -73,11 +73,11 @@ pub(super) enum Request<'a> {
     },
     SetStat {
         path: &'a Path,
-        set: SetAttributes,
+        changes: SetAttributes,
     },
     HandleSetStat {
         handle: u32,
-        set: SetAttributes,
+        changes: SetAttributes,
     },
     OpenDir {
         path: &'a Path,
@@ -90,7 +90,7 @@ pub(super) enum Request<'a> {
     },
     Mkdir {
         path: &'a Path,
-        set: SetAttributes,
+        changes: SetAttributes,
     },
     Rmdir {
         path: &'a Path,
@@ -142,18 +142,18 @@ pub(super) fn decode(packet: &[u8]) -> (Option<u32>, Result<Request<'_>, Malform
 
 fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<'a>, Malformed> {
     Ok(match kind {
-        3 => Request::Open { path: fields.path()?, flags: fields.u32()?, set: fields.attributes()? },
+        3 => Request::Open { path: fields.path()?, flags: fields.u32()?, changes: fields.attributes()? },
         4 => Request::Close { handle: fields.handle()? },
         5 => Request::Read { handle: fields.handle()?, offset: fields.u64()?, length: fields.u32()? },
         6 => Request::Write { handle: fields.handle()?, offset: fields.u64()?, data: fields.string()? },
         7 => Request::Stat { path: fields.path()?, follow: false },
         8 => Request::HandleStat { handle: fields.handle()? },
-        9 => Request::SetStat { path: fields.path()?, set: fields.attributes()? },
-        10 => Request::HandleSetStat { handle: fields.handle()?, set: fields.attributes()? },
+        9 => Request::SetStat { path: fields.path()?, changes: fields.attributes()? },
+        10 => Request::HandleSetStat { handle: fields.handle()?, changes: fields.attributes()? },
         11 => Request::OpenDir { path: fields.path()? },
         12 => Request::ReadDir { handle: fields.handle()? },
         13 => Request::Remove { path: fields.path()? },
-        14 => Request::Mkdir { path: fields.path()?, set: fields.attributes()? },
+        14 => Request::Mkdir { path: fields.path()?, changes: fields.attributes()? },
         15 => Request::Rmdir { path: fields.path()? },
         16 => Request::RealPath { path: fields.path()? },
         17 => Request::Stat { path: fields.path()?, follow: true },
@@ -180,9 +180,9 @@ pub(super) struct PacketReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> PacketReader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or(Malformed)?;
+        let (bytes, rest) = self.0.split_at_checked(count).ok_or(Malformed)?;
         self.0 = rest;
-        Ok(taken)
+        Ok(bytes)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
@@ -210,26 +210,27 @@ impl<'a> PacketReader<'a> {
         self.string().map(|bytes| Path::new(OsStr::from_bytes(bytes)))
     }
 
-    /// Parses a handle. Basalt's handles have four bytes; others were never given out and become 0, which is no handle.
+    /// Parses a handle. This server issues handles of four bytes; any other length yields 0, which is never a valid
+    /// handle.
     fn handle(&mut self) -> Result<u32, Malformed> {
         Ok(self.string()?.try_into().map_or(0, u32::from_be_bytes))
     }
 
     fn attributes(&mut self) -> Result<SetAttributes, Malformed> {
         let flags = self.u32()?;
-        let mut set = SetAttributes::default();
+        let mut changes = SetAttributes::default();
         if flags & ATTR_SIZE != 0 {
-            set.size = Some(self.u64()?);
+            changes.size = Some(self.u64()?);
         }
         if flags & ATTR_UIDGID != 0 {
-            set.uid = Some(self.u32()?);
-            set.gid = Some(self.u32()?);
+            changes.uid = Some(self.u32()?);
+            changes.gid = Some(self.u32()?);
         }
         if flags & ATTR_PERMISSIONS != 0 {
-            set.mode = Some(self.u32()? & 0o7777);
+            changes.mode = Some(self.u32()? & 0o7777);
         }
         if flags & ATTR_TIMES != 0 {
-            set.times = Some((self.u32()?.into(), self.u32()?.into()));
+            changes.times = Some((self.u32()?.into(), self.u32()?.into()));
         }
         if flags & ATTR_EXTENDED != 0 {
             for _ in 0..self.u32()? {
@@ -237,7 +238,7 @@ impl<'a> PacketReader<'a> {
                 let _value = self.string()?;
             }
         }
-        Ok(set)
+        Ok(changes)
     }
 }
 
@@ -255,77 +256,78 @@ impl PacketWriter {
     }
 
     pub(super) fn version(&mut self) {
-        self.packet(2, |out| {
-            out.u32(VERSION);
+        self.packet(2, |writer| {
+            writer.u32(VERSION);
             for (name, version) in [(POSIX_RENAME, "1"), (HARD_LINK, "1"), (FSYNC, "1"), (LIMITS, "1")] {
-                out.string(name);
-                out.string(version.as_bytes());
+                writer.string(name);
+                writer.string(version.as_bytes());
             }
         });
     }
 
     pub(super) fn status(&mut self, id: u32, code: StatusCode, text: &str) {
-        self.packet(101, |out| {
-            out.u32(id);
-            out.u32(code as u32);
-            out.string(text.as_bytes());
-            out.string(b"en");
+        self.packet(101, |writer| {
+            writer.u32(id);
+            writer.u32(code as u32);
+            writer.string(text.as_bytes());
+            writer.string(b"en");
         });
     }
 
     pub(super) fn handle(&mut self, id: u32, handle: u32) {
-        self.packet(102, |out| {
-            out.u32(id);
-            out.string(&handle.to_be_bytes());
+        self.packet(102, |writer| {
+            writer.u32(id);
+            writer.string(&handle.to_be_bytes());
         });
     }
 
     pub(super) fn data(&mut self, id: u32, data: &[u8]) {
-        self.packet(103, |out| {
-            out.u32(id);
-            out.string(data);
+        self.packet(103, |writer| {
+            writer.u32(id);
+            writer.string(data);
         });
     }
 
     /// Writes names with their `ls -l` lines and attributes.
     pub(super) fn names(&mut self, id: u32, names: &[(&OsStr, String, Option<&FileAttributes>)]) {
-        self.packet(104, |out| {
-            out.u32(id);
-            out.u32(u32::try_from(names.len()).unwrap_or(u32::MAX));
-            for (name, long, attributes) in names {
-                out.string(name.as_bytes());
-                out.string(long.as_bytes());
+        self.packet(104, |writer| {
+            writer.u32(id);
+            writer.u32(u32::try_from(names.len()).unwrap_or(u32::MAX));
+            for (name, ls_line, attributes) in names {
+                writer.string(name.as_bytes());
+                writer.string(ls_line.as_bytes());
                 match attributes {
-                    Some(attributes) => out.file_attributes(attributes),
-                    None => out.u32(0),
+                    Some(attributes) => writer.file_attributes(attributes),
+                    None => writer.u32(0),
                 }
             }
         });
     }
 
     pub(super) fn attributes(&mut self, id: u32, attributes: &FileAttributes) {
-        self.packet(105, |out| {
-            out.u32(id);
-            out.file_attributes(attributes);
+        self.packet(105, |writer| {
+            writer.u32(id);
+            writer.file_attributes(attributes);
         });
     }
 
-    /// Writes the limits: largest packet, read and write; open handles.
-    pub(super) fn limits(&mut self, id: u32, handles: usize) {
-        self.packet(201, |out| {
-            out.u32(id);
-            for limit in [MAX_PACKET_BYTES, MAX_DATA_BYTES, MAX_DATA_BYTES, handles] {
-                out.u64(limit as u64);
+    /// Writes the response to `limits@openssh.com`: the maximum sizes of a packet, a read and a write, and the maximum
+    /// number of open handles.
+    pub(super) fn limits(&mut self, id: u32, max_handles: usize) {
+        self.packet(201, |writer| {
+            writer.u32(id);
+            for limit in [MAX_PACKET_BYTES, MAX_DATA_BYTES, MAX_DATA_BYTES, max_handles] {
+                writer.u64(limit as u64);
             }
         });
     }
 
     /// Writes a packet, and fills in its length at the end.
-    pub(super) fn packet(&mut self, kind: u8, fill: impl FnOnce(&mut Self)) {
+    pub(super) fn packet(&mut self, kind: u8, write_fields: impl FnOnce(&mut Self)) {
         let start = self.0.len();
         self.u32(0);
         self.0.push(kind);
-        fill(self);
+        write_fields(self);
         let length = u32::try_from(self.0.len() - start - 4).unwrap_or(u32::MAX);
         self.0[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
@@ -344,17 +346,20 @@ impl PacketWriter {
     }
 
     /// Writes the attributes to change. The protocol sets owner and group only together.
-    pub(super) fn changed_attributes(&mut self, set: &SetAttributes) {
-        let owners = set.uid.zip(set.gid);
-        let flags =
-            [(set.size.is_some(), ATTR_SIZE), (owners.is_some(), ATTR_UIDGID), (set.mode.is_some(), ATTR_PERMISSIONS)];
-        let flags = flags.into_iter().chain([(set.times.is_some(), ATTR_TIMES)]);
-        self.u32(flags.filter(|(has, _)| *has).map(|(_, flag)| flag).sum());
-        set.size.into_iter().for_each(|size| self.u64(size));
-        owners.into_iter().flat_map(<[u32; 2]>::from).for_each(|id| self.u32(id));
-        set.mode.into_iter().for_each(|mode| self.u32(mode));
-        let seconds = |time: i64| u32::try_from(time.max(0)).unwrap_or(u32::MAX);
-        set.times.into_iter().flat_map(<[i64; 2]>::from).for_each(|time| self.u32(seconds(time)));
+    pub(super) fn changed_attributes(&mut self, changes: &SetAttributes) {
+        let uid_and_gid = changes.uid.zip(changes.gid);
+        let flags = [
+            (changes.size.is_some(), ATTR_SIZE),
+            (uid_and_gid.is_some(), ATTR_UIDGID),
+            (changes.mode.is_some(), ATTR_PERMISSIONS),
+        ];
+        let flags = flags.into_iter().chain([(changes.times.is_some(), ATTR_TIMES)]);
+        self.u32(flags.filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+        changes.size.into_iter().for_each(|size| self.u64(size));
+        uid_and_gid.into_iter().flat_map(<[u32; 2]>::from).for_each(|id| self.u32(id));
+        changes.mode.into_iter().for_each(|mode| self.u32(mode));
+        let to_wire_time = |time: i64| u32::try_from(time.max(0)).unwrap_or(u32::MAX);
+        changes.times.into_iter().flat_map(<[i64; 2]>::from).for_each(|time| self.u32(to_wire_time(time)));
     }
 
     fn file_attributes(&mut self, attributes: &FileAttributes) {
@@ -364,28 +369,28 @@ impl PacketWriter {
         self.u32(attributes.gid);
         self.u32(type_bits(attributes.kind) | attributes.mode);
         // The protocol has 32-bit times, and requires an access time too.
-        let modified = u32::try_from(attributes.modified.max(0)).unwrap_or(u32::MAX);
-        self.u32(modified);
-        self.u32(modified);
+        let modified_secs = u32::try_from(attributes.modified.max(0)).unwrap_or(u32::MAX);
+        self.u32(modified_secs);
+        self.u32(modified_secs);
     }
 }
 
 /// Parses the attributes of a file from a server, which may omit those that it does not know.
 pub(super) fn parse_file_attributes(fields: &mut PacketReader<'_>) -> Result<FileAttributes, Malformed> {
-    let mut raw = PacketReader(fields.0);
-    let flags = raw.u32()?;
-    // The mode also contains the file type, which is dropped when parsing requests.
-    raw.take(if flags & ATTR_SIZE != 0 { 8 } else { 0 } + if flags & ATTR_UIDGID != 0 { 8 } else { 0 })?;
-    let mode = if flags & ATTR_PERMISSIONS != 0 { raw.u32()? } else { 0 };
-    let known = fields.attributes()?;
+    let mut lookahead = PacketReader(fields.0);
+    let flags = lookahead.u32()?;
+    // Read the mode ahead, because it also contains the file type, which `attributes` drops.
+    lookahead.take(if flags & ATTR_SIZE != 0 { 8 } else { 0 } + if flags & ATTR_UIDGID != 0 { 8 } else { 0 })?;
+    let mode = if flags & ATTR_PERMISSIONS != 0 { lookahead.u32()? } else { 0 };
+    let attributes = fields.attributes()?;
     Ok(FileAttributes {
         kind: KINDS.into_iter().find(|kind| type_bits(*kind) == mode & FILE_TYPE_MASK).unwrap_or(FileKind::File),
         mode: mode & 0o7777,
-        uid: known.uid.unwrap_or(0),
-        gid: known.gid.unwrap_or(0),
-        size: known.size.unwrap_or(0),
+        uid: attributes.uid.unwrap_or(0),
+        gid: attributes.gid.unwrap_or(0),
+        size: attributes.size.unwrap_or(0),
         links: 1,
-        modified: known.times.map_or(0, |(_, modified)| modified),
+        modified: attributes.times.map_or(0, |(_, modified)| modified),
     })
 }
 
@@ -423,14 +428,19 @@ pub(super) fn long_name(name: &OsStr, attributes: &FileAttributes) -> String {
         FileKind::Symlink => 'l',
         FileKind::Socket => 's',
     };
-    let bit = |n: usize| if attributes.mode & (0o400 >> n) != 0 { ['r', 'w', 'x'][n % 3] } else { '-' };
-    let mode: String = (0..9).map(bit).collect();
-    let at = time::OffsetDateTime::from_unix_timestamp(attributes.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let month = &at.month().to_string()[..3];
+    let permission_char = |n: usize| if attributes.mode & (0o400 >> n) != 0 { ['r', 'w', 'x'][n % 3] } else { '-' };
+    let mode: String = (0..9).map(permission_char).collect();
+    let modified_at =
+        time::OffsetDateTime::from_unix_timestamp(attributes.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
+    let month = &modified_at.month().to_string()[..3];
     let links = attributes.links;
     let uid = attributes.uid;
     let gid = attributes.gid;
     let size = attributes.size;
     let name = name.to_string_lossy();
-    format!("{kind}{mode} {links:>4} {uid:<8} {gid:<8} {size:>8} {month} {:>2}  {} {name}", at.day(), at.year())
+    format!(
+        "{kind}{mode} {links:>4} {uid:<8} {gid:<8} {size:>8} {month} {:>2}  {} {name}",
+        modified_at.day(),
+        modified_at.year()
+    )
 }

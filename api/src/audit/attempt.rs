@@ -49,7 +49,7 @@ impl AuditedRequest {
         self.route.as_ref().map_or("", MatchedPath::as_str)
     }
 
-    /// Returns the parameters as handlers read them: the last of each name.
+    /// Returns the query parameters. If a name is repeated, its last value counts, as in the handlers.
     pub(super) fn query(&self) -> BTreeMap<String, String> {
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&self.uri);
         pairs.map(|pairs| pairs.0.into_iter().collect()).unwrap_or_default()
@@ -57,8 +57,8 @@ impl AuditedRequest {
 
     /// Returns the caller's IP address.
     pub(super) fn caller_address(&self) -> String {
-        let remote = self.remote_address.or_else(|| self.caller.get()?.principal.address.parse().ok());
-        remote.map(|remote| remote.ip().to_canonical().to_string()).unwrap_or_default()
+        let socket_address = self.remote_address.or_else(|| self.caller.get()?.principal.address.parse().ok());
+        socket_address.map(|socket_address| socket_address.ip().to_canonical().to_string()).unwrap_or_default()
     }
 
     /// Returns the project that the request is about.
@@ -74,17 +74,20 @@ impl AuditedRequest {
     }
 
     pub(super) fn role(&self, project: Option<&ProjectName>) -> Role {
-        self.caller.get().map_or(Role::Outsider, |who| caller::role(who, project))
+        self.caller.get().map_or(Role::Outsider, |identity| caller::role(identity, project))
     }
 
     /// Returns the key for the rate limit: the request's project, or else the caller's first project. The identity is
     /// not used, since a tenant can create new identities. Callers without a project share one key.
     pub(super) fn rate_limit_key(&self) -> Option<String> {
         let is_limited = self.route_facts.is_recorded && !self.is_forwarded;
-        let who = self.caller.get().filter(|who| is_limited && who.is_trusted() && !is_staff(who))?;
+        let identity =
+            self.caller.get().filter(|identity| is_limited && identity.is_trusted() && !is_staff(identity))?;
         let request_project = self.project();
-        let project =
-            request_project.iter().chain(who.rights.projects.keys()).find(|project| who.has_right(Need::View, project));
+        let project = request_project
+            .iter()
+            .chain(identity.rights.projects.keys())
+            .find(|project| identity.has_right(Need::View, project));
         Some(project.map(ToString::to_string).unwrap_or_default())
     }
 }

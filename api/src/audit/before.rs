@@ -1,5 +1,5 @@
-//! An object as its client saw it before a request. Clients send back the defaults that they were shown, so a comparison
-//! with what is stored would list those as changes.
+//! Reads an object as a client saw it before a request, so that the audit log can list the changed keys. Clients send
+//! back the default values that they were shown, so a comparison with the stored record would list those as changes.
 
 use basalt_model::access::Method;
 use basalt_service::network::{acl, address_set, balancer, forward, peer, zone};
@@ -10,7 +10,8 @@ use futures_util::FutureExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Returns the object at `path` in the view of `call`; `None` if it is of another kind, or cannot be read without waiting.
+/// Returns the object at `path` in the state that `call` holds; `None` if the path is not that of an editable object,
+/// or the object cannot be read without waiting.
 pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
     let segments: Vec<&str> = path.split('/').skip(2).collect();
     match segments[..] {
@@ -37,7 +38,7 @@ pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
         }
         ["auth", "identities", method, name] => {
             let methods = [Method::Tls, Method::Oidc, Method::Local, Method::Bearer];
-            let method = methods.into_iter().find(|known| known.as_str() == method)?;
+            let method = methods.into_iter().find(|candidate| candidate.as_str() == method)?;
             json_if_ready(basalt_auth::identity::get(call, method, name.into()))
         }
         ["backup-targets", name] => json_if_ready(backup_target::get(call, name.into())),
@@ -53,9 +54,13 @@ pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
             json_if_ready(zone::record::get(call, name.into(), record.into()))
         }
         ["networks", name] => json_if_ready(network::get(call, name.into())),
-        ["networks", name, "forwards", listen] => json_if_ready(forward::get(call, name.into(), listen.into())),
-        ["networks", name, "load-balancers", listen] => json_if_ready(balancer::get(call, name.into(), listen.into())),
-        ["networks", name, "peers", other] => json_if_ready(peer::get(call, name.into(), other.into())),
+        ["networks", name, "forwards", listen_address] => {
+            json_if_ready(forward::get(call, name.into(), listen_address.into()))
+        }
+        ["networks", name, "load-balancers", listen_address] => {
+            json_if_ready(balancer::get(call, name.into(), listen_address.into()))
+        }
+        ["networks", name, "peers", peer_name] => json_if_ready(peer::get(call, name.into(), peer_name.into())),
         ["profiles", name] => json_if_ready(profile::get(call, name.into())),
         ["projects", name] => json_if_ready(project::get(call, name.into())),
         ["storage-pools", name] => json_if_ready(pool::get(call, name.into())),
@@ -63,7 +68,7 @@ pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
     }
 }
 
-fn json_if_ready<T: Serialize>(get: impl Future<Output = ObjectResult<T>>) -> Option<Value> {
-    let (object, _) = get.now_or_never()?.ok()?;
+fn json_if_ready<T: Serialize>(get_request: impl Future<Output = ObjectResult<T>>) -> Option<Value> {
+    let (object, _) = get_request.now_or_never()?.ok()?;
     serde_json::to_value(object).ok()
 }

@@ -21,7 +21,7 @@ use crate::body_buffer::MAX_SMALL_BODY_BYTES;
 use crate::error::Error;
 use crate::reply;
 
-/// Largest response that is read, in bytes. It may repeat the request.
+/// Size of the largest response that is parsed, in bytes. A response may repeat the request's body.
 const MAX_ENVELOPE_BYTES: usize = 4 * MAX_JSON_BYTES;
 
 /// Returns a body that copies into `attempt` what is read from it.
@@ -42,18 +42,18 @@ impl HttpBody for CopyingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let next = ready!(Pin::new(&mut self.original).poll_frame(context));
-        if let Some(data) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+        let next_frame = ready!(Pin::new(&mut self.original).poll_frame(context));
+        if let Some(data) = next_frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             let limit = if self.attempt.caller.get().is_some_and(Identity::is_trusted) {
                 MAX_JSON_BYTES
             } else {
                 MAX_SMALL_BODY_BYTES
             };
             let mut copy = self.attempt.body.lock();
-            let room = limit.saturating_sub(copy.len());
-            copy.extend_from_slice(&data[..data.len().min(room)]);
+            let free_bytes = limit.saturating_sub(copy.len());
+            copy.extend_from_slice(&data[..data.len().min(free_bytes)]);
         }
-        Poll::Ready(next)
+        Poll::Ready(next_frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -65,7 +65,8 @@ impl HttpBody for CopyingBody {
     }
 }
 
-/// Returns the response, and its envelope if that has an error or an operation. Another member may have sent it.
+/// Returns the unchanged response, and its parsed envelope if it reports an error or an operation. The body may be
+/// compressed, if the response comes from another member.
 pub(super) async fn peek_envelope(response: Response) -> (Response, Option<Envelope<Operation>>) {
     let has_details = response.status() == StatusCode::ACCEPTED || response.status().as_u16() >= 400;
     if !has_details || response.body().size_hint().exact().is_none_or(|size| size > MAX_ENVELOPE_BYTES as u64) {
@@ -79,8 +80,8 @@ pub(super) async fn peek_envelope(response: Response) -> (Response, Option<Envel
     };
     let envelope = if head.headers.contains_key(CONTENT_ENCODING) {
         let mut text = Vec::new();
-        let read = GzDecoder::new(&bytes[..]).take(MAX_ENVELOPE_BYTES as u64).read_to_end(&mut text);
-        read.ok().and_then(|_| serde_json::from_slice(&text).ok())
+        let read_result = GzDecoder::new(&bytes[..]).take(MAX_ENVELOPE_BYTES as u64).read_to_end(&mut text);
+        read_result.ok().and_then(|_| serde_json::from_slice(&text).ok())
     } else {
         serde_json::from_slice(&bytes).ok()
     };

@@ -1,4 +1,4 @@
-//! Turns a request and its response into a record.
+//! Builds the audit record of a request and its response.
 
 use axum::response::Response;
 use basalt_audit::request::caller;
@@ -45,12 +45,12 @@ impl Outcome {
         let (error, operation) = envelope.map(|envelope| (envelope.error, envelope.metadata)).unwrap_or_default();
         let error = login.as_ref().and_then(|login| login.failure.clone()).unwrap_or(error);
         let location = if status == 201 { response.headers().get(LOCATION) } else { None };
-        let created = location.map(|url| String::from_utf8_lossy(url.as_bytes()).into_owned());
-        Outcome { status, error, created_url: created, operation, login }
+        let created_url = location.map(|url| String::from_utf8_lossy(url.as_bytes()).into_owned());
+        Outcome { status, error, created_url, operation, login }
     }
 }
 
-pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, before: StateView, outcome: &Outcome) -> Record {
+pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: StateView, outcome: &Outcome) -> Record {
     let body_bytes = std::mem::take(&mut *attempt.body.lock());
     let body: Value = parse_json(&body_bytes).unwrap_or_default();
     let path = canonical_path(attempt.uri.path());
@@ -66,12 +66,12 @@ pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, before: StateVie
         object: truncate(&object, MAX_TEXT_BYTES),
         program: exec_program(attempt, &body).unwrap_or_default(),
         status: outcome.status,
-        ..record_with_caller(attempt, &before, outcome)
+        ..record_with_caller(attempt, &state_before, outcome)
     };
-    if let Some(who) = attempt.caller.get().filter(|who| who.is_trusted()) {
+    if let Some(identity) = attempt.caller.get().filter(|identity| identity.is_trusted()) {
         let target = attempt.query().remove("target");
         let parameters = Parameters { project: Some(record.project.clone()), target, ..Parameters::default() };
-        let call = Call { service: api.service(), caller: who.clone(), view: before, parameters };
+        let call = Call { service: api.service(), caller: identity.clone(), view: state_before, parameters };
         // A refused request is not compared: its record would confirm a guess at a value that the caller may not read.
         let is_successful_edit =
             matches!(attempt.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
@@ -111,7 +111,7 @@ fn record_with_caller(attempt: &AuditedRequest, view: &StateView, outcome: &Outc
         let name = truncate(stored_identity.map_or(id, |stored_identity| &stored_identity.name), MAX_TEXT_BYTES);
         return Record { kind: Kind::Login, identity, name, method, ..Record::default() };
     }
-    attempt.caller.get().map(|who| caller::base_record(who, view)).unwrap_or_default()
+    attempt.caller.get().map(|caller_identity| caller::base_record(caller_identity, view)).unwrap_or_default()
 }
 
 /// Returns the decoded path of a URL, with `containers` and `virtual-machines` replaced by `instances`.
@@ -129,18 +129,18 @@ fn canonical_path(url: &str) -> String {
 fn object_path(attempt: &AuditedRequest, path: &str, body: &Value, outcome: &Outcome) -> String {
     let route = attempt.route();
     if attempt.route_facts.creates_object && outcome.login.is_none() {
-        let kind = if route.ends_with("/volumes") { "/custom" } else { "" };
+        let volume_kind_segment = if route.ends_with("/volumes") { "/custom" } else { "" };
         let name = field_ignoring_case(body, "name").and_then(Value::as_str).filter(|name| !name.is_empty());
         let resources = outcome.operation.iter().flat_map(|operation| operation.resources.iter().flatten());
         let mut resources = resources.flat_map(|(_, urls)| urls).map(|url| canonical_path(url));
-        let created = outcome.created_url.as_deref().map(canonical_path);
-        let created = created.or_else(|| name.map(|name| format!("{path}{kind}/{name}")));
-        if let Some(created) = created.or_else(|| resources.find(|url| url.starts_with(path))) {
-            return created;
+        let created_path = outcome.created_url.as_deref().map(canonical_path);
+        let created_path = created_path.or_else(|| name.map(|name| format!("{path}{volume_kind_segment}/{name}")));
+        if let Some(created_path) = created_path.or_else(|| resources.find(|url| url.starts_with(path))) {
+            return created_path;
         }
     }
-    let action = route.rsplit_once('}').map_or("", |(_, action)| action);
-    path.trim_suffix(action).to_owned()
+    let action_suffix = route.rsplit_once('}').map_or("", |(_, action_suffix)| action_suffix);
+    path.trim_suffix(action_suffix).to_owned()
 }
 
 /// Returns the program that an exec request runs, without its arguments.

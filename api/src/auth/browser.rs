@@ -1,4 +1,4 @@
-//! How a browser presents a login, and whether a request comes from one of our own pages.
+//! Reads the login that a browser presents, and decides whether a request comes from a page of this server.
 //!
 //! Browsers send cookies to every port of a host. Each login therefore has its own cookie name, and a cookie is
 //! accepted only together with the proof, a second secret that the page sends in a header.
@@ -35,10 +35,10 @@ fn cookie_name(id: LoginId) -> String {
 }
 
 fn read_proof(headers: &HeaderMap) -> Option<&str> {
-    let offered = || {
+    let proof_in_subprotocol = || {
         header_items(headers, SEC_WEBSOCKET_PROTOCOL, b',').find_map(|item| item.strip_prefix(PROOF_SUBPROTOCOL_PREFIX))
     };
-    header_text(headers, PROOF_HEADER).or_else(offered).filter(|proof| !proof.is_empty())
+    header_text(headers, PROOF_HEADER).or_else(proof_in_subprotocol).filter(|proof| !proof.is_empty())
 }
 
 /// Returns the login that a request names. It is not checked.
@@ -46,9 +46,10 @@ pub(crate) fn unverified_login_id(headers: &HeaderMap) -> Option<LoginId> {
     login::split_login_id(read_proof(headers)?).map(|(id, _)| id)
 }
 
-/// Returns the login that a request presents; `None` if it has neither a proof nor a ticket.
+/// Returns the login credentials that a request presents; `None` if it has neither a proof nor a ticket (a signature in
+/// a download URL).
 pub(super) fn presented_login(request: &Parts) -> Option<Result<LoginCredentials<'_>, Error>> {
-    let split = match read_proof(&request.headers) {
+    let id_and_secret = match read_proof(&request.headers) {
         Some(proof) => login::split_login_id(proof).map(|(id, secret)| (id, SecondSecret::Proof(secret))),
         None if request.method == Method::GET && !request.headers.contains_key(UPGRADE) => {
             let (url, ticket) = ticket::split_off_ticket(request.uri.path_and_query()?.as_str())?;
@@ -56,10 +57,10 @@ pub(super) fn presented_login(request: &Parts) -> Option<Result<LoginCredentials
         }
         None => return None,
     };
-    Some(split.ok_or_else(login::login_ended_error).map(|(id, second)| {
+    Some(id_and_secret.ok_or_else(login::login_ended_error).map(|(id, second_secret)| {
         let name = format!("{}=", cookie_name(id));
         let cookie = header_items(&request.headers, COOKIE, b';').find_map(|item| item.strip_prefix(&name));
-        LoginCredentials { id, cookie: cookie.unwrap_or_default(), second_secret: second }
+        LoginCredentials { id, cookie: cookie.unwrap_or_default(), second_secret }
     }))
 }
 
@@ -100,7 +101,7 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap, view: &StateView) -> bool {
         || header_text(headers, ORIGIN).is_some_and(|origin| !is_own_origin(origin))
 }
 
-/// Whether the request offers our subprotocol.
+/// Whether the request offers `SUBPROTOCOL`.
 pub(crate) fn offers_subprotocol(headers: &HeaderMap) -> bool {
     header_items(headers, SEC_WEBSOCKET_PROTOCOL, b',').any(|item| item == SUBPROTOCOL)
 }
