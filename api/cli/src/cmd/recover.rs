@@ -68,12 +68,12 @@ fn print_findings(findings: &Findings, output: Output) -> Result<()> {
     for note in &findings.notes {
         output::eprint_line(format!("Note: {note}"));
     }
-    for missing in &findings.missing {
-        output::eprint_line(format!("Missing: {missing}"));
+    for missing_dependency in &findings.missing {
+        output::eprint_line(format!("Missing: {missing_dependency}"));
     }
     if findings.volumes.is_empty() {
-        let rest = if findings.notes.is_empty() { "" } else { ", apart from what the notes above mention" };
-        output::eprint_line(format!("There is nothing to recover{rest}."));
+        let qualifier = if findings.notes.is_empty() { "" } else { ", apart from what the notes above mention" };
+        output::eprint_line(format!("There is nothing to recover{qualifier}."));
     }
     output.print_list(&findings.volumes, || {
         let mut table = Table::new(["PROJECT", "TYPE", "NAME", "POOL", "LOCATION", "SNAPSHOTS"]);
@@ -87,8 +87,8 @@ fn print_findings(findings: &Findings, output: Output) -> Result<()> {
 
 fn parse_pool(text: &str) -> Result<Pool> {
     let usage_hint = || format!("--pool {text:?}: give NAME,driver=DRIVER[,source=PATH][,location=MEMBER]");
-    let mut given = pairs::parse_devices(&[text.to_owned()]).with_context(usage_hint)?;
-    let (name, mut config) = given.pop_first().with_context(usage_hint)?;
+    let mut parsed_pools = pairs::parse_devices(&[text.to_owned()]).with_context(usage_hint)?;
+    let (name, mut config) = parsed_pools.pop_first().with_context(usage_hint)?;
     let driver = config.remove("driver").with_context(usage_hint)?;
     let location = config.remove("location").unwrap_or_default();
     Ok(Pool { name, driver, config, location })

@@ -73,8 +73,8 @@ impl DestinationArgs {
         if let Some(pool) = &self.storage {
             let root =
                 source.expanded_devices.iter().find(|(_, device)| device.get("path").is_some_and(|path| path == "/"));
-            let Some((disk, root)) = root else { bail!("{} has no root disk", source.name) };
-            devices.entry(disk.clone()).or_insert_with(|| root.clone()).insert("pool".to_owned(), pool.clone());
+            let Some((root_name, root)) = root else { bail!("{} has no root disk", source.name) };
+            devices.entry(root_name.clone()).or_insert_with(|| root.clone()).insert("pool".to_owned(), pool.clone());
         }
         Ok(devices)
     }
@@ -162,18 +162,18 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     }
     let operation = target_client.create_instance(&request).await?;
     context.wait_for(&target_client, &operation, &format!("Copying {}", args.source)).await?;
-    let copy = create::instance_name(&operation).unwrap_or(request.name);
+    let copy_name = create::instance_name(&operation).unwrap_or(request.name);
     // Warn if the copy has inherited `ephemeral`. Check the copy itself, because a refresh keeps its existing setting.
     let inherits_ephemeral = source.ephemeral && !args.ephemeral;
     if inherits_ephemeral
-        && target_client.with_target(None).instance(&copy).await.is_ok_and(|copy| copy.value.ephemeral)
+        && target_client.with_target(None).instance(&copy_name).await.is_ok_and(|copy| copy.value.ephemeral)
     {
         context.warn(&format!(
-            "{copy} is ephemeral, like {name}: it is deleted when it stops. To keep it, run `basalt config set {copy} \
+            "{copy_name} is ephemeral, like {name}: it is deleted when it stops. To keep it, run `basalt config set {copy_name} \
              --property ephemeral=false`"
         ));
     }
-    context.report(format!("Copied {} to {copy}", args.source))
+    context.report(format!("Copied {} to {copy_name}", args.source))
 }
 
 pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -220,24 +220,27 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
         return cluster::plan::show(client.plan_move(&args.name, &request).await?, args.format);
     }
     let operation = client.move_instance(&args.name, &request).await?;
-    let ended = match context.wait_for(&client, &operation, &format!("Moving {}", args.name)).await {
-        Ok(ended) => ended,
+    let final_operation = match context.wait_for(&client, &operation, &format!("Moving {}", args.name)).await {
+        Ok(final_operation) => final_operation,
         Err(error) => return Err(interrupted::explain(error, &client, &args.name, &request).await),
     };
-    let millis = |key: &str| ended.metadata.as_ref()?.get(key)?.as_u64();
-    let parts = || Some([millis("shutdown_ms")?, millis("last_copy_ms")?, millis("start_ms")?]);
-    match millis("downtime_ms") {
-        Some(downtime_ms) => context.report(downtime_message(&request.name, downtime_ms, parts(), args.max_downtime)),
+    let read_millis = |key: &str| final_operation.metadata.as_ref()?.get(key)?.as_u64();
+    let read_phase_times =
+        || Some([read_millis("shutdown_ms")?, read_millis("last_copy_ms")?, read_millis("start_ms")?]);
+    match read_millis("downtime_ms") {
+        Some(downtime_ms) => {
+            context.report(downtime_message(&request.name, downtime_ms, read_phase_times(), args.max_downtime))
+        }
         None => Ok(()),
     }
 }
 
-/// Formats the downtime of a move, with an explanation if it exceeds `max_downtime_ms`. Times are in milliseconds.
-/// `parts` are the durations of shutdown, last copy and start, if the instance was restarted.
-fn downtime_message(name: &str, downtime_ms: u64, parts: Option<[u64; 3]>, max_downtime_ms: Option<u64>) -> String {
-    let seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
-    let mut message = format!("Moved {name}, which was down for {}", seconds(downtime_ms));
-    if let Some([shutdown, copy, start]) = parts.map(|parts| parts.map(seconds)) {
+/// Formats the downtime of a move, with an explanation if it exceeds `max_downtime_ms`. `phases_ms` are the durations
+/// of the shutdown, the last copy and the start, if the instance was restarted.
+fn downtime_message(name: &str, downtime_ms: u64, phases_ms: Option<[u64; 3]>, max_downtime_ms: Option<u64>) -> String {
+    let format_seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
+    let mut message = format!("Moved {name}, which was down for {}", format_seconds(downtime_ms));
+    if let Some([shutdown, copy, start]) = phases_ms.map(|phases_ms| phases_ms.map(format_seconds)) {
         message = format!("{message} (shutdown {shutdown}, last copy {copy}, start {start}), plus the time to boot");
     }
     if max_downtime_ms.is_some_and(|max_downtime_ms| downtime_ms > max_downtime_ms) {
@@ -249,9 +252,11 @@ fn downtime_message(name: &str, downtime_ms: u64, parts: Option<[u64; 3]>, max_d
     message
 }
 
-async fn rename_snapshot(client: &Client, instance: &str, snapshot: &str, to: Option<&str>) -> Result<()> {
-    match to.and_then(|to| to.split_once('/')) {
-        Some((same, name)) if same == instance => Ok(client.rename_snapshot(instance, snapshot, name).await?),
+async fn rename_snapshot(client: &Client, instance: &str, snapshot: &str, new_name: Option<&str>) -> Result<()> {
+    match new_name.and_then(|new_name| new_name.split_once('/')) {
+        Some((new_instance, name)) if new_instance == instance => {
+            Ok(client.rename_snapshot(instance, snapshot, name).await?)
+        }
         _ => bail!("a snapshot cannot move to another instance: specify the new name as {instance}/NAME"),
     }
 }

@@ -1,4 +1,4 @@
-//! `basalt remote`: clusters and image servers with a name.
+//! `basalt remote`: manages remotes, the named clusters and image servers that this client knows.
 
 use std::io::{self, IsTerminal};
 
@@ -129,20 +129,20 @@ fn image_server_remote(url: &str, protocol: Option<String>) -> Result<Remote> {
 }
 
 async fn connect_with_token(context: &Context, token: &str) -> Result<Remote> {
-    let redeemed = basalt_client::redeem(token, &context.conf.load_or_create_identity()?).await?;
-    let address = redeemed.client.endpoint();
-    let project = initial_project(context, &redeemed.client).await;
-    Ok(Remote { address, fingerprint: redeemed.fingerprint, protocol: None, project })
+    let redemption = basalt_client::redeem(token, &context.conf.load_or_create_identity()?).await?;
+    let address = redemption.client.endpoint();
+    let project = initial_project(context, &redemption.client).await;
+    Ok(Remote { address, fingerprint: redemption.fingerprint, protocol: None, project })
 }
 
-/// The project of a new remote, if the client may not use `default` and has only one.
+/// Returns the default project for a new remote: the only project that the client may use, unless that is `default`.
 pub(super) async fn initial_project(context: &Context, client: &Client) -> Option<String> {
     // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();
     match &names[..] {
         _ if names.iter().any(|name| name == "default") => None,
         [] => None,
-        [only] => Some(only.clone()),
+        [only_project] => Some(only_project.clone()),
         _ => {
             context.warn(&format!("choose one of the projects {} with `basalt project switch`", names.join(", ")));
             None
@@ -150,10 +150,15 @@ pub(super) async fn initial_project(context: &Context, client: &Client) -> Optio
     }
 }
 
-async fn connect_to_address(context: &Context, address: &str, token: Option<&str>, accept: bool) -> Result<Remote> {
+async fn connect_to_address(
+    context: &Context,
+    address: &str,
+    token: Option<&str>,
+    accept_certificate: bool,
+) -> Result<Remote> {
     let certificate = basalt_client::server_certificate(address).await?;
     let fingerprint = basalt_client::pem_fingerprint(&certificate)?;
-    if !accept {
+    if !accept_certificate {
         confirm_certificate(address, &fingerprint)?;
     }
     let client = context.conf.client_at(address, &fingerprint)?;
@@ -173,21 +178,27 @@ pub(super) fn confirm_certificate(address: &str, fingerprint: &str) -> Result<()
     if !io::stdin().is_terminal() {
         bail!("no terminal to confirm the certificate of {address}: use a token, or --accept-certificate");
     }
-    let trusted = terminal::confirm(&format!("{address} presented the certificate {fingerprint}. Trust it"))?;
-    if trusted { Ok(()) } else { bail!("the remote was not added") }
+    let is_trusted = terminal::confirm(&format!("{address} presented the certificate {fingerprint}. Trust it"))?;
+    if is_trusted { Ok(()) } else { bail!("the remote was not added") }
 }
 
 fn list(context: &Context, output: Output) -> Result<()> {
     let remotes = context.conf.remotes()?;
-    let current = context.remote_name(&remotes);
+    let current_remote = context.remote_name(&remotes);
     output.print_list(&[&remotes], || {
         let mut table = Table::new(["NAME", "ADDRESS", "FINGERPRINT", "PROJECT", "CURRENT"]);
-        let mark = |name: &str| if name == current { "YES" } else { "" };
+        let current_marker = |name: &str| if name == current_remote { "YES" } else { "" };
         let project = remotes.project.as_deref().unwrap_or_default();
-        table.add_row([LOCAL, &context.conf.local_client().endpoint(), "", project, mark(LOCAL)]);
+        table.add_row([LOCAL, &context.conf.local_client().endpoint(), "", project, current_marker(LOCAL)]);
         for (name, remote) in &remotes.remotes {
-            let short = remote.fingerprint.get(..12).unwrap_or_default();
-            table.add_row([name, &remote.address, short, remote.project.as_deref().unwrap_or_default(), mark(name)]);
+            let short_fingerprint = remote.fingerprint.get(..12).unwrap_or_default();
+            table.add_row([
+                name,
+                &remote.address,
+                short_fingerprint,
+                remote.project.as_deref().unwrap_or_default(),
+                current_marker(name),
+            ]);
         }
         table
     })

@@ -57,14 +57,14 @@ pub(crate) async fn copy(
     let (source_operation, target_operation) = match mode {
         Mode::Pull => {
             let source_operation = send(None).await?;
-            let waiting = from.migration_targets(&source_operation).await?;
-            let target_operation = try_addresses(waiting, async |source| receive("pull", source).await).await;
+            let addresses = from.migration_targets(&source_operation).await?;
+            let target_operation = try_addresses(addresses, async |source| receive("pull", source).await).await;
             (source_operation.clone(), cancel_on_error(from, &source_operation, target_operation).await?)
         }
         Mode::Push => {
             let target_operation = receive("push", Target::default()).await?;
-            let waiting = to.migration_targets(&target_operation).await?;
-            let source_operation = try_addresses(waiting, async |target| send(Some(target)).await).await;
+            let addresses = to.migration_targets(&target_operation).await?;
+            let source_operation = try_addresses(addresses, async |target| send(Some(target)).await).await;
             (cancel_on_error(to, &target_operation, source_operation).await?, target_operation)
         }
         Mode::Relay => {
@@ -73,14 +73,14 @@ pub(crate) async fn copy(
             (source_operation.clone(), cancel_on_error(from, &source_operation, target_operation).await?)
         }
     };
-    let relayed = async {
+    let relay_task = async {
         match mode {
             Mode::Pull | Mode::Push => Ok(()),
             Mode::Relay => from.relay(&source_operation, to, &target_operation).await.map_err(anyhow::Error::from),
         }
     };
-    let source_finished = async { from.wait(&source_operation).await.map_err(anyhow::Error::from) };
-    tokio::try_join!(context.wait_for(to, &target_operation, activity), source_finished, relayed).map(drop)
+    let source_completion = async { from.wait(&source_operation).await.map_err(anyhow::Error::from) };
+    tokio::try_join!(context.wait_for(to, &target_operation, activity), source_completion, relay_task).map(drop)
 }
 
 /// Calls `start` with each address in turn, until one is reachable.
@@ -93,20 +93,20 @@ async fn try_addresses(
         let address = addresses.next().unwrap_or_default();
         match start(address).await {
             Err(error) if error.code() == Some(503) && addresses.peek().is_some() => {}
-            started => return started,
+            result => return result,
         }
     }
 }
 
-/// Cancels the `waiting` operation if the operation on the other cluster could not be started.
+/// Cancels the `waiting_operation` operation if the operation on the other cluster could not be started.
 async fn cancel_on_error(
     client: &Client,
-    waiting: &Operation,
-    started: basalt_client::Result<Operation>,
+    waiting_operation: &Operation,
+    start_result: basalt_client::Result<Operation>,
 ) -> basalt_client::Result<Operation> {
-    if started.is_err() {
+    if start_result.is_err() {
         // A failure is harmless: the operation times out soon.
-        let _ = client.cancel_operation(&waiting.id).await;
+        let _ = client.cancel_operation(&waiting_operation.id).await;
     }
-    started
+    start_result
 }

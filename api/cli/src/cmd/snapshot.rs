@@ -1,4 +1,4 @@
-//! `basalt snapshot`.
+//! `basalt snapshot`: manages the snapshots of instances.
 
 pub(crate) mod collection;
 mod volumes;
@@ -77,12 +77,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let take_named = async |name: &str| {
+            let take_with_name = async |name: &str| {
                 let request =
                     SnapshotPost { name: name.to_owned(), expires_at: expires_at.clone(), stateful, with_volumes };
                 take_snapshot(context, &client, &instance, &request).await
             };
-            snapshots_of(context, &client, &instance).create(&name.unwrap_or_default(), reuse, take_named).await
+            snapshots_of(context, &client, &instance).create(&name.unwrap_or_default(), reuse, take_with_name).await
         }
         Command::List { instance, output } => list(&client, &instance, output).await,
         Command::Show { instance, name } => {
@@ -118,8 +118,8 @@ fn snapshots_of<'a>(context: &'a Context, client: &'a Client, instance: &'a str)
 /// Takes a snapshot and returns its name.
 async fn take_snapshot(context: &Context, client: &Client, instance: &str, request: &SnapshotPost) -> Result<String> {
     let operation = client.create_snapshot(instance, request).await.map_err(state::name_if_not_found(instance))?;
-    let ended = context.wait_for(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
-    match ended.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
+    let final_operation = context.wait_for(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
+    match final_operation.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
         Some(url) => Ok(Path::last_name(url)),
         None => bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`"),
     }
@@ -127,13 +127,13 @@ async fn take_snapshot(context: &Context, client: &Client, instance: &str, reque
 
 async fn restore(context: &Context, client: &Client, instance: &str, name: &str, stateful: bool) -> Result<()> {
     let operation = client.restore_snapshot(instance, name, stateful).await?;
-    let ended = context.wait_for(client, &operation, &format!("Restoring {instance}")).await?;
-    let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
+    let final_operation = context.wait_for(client, &operation, &format!("Restoring {instance}")).await?;
+    let omitted_items = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
     if context.is_quiet() {
         return Ok(());
     }
-    for missing in left_out.into_iter().flatten().filter_map(|missing| missing.as_str()) {
-        output::eprint_line(format!("Warning: no longer exists, left out: {missing}"));
+    for item in omitted_items.into_iter().flatten().filter_map(|item| item.as_str()) {
+        output::eprint_line(format!("Warning: no longer exists, left out: {item}"));
     }
     Ok(())
 }
@@ -142,13 +142,15 @@ async fn list(client: &Client, instance: &str, output: Output) -> Result<()> {
     let snapshots = client.snapshots(instance).await.map_err(state::name_if_not_found(instance))?;
     output.print_list(&snapshots, || {
         let mut table = Table::new(["NAME", "TAKEN AT", "EXPIRES AT", "SIZE"]);
-        for s in &snapshots {
-            let size =
-                u64::try_from(s.size).ok().filter(|&size| size > 0).map_or_else(String::new, output::format_bytes);
+        for snapshot in &snapshots {
+            let size = u64::try_from(snapshot.size)
+                .ok()
+                .filter(|&size| size > 0)
+                .map_or_else(String::new, output::format_bytes);
             table.add_row([
-                s.name.clone(),
-                output::format_date_time(&s.created_at),
-                output::format_date_time(&s.expires_at),
+                snapshot.name.clone(),
+                output::format_date_time(&snapshot.created_at),
+                output::format_date_time(&snapshot.expires_at),
                 size,
             ]);
         }

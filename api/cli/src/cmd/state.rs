@@ -14,8 +14,9 @@ use crate::context::Context;
 use crate::number::number;
 use crate::{output, terminal};
 
-/// Timeout without a limit, the default of a clean shutdown.
+/// The timeout value that means no limit, which is the default of a clean shutdown.
 const NO_TIMEOUT: i64 = -1;
+/// Status codes of instances in the API.
 pub(super) const STOPPED: u16 = 102;
 const RUNNING: u16 = 103;
 const FROZEN: u16 = 110;
@@ -43,7 +44,7 @@ pub(crate) struct Start {
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
     #[command(flatten)]
-    how: Restart,
+    shutdown: Restart,
     /// Save the memory of virtual machines and restore it at the next start
     #[arg(long, conflicts_with_all = ["force", "timeout"])]
     stateful: bool,
@@ -100,7 +101,7 @@ async fn start_one(context: &Context, client: Client, name: String, stateless: b
 }
 
 pub(crate) async fn stop(context: &Context, args: Stop) -> Result<()> {
-    change_each(context, args.how, Action::Stop, args.stateful, "Stopping").await
+    change_each(context, args.shutdown, Action::Stop, args.stateful, "Stopping").await
 }
 
 pub(crate) async fn restart(context: &Context, args: Restart) -> Result<()> {
@@ -128,13 +129,13 @@ async fn change_each(context: &Context, args: Restart, action: Action, stateful:
 pub(crate) async fn delete(context: &Context, mut args: Delete) -> Result<()> {
     let client = context.client()?;
     if args.interactive {
-        let mut request = Vec::new();
+        let mut confirmed_names = Vec::new();
         for name in args.names {
             if terminal::confirm(&format!("Delete {name}"))? {
-                request.push(name);
+                confirmed_names.push(name);
             }
         }
-        args.names = request;
+        args.names = confirmed_names;
     }
     combine_results(join_all(args.names.iter().map(|name| delete_one(context, &client, name, args.force))).await)
 }
@@ -145,15 +146,15 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
         bail!("{name} is running: stop it first, or use --force");
     }
     // An instance on an unreachable member is force-deleted. All others are stopped first, below.
-    let mut deleted = client.delete_instance(name, force && status == ERROR).await;
-    if force && is_refused_as_running(&deleted, instance::running::DELETE) {
+    let mut delete_result = client.delete_instance(name, force && status == ERROR).await;
+    if force && is_refused_as_running(&delete_result, instance::running::DELETE) {
         kill(context, client, name)
             .await
             .with_context(|| format!("{name} is not deleted: it cannot be stopped now"))?;
-        deleted = client.delete_instance(name, false).await;
+        delete_result = client.delete_instance(name, false).await;
     }
-    // An ephemeral instance is deleted when it stops.
-    match deleted {
+    // With `force`, a missing instance is no error: an ephemeral instance is deleted when it stops.
+    match delete_result {
         Ok(operation) => match context.wait_for(client, &operation, &format!("Deleting {name}")).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.context(name.to_owned())),
@@ -171,13 +172,13 @@ pub(crate) async fn rename(context: &Context, args: Rename) -> Result<()> {
 }
 
 /// Names of the instances; with `--all`, those in a state that the action applies to.
-async fn resolve_names(client: &Client, request: InstanceNames, action: Action) -> Result<Vec<String>> {
-    if !request.all {
-        return Ok(request.names);
+async fn resolve_names(client: &Client, selection: InstanceNames, action: Action) -> Result<Vec<String>> {
+    if !selection.all {
+        return Ok(selection.names);
     }
-    let mut all = client.instances(None, false).await?;
-    all.retain(|full| applies_to(action, full.instance.status_code));
-    Ok(all.into_iter().map(|full| full.instance.name).collect())
+    let mut instances = client.instances(None, false).await?;
+    instances.retain(|full| applies_to(action, full.instance.status_code));
+    Ok(instances.into_iter().map(|full| full.instance.name).collect())
 }
 
 fn applies_to(action: Action, status: u16) -> bool {
@@ -199,8 +200,8 @@ pub(super) fn needs_stop(code: u16) -> bool {
     code != STOPPED && code != ERROR
 }
 
-/// Whether a request was refused with `refusal`, one of [`instance::running`], which means that the running guest is
-/// the only obstacle.
+/// Whether a request was refused with the message `refusal`, a constant of `instance::running`. Such a refusal means
+/// that the running guest is the only obstacle.
 pub(super) fn is_refused_as_running<T>(result: &basalt_client::Result<T>, refusal: &str) -> bool {
     matches!(result, Err(basalt_client::Error::Api { text, .. }) if text == refusal)
 }
@@ -216,14 +217,14 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
     if !instance.ephemeral {
         return kill(context, client, name).await;
     }
-    // An ephemeral instance is deleted when it stops.
+    // An ephemeral instance would be deleted when it stops, so clear the flag for the duration.
     let set_ephemeral = |value: &str| {
         let request = Map::from([("ephemeral".to_owned(), value.to_owned())]);
         property::set(client, Path::of("instances").segment(name), request)
     };
     set_ephemeral("false").await?;
-    let killed = kill(context, client, name).await;
-    combine_results(vec![killed, set_ephemeral("true").await])
+    let kill_result = kill(context, client, name).await;
+    combine_results(vec![kill_result, set_ephemeral("true").await])
 }
 
 /// Starts an instance that was killed for another command.
@@ -237,8 +238,8 @@ fn state_request(action: Action) -> StatePut {
 
 async fn change_state(context: &Context, client: &Client, name: &str, request: StatePut, activity: &str) -> Result<()> {
     let operation = client.set_instance_state(name, &request).await.map_err(|e| error_with_name(name, e))?;
-    let ended = context.wait_for(client, &operation, &format!("{activity} {name}")).await;
-    ended.map(drop).map_err(|error| error.context(name.to_owned()))
+    let result = context.wait_for(client, &operation, &format!("{activity} {name}")).await;
+    result.map(drop).map_err(|error| error.context(name.to_owned()))
 }
 
 fn error_with_name(name: &str, error: basalt_client::Error) -> anyhow::Error {
@@ -253,12 +254,12 @@ pub(super) fn name_if_not_found(name: &str) -> impl FnOnce(basalt_client::Error)
 
 /// Prints all failures but the first, which is returned and printed by the caller.
 pub(super) fn combine_results(results: Vec<Result<()>>) -> Result<()> {
-    let mut failed = results.into_iter().filter_map(Result::err);
-    let first = failed.next();
-    for error in failed {
+    let mut errors = results.into_iter().filter_map(Result::err);
+    let first_error = errors.next();
+    for error in errors {
         output::eprint_line(format!("Error: {error:#}"));
     }
-    first.map_or(Ok(()), Err)
+    first_error.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `basalt storage`.
+//! `basalt storage`: manages storage pools.
 
 mod volume;
 
@@ -116,9 +116,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(pools: &[Pool]) -> Table {
     let mut table = Table::new(["NAME", "DRIVER", "DESCRIPTION", "USED BY", "STATE"]);
     for pool in pools {
-        let used = pool.used_by.len().to_string();
+        let user_count = pool.used_by.len().to_string();
         let state = pool.status.to_uppercase();
-        table.add_row([&pool.name, &pool.driver, &pool.description, &used, &state]);
+        table.add_row([&pool.name, &pool.driver, &pool.description, &user_count, &state]);
     }
     table
 }
@@ -139,22 +139,22 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
         None => client.object::<Pool>(name).await?.value.locations,
     };
     let mut spaces = Vec::new();
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     for member in members {
         // A standalone host does not accept a target.
         let target = Some(member.as_str()).filter(|member| *member != "none");
-        let found = client.with_target(target).pool_resources(name).await;
-        match found {
+        let result = client.with_target(target).pool_resources(name).await;
+        match result {
             Ok(resources) => spaces.push(MemberSpace { member, resources }),
-            Err(error) => failed.push((member, error)),
+            Err(error) => failures.push((member, error)),
         }
     }
     if spaces.is_empty()
-        && let Some((_, error)) = failed.pop()
+        && let Some((_, error)) = failures.pop()
     {
         return Err(error.into());
     }
-    for (member, error) in failed {
+    for (member, error) in failures {
         context.warn(&format!("member {member}: {error}"));
     }
     output.print_list(&spaces, || {

@@ -20,7 +20,8 @@ const BASE_IMAGE_KEY: &str = "volatile.base_image";
 pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let (from, source) = remote_copy::resolve_remote(context, &args.source)?;
     let (to, name) = remote_copy::resolve_remote(context, args.name.as_deref().unwrap_or_default())?;
-    let (instance, snapshot) = source.split_once('/').map_or((source, None), |(name, point)| (name, Some(point)));
+    let (instance, snapshot) =
+        source.split_once('/').map_or((source, None), |(name, snapshot_name)| (name, Some(snapshot_name)));
     let mut source_instance = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     let mut path = Path::of("instances").segment(instance);
     if let Some(snapshot) = snapshot {
@@ -34,7 +35,8 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     source_instance.config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX) || key == BASE_IMAGE_KEY);
     source_instance.ephemeral |= args.ephemeral;
     let options = Source {
-        // A snapshot has no snapshots, which must not make a refresh delete those of the copy.
+        // A copy of a snapshot brings no snapshots. `instance_only` keeps a refresh from deleting those of the existing
+        // copy.
         instance_only: args.instance_only || snapshot.is_some(),
         refresh: args.refresh,
         refresh_exclude_older: args.refresh_exclude_older,
@@ -68,9 +70,9 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             "LXD and Incus cannot receive the UEFI variables and the TPM state of {source}: copy it, and check the copy \
              before you delete the original"
         ),
-        route @ (MoveDirection::ToBasalt | MoveDirection::FromBasalt) if is_container => {
+        direction @ (MoveDirection::ToBasalt | MoveDirection::FromBasalt) if is_container => {
             let to = target_client(&to, &args.destination);
-            let collection = import_path(&to, route, &args.destination, source_instance).await?;
+            let collection = import_path(&to, direction, &args.destination, source_instance).await?;
             let pool = args.destination.storage.as_deref();
             let without_snapshots = args.instance_only;
             let transfer = FileTransfer {
@@ -89,10 +91,10 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
         }
     }
-    let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
-    let copy = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
-    deleted.await.with_context(|| format!("{copy} is complete, but {} still exists", args.name))?;
-    context.report(format!("Moved {} to {copy}", args.name))
+    let delete_original = async { from.wait(&from.delete_instance(source, false).await?).await };
+    let copy_name = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
+    delete_original.await.with_context(|| format!("{copy_name} is complete, but {} still exists", args.name))?;
+    context.report(format!("Moved {} to {copy_name}", args.name))
 }
 
 fn target_client(to: &Client, destination: &DestinationArgs) -> Client {
@@ -106,37 +108,38 @@ fn target_client(to: &Client, destination: &DestinationArgs) -> Client {
 /// Returns the API path to which the backup file of a moved container is uploaded. Its query has the user's changes.
 async fn import_path(
     to: &Client,
-    route: MoveDirection,
+    direction: MoveDirection,
     destination: &DestinationArgs,
     mut source_instance: Instance,
 ) -> Result<Path> {
-    let instances = Path::of("instances");
-    if route == MoveDirection::FromBasalt {
+    let instances_path = Path::of("instances");
+    if direction == MoveDirection::FromBasalt {
         if !destination.config.is_empty() || !destination.devices.is_empty() || destination.profiles().is_some() {
             bail!(
                 "LXD and Incus cannot change {} while they import it: change it before the move",
                 source_instance.name
             );
         }
-        return Ok(instances);
+        return Ok(instances_path);
     }
-    let before = source_instance.devices.clone();
-    let changed = destination.devices_of_copy(&source_instance)?;
-    source_instance.devices.extend(changed);
+    let original_devices = source_instance.devices.clone();
+    let changed_devices = destination.devices_of_copy(&source_instance)?;
+    source_instance.devices.extend(changed_devices);
     if destination.profiles().is_none() {
         keep_root_size(to, &mut source_instance).await;
     }
-    source_instance.devices.retain(|name, device| before.get(name) != Some(&*device));
+    source_instance.devices.retain(|name, device| original_devices.get(name) != Some(&*device));
     let changes = Put {
         config: Some(pairs::parse(&destination.config)?),
         devices: Some(source_instance.devices),
         profiles: destination.profiles(),
         ..Put::default()
     };
-    let instances = instances.with_query("move", &serde_json::to_string(&changes)?);
-    Ok(instances.with_optional_query("share-disks", destination.share_disks.then_some("true")))
+    let instances_path = instances_path.with_query("move", &serde_json::to_string(&changes)?);
+    Ok(instances_path.with_optional_query("share-disks", destination.share_disks.then_some("true")))
 }
 
+/// Returns the name and keys of the root disk.
 fn root_disk(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, device)| device.get("path").is_some_and(|path| path == "/"))
 }
@@ -146,8 +149,8 @@ async fn keep_root_size(to: &Client, source_instance: &mut Instance) {
     if root_disk(&source_instance.devices).is_some() {
         return;
     }
-    let inherited = root_disk(&source_instance.expanded_devices);
-    let Some(size) = inherited.and_then(|(_, device)| device.get("size")) else { return };
+    let inherited_root = root_disk(&source_instance.expanded_devices);
+    let Some(size) = inherited_root.and_then(|(_, device)| device.get("size")) else { return };
     for name in source_instance.profiles.iter().rev() {
         // A missing profile is left for the target to handle.
         let Ok(profile) = to.with_target(None).object::<Profile>(name).await else { continue };
@@ -182,8 +185,8 @@ async fn copy_to_cluster(
 ) -> Result<()> {
     let Original { client: from, path, instance: mut source_instance } = original;
     let to = target_client(to, destination);
-    let changed = destination.devices_of_copy(&source_instance)?;
-    source_instance.devices.extend(changed);
+    let changed_devices = destination.devices_of_copy(&source_instance)?;
+    source_instance.devices.extend(changed_devices);
     if destination.profiles().is_none() {
         keep_root_size(&to, &mut source_instance).await;
     }
@@ -214,17 +217,17 @@ async fn copy_to_cluster(
         },
         ..Post::default()
     };
-    let send = async |target| {
+    let start_source = async |target| {
         let request = Rename { target, ..request.clone() };
         from.start_operation(Method::POST, path.clone(), Some(&request)).await
     };
-    let receive = async |mode: &'static str, other: basalt_types::volume::Target| {
+    let start_target = async |mode: &'static str, source_details: basalt_types::volume::Target| {
         let mut post = post.clone();
         post.source.mode = mode.to_owned();
-        post.source.operation = other.operation;
-        post.source.certificate = other.certificate;
-        post.source.secrets = other.secrets;
+        post.source.operation = source_details.operation;
+        post.source.certificate = source_details.certificate;
+        post.source.secrets = source_details.secrets;
         to.create_instance(&post).await
     };
-    Box::pin(remote_copy::copy(context, from, &to, destination.mode, &activity, send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &to, destination.mode, &activity, start_source, start_target)).await
 }

@@ -1,5 +1,5 @@
-//! Finds out what became of an instance if the member that served its move has stopped answering. The move does not depend on
-//! that member, unless it is the source or the target.
+//! Determines the state of a moving instance after contact is lost with the member that served the request. The move
+//! continues without that member, unless it is the source or the target.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, r
         return error;
     }
     let client = client.with_target(None);
-    let poll = async {
+    let poll_location = async {
         loop {
             match describe_location(&client, name, request).await {
                 Err(error) if is_lost_contact(&error) => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -25,7 +25,7 @@ pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, r
             }
         }
     };
-    let result = match tokio::time::timeout(RESTART_TIMEOUT, poll).await {
+    let result = match tokio::time::timeout(RESTART_TIMEOUT, poll_location).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => format!(
             "The cluster completes the move or leaves {name} on its source: `basalt list` on another member shows its \

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use crate::cmd::object;
 use crate::context::Context;
 
-/// Ends the name that a new snapshot has until the one that it replaces is deleted.
+/// Suffix of the name that a new snapshot has until the snapshot that it replaces is deleted.
 const TEMPORARY_SUFFIX: &str = ".basalt-reuse";
 /// The server's limit on the name of a snapshot.
 const MAX_NAME_LENGTH: usize = 128;
@@ -18,6 +18,7 @@ pub(crate) struct Snapshots<'a> {
     pub(crate) client: &'a Client,
     /// Name of the instance or volume, for messages.
     pub(crate) parent_name: &'a str,
+    /// The API path of the snapshots' collection.
     pub(crate) path: Path,
 }
 
@@ -29,17 +30,21 @@ struct ExistingSnapshot {
 }
 
 impl Snapshots<'_> {
-    /// Takes a snapshot; with `reuse`, it replaces the one of this name. `take` takes a snapshot and returns its name,
-    /// which the server chooses if the given one is empty.
+    /// Takes a snapshot. With `reuse`, it replaces an existing snapshot of this name. `take_snapshot` returns the new
+    /// snapshot's name, which the server chooses if the given one is empty.
     pub(crate) async fn create(
         &self,
         name: &str,
         reuse: bool,
-        take: impl AsyncFn(&str) -> Result<String>,
+        take_snapshot: impl AsyncFn(&str) -> Result<String>,
     ) -> Result<()> {
-        let replaces = reuse && !name.is_empty();
-        let created = if replaces { Box::pin(self.replace(name, take)).await? } else { take(name).await? };
-        self.context.report(format!("Created snapshot {created}"))
+        let should_replace = reuse && !name.is_empty();
+        let created_name = if should_replace {
+            Box::pin(self.replace(name, take_snapshot)).await?
+        } else {
+            take_snapshot(name).await?
+        };
+        self.context.report(format!("Created snapshot {created_name}"))
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
@@ -50,35 +55,35 @@ impl Snapshots<'_> {
 
     /// Takes the new snapshot under a temporary name, deletes the old one, and renames the new one. Thus one of them
     /// exists after any failure, unless the project's limits do not allow both.
-    async fn replace(&self, name: &str, take: impl AsyncFn(&str) -> Result<String>) -> Result<String> {
-        let temporary = temporary_name(name);
-        self.clean_up_interrupted(name, &temporary).await?;
-        let Some(old) = self.find(name).await? else { return take(name).await };
-        if let Err(error) = take(&temporary).await {
-            if !is_limit_used_by(&old, &error) {
+    async fn replace(&self, name: &str, take_snapshot: impl AsyncFn(&str) -> Result<String>) -> Result<String> {
+        let interim_name = temporary_name(name);
+        self.clean_up_interrupted(name, &interim_name).await?;
+        let Some(old_snapshot) = self.find(name).await? else { return take_snapshot(name).await };
+        if let Err(error) = take_snapshot(&interim_name).await {
+            if !is_limit_used_by(&old_snapshot, &error) {
                 return Err(error);
             }
-            // The server checks the limits last, so it has no other objection to the request.
+            // The server checks the limits last, so the request is otherwise valid.
             self.delete(name).await?;
             let deleted_context =
                 || format!("snapshot {name} was deleted first, because the project's limits do not allow both");
-            return take(name).await.with_context(deleted_context);
+            return take_snapshot(name).await.with_context(deleted_context);
         }
         let unfinished_context =
-            || format!("the new snapshot is still named {temporary} (repeat the command to replace {name})");
+            || format!("the new snapshot is still named {interim_name} (repeat the command to replace {name})");
         self.delete(name).await.with_context(unfinished_context)?;
-        object::rename(self.client, self.path_of(&temporary), name).await.with_context(unfinished_context)?;
+        object::rename(self.client, self.path_of(&interim_name), name).await.with_context(unfinished_context)?;
         Ok(name.to_owned())
     }
 
     /// Frees the temporary name after an interrupted replacement, and keeps one snapshot under the proper name.
-    async fn clean_up_interrupted(&self, name: &str, temporary: &str) -> Result<()> {
-        if self.find(temporary).await?.is_none() {
+    async fn clean_up_interrupted(&self, name: &str, interim_name: &str) -> Result<()> {
+        if self.find(interim_name).await?.is_none() {
             return Ok(());
         }
         match self.find(name).await? {
-            Some(_) => self.delete(temporary).await,
-            None => object::rename(self.client, self.path_of(temporary), name).await,
+            Some(_) => self.delete(interim_name).await,
+            None => object::rename(self.client, self.path_of(interim_name), name).await,
         }
     }
 
@@ -95,17 +100,18 @@ impl Snapshots<'_> {
     }
 }
 
-/// The result is the same in each run, so that the next run finds what an interrupted one has left.
+/// Returns the temporary name for a replacement of `name`. It is deterministic, so that the next run finds the snapshot
+/// of an interrupted run.
 fn temporary_name(name: &str) -> String {
-    let beginning: String = name.chars().take(MAX_NAME_LENGTH - TEMPORARY_SUFFIX.len()).collect();
-    beginning + TEMPORARY_SUFFIX
+    let prefix: String = name.chars().take(MAX_NAME_LENGTH - TEMPORARY_SUFFIX.len()).collect();
+    prefix + TEMPORARY_SUFFIX
 }
 
-/// Whether the error is the refusal by a project limit that the `old` snapshot counts against. Such a refusal begins
+/// Whether the error is the refusal by a project limit that the `old_snapshot` snapshot counts against. Such a refusal begins
 /// with the key of the limit.
-fn is_limit_used_by(old: &ExistingSnapshot, error: &anyhow::Error) -> bool {
+fn is_limit_used_by(old_snapshot: &ExistingSnapshot, error: &anyhow::Error) -> bool {
     let Some(Error::Api { code: 400, text }) = error.downcast_ref() else { return false };
     let Some((key, _)) = text.split_once(": ") else { return false };
     // Saved memory counts as disk space; the disk data of a snapshot does not.
-    key == "limits.snapshots" || old.stateful && key.starts_with("limits.disk")
+    key == "limits.snapshots" || old_snapshot.stateful && key.starts_with("limits.disk")
 }

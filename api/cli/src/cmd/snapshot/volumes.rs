@@ -43,42 +43,48 @@ fn volumes_among(devices: &BTreeMap<String, Map>) -> BTreeMap<(&String, &str), b
     volumes
 }
 
-/// Returns a volume that the instance has now, and that is not among the devices of a snapshot.
+/// Returns a volume that is attached to the instance, but is not among the devices of its snapshot `name`.
 async fn find_volume_attached_later(client: &Client, instance: &Instance, name: &str) -> Result<Option<String>> {
     let root_snapshot = client.snapshot(&instance.name, name).await?.value;
     let snapshot_volumes = volumes_among(&root_snapshot.expanded_devices);
     let mut current_volumes = volumes_among(&instance.expanded_devices).into_iter();
-    let later = current_volumes.find(|(key, is_excluded)| !is_excluded && !snapshot_volumes.contains_key(key));
-    Ok(later.map(|((pool, volume), _)| format!("{pool}/{volume}")))
+    let later_volume = current_volumes.find(|(key, is_excluded)| !is_excluded && !snapshot_volumes.contains_key(key));
+    Ok(later_volume.map(|((pool, volume), _)| format!("{pool}/{volume}")))
 }
 
 /// Returns the volumes of a snapshot that still exist.
 async fn read_attached_volumes(client: &Client, instance: &Instance, name: &str) -> Result<Vec<AttachedVolume>> {
     let root_snapshot = client.snapshot(&instance.name, name).await?.value;
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
-    let mut all = Vec::new();
+    let mut attached_volumes = Vec::new();
     for ((pool, volume), is_excluded) in volumes_among(&root_snapshot.expanded_devices) {
         let path = Path::volumes(pool).segment(volume).with_optional_query("target", member);
-        let found: Volume = match client.get(path.clone()).await {
+        let volume_record: Volume = match client.get(path.clone()).await {
             Err(error) if error.is_not_found() => continue,
-            found => found?,
+            result => result?,
         };
-        let other_users = read_other_users(client, &found, instance).await?;
-        let is_own = !is_copied(client, instance, &root_snapshot.created_at, &other_users).await?;
+        let other_users = read_other_users(client, &volume_record, instance).await?;
+        let is_original = !is_copied(client, instance, &root_snapshot.created_at, &other_users).await?;
         let snapshots: Vec<Snapshot> =
             client.get(path.clone().segment("snapshots").with_query("recursion", "1")).await?;
-        let snapshot = snapshots.iter().find(|snapshot| is_own && snapshot.created_at == root_snapshot.created_at);
+        let snapshot = snapshots.iter().find(|snapshot| is_original && snapshot.created_at == root_snapshot.created_at);
         let snapshot = snapshot.and_then(|snapshot| snapshot.name.rsplit('/').next()).map(str::to_owned);
         // An ISO image never changes.
-        if snapshot.is_some() || found.content_type != "iso" {
-            all.push(AttachedVolume { name: format!("{pool}/{volume}"), path, snapshot, other_users, is_excluded });
+        if snapshot.is_some() || volume_record.content_type != "iso" {
+            attached_volumes.push(AttachedVolume {
+                name: format!("{pool}/{volume}"),
+                path,
+                snapshot,
+                other_users,
+                is_excluded,
+            });
         }
     }
-    Ok(all)
+    Ok(attached_volumes)
 }
 
-/// Runs the restore of the `restore_root` volume, with the storage volumes if requested, and names those that it leaves
-/// unchanged.
+/// Awaits `restore_root`, which restores the instance itself, and restores the storage volumes if requested. Warns
+/// about the volumes that it leaves unchanged.
 pub(super) async fn restore(
     context: &Context,
     client: &Client,
@@ -94,19 +100,19 @@ pub(super) async fn restore(
         Err(_) if !with_volumes => Vec::new(),
         volumes => volumes?,
     };
-    let (restored, unchanged): (Vec<_>, Vec<_>) =
+    let (volumes_to_restore, unchanged_volumes): (Vec<_>, Vec<_>) =
         volumes.iter().partition(|volume| with_volumes && volume.snapshot.is_some());
-    let mut missing =
-        unchanged.iter().find(|volume| with_volumes && !volume.is_excluded).map(|volume| volume.name.clone());
-    if with_volumes && restored.is_empty() && missing.is_none() {
-        // An import removes the devices of volumes from the snapshots.
-        missing = find_volume_attached_later(client, &current_instance, name).await?;
+    let mut volume_without_snapshot =
+        unchanged_volumes.iter().find(|volume| with_volumes && !volume.is_excluded).map(|volume| volume.name.clone());
+    if with_volumes && volumes_to_restore.is_empty() && volume_without_snapshot.is_none() {
+        // An import removes the volumes' devices from the instance's snapshots, so check the current devices too.
+        volume_without_snapshot = find_volume_attached_later(client, &current_instance, name).await?;
     }
-    if let Some(volume) = missing {
+    if let Some(volume) = volume_without_snapshot {
         bail!("storage volume {volume} has no snapshot that was taken with {instance}/{name}: omit --with-volumes");
     }
     // The server would refuse the following too, but only after the instance has been stopped.
-    for volume in &restored {
+    for volume in &volumes_to_restore {
         if let Some(user) = volume.other_users.iter().find(|user| is_running(user)) {
             bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
         }
@@ -115,18 +121,18 @@ pub(super) async fn restore(
         .expanded_config
         .get("security.protection.delete")
         .is_some_and(|value| !value.is_empty() && !is_false(value));
-    let must_stop = !restored.is_empty() && is_running(&current_instance) && !is_protected;
+    let must_stop = !volumes_to_restore.is_empty() && is_running(&current_instance) && !is_protected;
     if must_stop {
         state::kill_for_restart(context, client, &current_instance).await?;
     }
     let partial_restore_hint =
         || format!("{instance} is stopped and may be partly restored: repeat the command, then start it");
     restore_root.await.map_err(|error| if must_stop { error.context(partial_restore_hint()) } else { error })?;
-    for (volume, snapshot) in restored.iter().filter_map(|volume| Some((volume, volume.snapshot.as_ref()?))) {
+    for (volume, snapshot) in volumes_to_restore.iter().filter_map(|volume| Some((volume, volume.snapshot.as_ref()?))) {
         Box::pin(client.restore_volume(volume.path.clone(), snapshot)).await.with_context(partial_restore_hint)?;
     }
     if !context.is_quiet() {
-        for volume in &unchanged {
+        for volume in &unchanged_volumes {
             let hint = if volume.snapshot.is_some() { ": --with-volumes restores it" } else { "" };
             output::eprint_line(format!("Warning: storage volume {} was not restored{hint}", volume.name));
         }
@@ -151,14 +157,14 @@ async fn read_other_users(client: &Client, volume: &Volume, instance: &Instance)
 /// Whether the instance's snapshot at `taken_at` came from a copy or refresh. The volume's snapshot then belongs to the
 /// original instance.
 async fn is_copied(client: &Client, instance: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
-    let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    for user in users.iter().filter(|user| time(&user.created_at) < time(&instance.created_at)) {
+    let parse_time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    for user in users.iter().filter(|user| parse_time(&user.created_at) < parse_time(&instance.created_at)) {
         let snapshots = client.in_project(Some(&user.project)).snapshots(&user.name).await?;
         if snapshots.iter().any(|snapshot| snapshot.created_at == taken_at) {
             return Ok(true);
         }
     }
-    Ok(time(taken_at) < time(&instance.created_at))
+    Ok(parse_time(taken_at) < parse_time(&instance.created_at))
 }
 
 pub(super) async fn delete(context: &Context, client: &Client, instance: &str, name: &str) -> Result<()> {
