@@ -1,4 +1,4 @@
-//! Instances on this host. Each has a task that compares desired and actual state, and closes the gap.
+//! Instances on this host. Each has a task that brings its actual state to the desired state.
 //!
 //! ```text
 //!   task --> desired (replicated state) --+

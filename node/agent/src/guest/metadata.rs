@@ -47,10 +47,10 @@ impl NodeMetadata {
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
         let storage_error =
             |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
-        let attached = store.volumes.open(id.into()).await.map_err(storage_error)?;
-        let attached =
-            attached.ok_or_else(|| PortError::Conflict("the instance's root volume is not there yet".into()))?;
-        Ok((attached.volume().to_owned(), pool))
+        let attachment = store.volumes.open(id.into()).await.map_err(storage_error)?;
+        let attachment =
+            attachment.ok_or_else(|| PortError::Conflict("the instance's root volume is not there yet".into()))?;
+        Ok((attachment.volume().to_owned(), pool))
     }
 
     /// Runs `work` in the volume's directory.
@@ -60,8 +60,8 @@ impl NodeMetadata {
         work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
     ) -> Result<T, PortError> {
         let (directory, pool) = self.open_volume_directory(id).await?;
-        let done = spawn_blocking("parts of an image", move || work(&Tree::open(&directory)?)).await;
-        done.map_err(|join_error| PortError::Internal(join_error.to_string()))?.map_err(|error| match error.kind() {
+        let result = spawn_blocking("parts of an image", move || work(&Tree::open(&directory)?)).await;
+        result.map_err(|join_error| PortError::Internal(join_error.to_string()))?.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => PortError::NotFound("Template".into()),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 PortError::NoSpace(format!("storage pool {pool}: {error}"))
@@ -72,20 +72,20 @@ impl NodeMetadata {
 }
 
 impl NodeMetadata {
-    /// Reads one of the agent's own small files beside the root; `None` if it does not exist.
+    /// Reads a small file that the agent keeps in the volume's directory, beside the root; `None` if it does not exist.
     pub(crate) async fn read_side_file(
         &self,
         id: InstanceId,
         name: &'static str,
     ) -> Result<Option<Vec<u8>>, PortError> {
-        let read = |tree: &Tree| match read(tree, Path::new(name), MAX_METADATA_BYTES) {
+        let read_if_present = |tree: &Tree| match read(tree, Path::new(name), MAX_METADATA_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             other => other.map(Some),
         };
-        self.run_in_volume_directory(id, read).await
+        self.run_in_volume_directory(id, read_if_present).await
     }
 
-    /// Replaces one of the agent's own small files.
+    /// Replaces a small file that the agent keeps in the volume's directory.
     pub(crate) async fn write_side_file(
         &self,
         id: InstanceId,
@@ -108,7 +108,7 @@ impl NodeMetadata {
         let work = move |tree: &Tree| {
             let directory = Path::new(RENDERED_DIRECTORY);
             if tree.exists(directory)? {
-                tree.read_dir(directory)?.iter().try_for_each(|old| tree.remove(directory.join(&old.name)))?
+                tree.read_dir(directory)?.iter().try_for_each(|entry| tree.remove(directory.join(&entry.name)))?
             } else {
                 tree.mkdir(directory, 0o700)?
             }
@@ -142,28 +142,28 @@ fn template_path(name: &str) -> Result<PathBuf, PortError> {
 impl ImageParts for NodeMetadata {
     async fn metadata(&self, id: InstanceId) -> Result<ImageMetadata, PortError> {
         let Some(text) = self.read_side_file(id, METADATA_FILE).await? else { return Ok(ImageMetadata::default()) };
-        let unreadable_error = |why: String| PortError::Conflict(format!("metadata.yaml cannot be read: {why}"));
+        let unreadable_error = |reason: String| PortError::Conflict(format!("metadata.yaml cannot be read: {reason}"));
         let text = basalt_runtime::fs::decode_text(&text).map_err(|error| unreadable_error(error.to_string()))?;
         let options = serde_saphyr::options! { coerce_quoted_scalars: true };
-        let read = serde_saphyr::from_str_with_options::<MetadataYaml>(&text, options).map(Into::into);
-        read.map_err(|error| unreadable_error(error.to_string()))
+        let parse_result = serde_saphyr::from_str_with_options::<MetadataYaml>(&text, options).map(Into::into);
+        parse_result.map_err(|error| unreadable_error(error.to_string()))
     }
 
     async fn set_metadata(&self, id: InstanceId, metadata: ImageMetadata) -> Result<(), PortError> {
         let text = serde_saphyr::to_string(&metadata).map_err(|error| PortError::Invalid(error.to_string()))?;
         // Parse the text again: an error now is better than metadata that cannot be read later.
-        let reparsed = serde_saphyr::from_str::<MetadataYaml>(&text).map(ImageMetadata::from);
-        if reparsed.map_err(|error| PortError::Invalid(error.to_string()))? != metadata {
+        let parsed_metadata = serde_saphyr::from_str::<MetadataYaml>(&text).map(ImageMetadata::from);
+        if parsed_metadata.map_err(|error| PortError::Invalid(error.to_string()))? != metadata {
             return Err(PortError::Invalid("the metadata cannot be written as YAML".into()));
         }
         self.write_side_file(id, METADATA_FILE, text.into_bytes()).await
     }
 
     async fn templates(&self, id: InstanceId) -> Result<Vec<String>, PortError> {
-        let names = self.run_in_volume_directory(id, |tree| {
+        let listing = self.run_in_volume_directory(id, |tree| {
             if tree.exists(TEMPLATES_DIRECTORY)? { tree.read_dir(TEMPLATES_DIRECTORY) } else { Ok(Vec::new()) }
         });
-        let entries = names.await?;
+        let entries = listing.await?;
         let mut names: Vec<String> = entries.iter().filter_map(|e| Some(e.name.to_str()?.to_owned())).collect();
         names.retain(|name| is_template_name(name));
         names.sort();

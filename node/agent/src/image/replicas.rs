@@ -19,15 +19,15 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Fetches the copies that this member must hold, until shutdown.
-pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCache>, shutdown: Shutdown) {
+pub async fn run(local_member: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCache>, shutdown: Shutdown) {
     let mut view = cluster.view();
     loop {
         let mut all_fetched = true;
-        for image in images_to_fetch(&view, me) {
+        for image in images_to_fetch(&view, local_member) {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                done = image_cache.ensure_files(me, &image, |node| view.is_online(node)) => match done {
-                    Ok(_) => register_as_holder(&*cluster, &image.fingerprint, me).await,
+                result = image_cache.ensure_files(local_member, &image, |node| view.is_online(node)) => match result {
+                    Ok(_) => register_as_holder(&*cluster, &image.fingerprint, local_member).await,
                     Err(error) => {
                         tracing::debug!(image = %image.fingerprint, %error, "cannot fetch a copy of the image yet");
                         all_fetched = false;
@@ -49,34 +49,35 @@ pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCa
 }
 
 /// Waits for a change that affects which members hold copies.
-async fn wait_for_relevant_change(cluster: &dyn Cluster, old: &StateView) {
+async fn wait_for_relevant_change(cluster: &dyn Cluster, old_view: &StateView) {
     let digest = |view: &StateView| {
         let images: Vec<_> = view.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
         let members: Vec<_> = view.members.keys().filter(|node| view.is_online(**node)).copied().collect();
         (images, members, view.image_replicas())
     };
-    let before = digest(old);
-    let mut version = old.version;
+    let old_digest = digest(old_view);
+    let mut version = old_view.version;
     loop {
-        let now = cluster.settings_changed_since(version).await;
-        if digest(&now) != before {
+        let view = cluster.settings_changed_since(version).await;
+        if digest(&view) != old_digest {
             return;
         }
-        version = now.version;
+        version = view.version;
         // Replication is not urgent, and there may be many commits per second.
         tokio::time::sleep(MIN_CHECK_INTERVAL).await;
     }
 }
 
-/// Returns the images that `me` must get a copy of.
-fn images_to_fetch(view: &StateView, me: NodeId) -> Vec<Image> {
-    let online: Vec<NodeId> = view.members.keys().copied().filter(|node| view.is_online(*node)).collect();
-    let replica_count = view.image_replicas().min(online.len());
+/// Returns the images that `member` must get a copy of.
+fn images_to_fetch(view: &StateView, member: NodeId) -> Vec<Image> {
+    let online_members: Vec<NodeId> = view.members.keys().copied().filter(|node| view.is_online(*node)).collect();
+    let replica_count = view.image_replicas().min(online_members.len());
     let must_fetch = |image: &&Image| {
-        let holder_count = online.iter().filter(|node| image.holders.contains(node)).count();
-        let mut candidates: Vec<NodeId> = online.iter().copied().filter(|node| !image.holders.contains(node)).collect();
+        let holder_count = online_members.iter().filter(|node| image.holders.contains(node)).count();
+        let mut candidates: Vec<NodeId> =
+            online_members.iter().copied().filter(|node| !image.holders.contains(node)).collect();
         candidates.sort_by_key(|node| rank(&image.fingerprint, *node));
-        candidates.iter().take(replica_count.saturating_sub(holder_count)).any(|node| *node == me)
+        candidates.iter().take(replica_count.saturating_sub(holder_count)).any(|node| *node == member)
     };
     // Several images may have the same files.
     let mut seen_fingerprints = BTreeSet::new();
@@ -93,8 +94,8 @@ fn rank(image: &Fingerprint, node: NodeId) -> Vec<u8> {
     Sha256::digest(format!("{image}/{node}")).to_vec()
 }
 
-async fn register_as_holder(cluster: &dyn Cluster, image: &Fingerprint, me: NodeId) {
-    let command = ImageCommand::AddHolder { fingerprint: image.clone(), node: me };
+async fn register_as_holder(cluster: &dyn Cluster, image: &Fingerprint, member: NodeId) {
+    let command = ImageCommand::AddHolder { fingerprint: image.clone(), node: member };
     if let Err(error) = cluster.propose(Command::Image(command)).await {
         tracing::debug!(%image, %error, "the new copy of the image was not announced");
     }

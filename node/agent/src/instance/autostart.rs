@@ -51,10 +51,11 @@ impl PendingStarts {
         self.on_hold.lock().contains(&id)
     }
 
-    /// Returns the desired state, with `boot_is_due` cleared if the user has started or stopped the instance since.
+    /// Returns the desired state, with `may_start_at_boot` set only if the instance had `boot.autostart=true` when the
+    /// agent began, and no user has started or stopped it since.
     pub(crate) fn with_boot_status(&self, desired: Desired) -> Desired {
-        let boot_is_due = self.requests_at_startup.lock().get(&desired.id) == Some(&desired.run.request);
-        Desired { may_start_at_boot: boot_is_due, ..desired }
+        let may_start_at_boot = self.requests_at_startup.lock().get(&desired.id) == Some(&desired.run.request);
+        Desired { may_start_at_boot, ..desired }
     }
 }
 
@@ -73,38 +74,43 @@ struct QueuedStart {
 /// Finds the instances that must start because the host has booted, and puts them on hold. Pass the result to [`run`].
 pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     let mut queue = Vec::new();
-    let mut due = BTreeMap::new();
+    let mut requests_at_startup = BTreeMap::new();
     let mut stopped_instances = Vec::new();
     for instance in view.assigned_to(agent.ctx.me) {
         let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.me, true) else { continue };
         if desired_state.autostart == Some(true) {
-            due.insert(desired_state.id, desired_state.run.request);
+            requests_at_startup.insert(desired_state.id, desired_state.run.request);
         }
-        let settled = is_request_settled(&desired_state);
+        let is_settled = is_request_settled(&desired_state);
         let Ok(actual) = observe_at_boot(&agent.ctx, view, instance, &desired_state).await else { continue };
         let config = view.expanded_config(&instance.project, &instance.spec);
-        let next = QueuedStart {
+        let queued_start = QueuedStart {
             priority: Reverse(instance::BOOT_AUTOSTART_PRIORITY.of(&config)),
             id: instance.id,
             delay_secs: instance::BOOT_AUTOSTART_DELAY.of(&config),
             latest_request: None,
             autostart: desired_state.autostart,
         };
-        if settled && desired_state.autostart != Some(false) && was_paused(&desired_state, &actual) {
-            queue.push(QueuedStart { latest_request: Some(desired_state.run.request), ..next });
-        } else if settled && plan(&desired_state, &actual).contains(&HostStep::Start.into()) {
-            queue.push(next);
-        } else if settled && desired_state.autostart == Some(true) && is_stopped_since_boot(&desired_state, &actual) {
-            stopped_instances.push(QueuedStart { latest_request: Some(desired_state.run.request), ..next });
+        if is_settled && desired_state.autostart != Some(false) && was_paused(&desired_state, &actual) {
+            queue.push(QueuedStart { latest_request: Some(desired_state.run.request), ..queued_start });
+        } else if is_settled && plan(&desired_state, &actual).contains(&HostStep::Start.into()) {
+            queue.push(queued_start);
+        } else if is_settled && desired_state.autostart == Some(true) && is_stopped_since_boot(&desired_state, &actual)
+        {
+            stopped_instances.push(QueuedStart { latest_request: Some(desired_state.run.request), ..queued_start });
         }
     }
-    *agent.pending_starts.requests_at_startup.lock() = due;
-    *agent.pending_starts.on_hold.lock() = queue.iter().map(|next| next.id).collect();
-    let stopped_now: StoppedAtBoot =
-        stopped_instances.iter().filter_map(|next| Some((next.id, next.latest_request?))).collect();
-    let stopped_at_boot = agent.ctx.boot.load_or_record_stopped(stopped_now);
+    *agent.pending_starts.requests_at_startup.lock() = requests_at_startup;
+    *agent.pending_starts.on_hold.lock() = queue.iter().map(|queued_start| queued_start.id).collect();
+    let currently_stopped: StoppedAtBoot = stopped_instances
+        .iter()
+        .filter_map(|queued_start| Some((queued_start.id, queued_start.latest_request?)))
+        .collect();
+    let stopped_at_boot = agent.ctx.boot.load_or_record_stopped(currently_stopped);
     queue.extend(
-        stopped_instances.into_iter().filter(|next| stopped_at_boot.get(&next.id) == next.latest_request.as_ref()),
+        stopped_instances
+            .into_iter()
+            .filter(|queued_start| stopped_at_boot.get(&queued_start.id) == queued_start.latest_request.as_ref()),
     );
     queue.sort();
     StartQueue(queue)
@@ -167,8 +173,8 @@ async fn request_start_with_retries(
     }
 }
 
-/// Requests a start, unless a request has followed `latest_request`, the instance was moved, its member was evacuated,
-/// or `boot.autostart` has changed since from `autostart`. Returns whether the instance will start.
+/// Requests a start, unless a newer request than `latest_request` exists, the instance was moved, its member was
+/// evacuated, or `boot.autostart` is neither true nor equal to `autostart`. Returns whether the instance will start.
 pub(crate) async fn try_request_start(
     ctx: &Context,
     id: InstanceId,
@@ -187,9 +193,9 @@ pub(crate) async fn try_request_start(
         return Ok(false);
     }
     let intent = Intent::Running;
-    let stop = StopMode::default();
-    let at = ctx.clock.now();
-    let command = InstanceCommand::SetRun { id, intent, restart: false, stop, at };
+    let stop_mode = StopMode::default();
+    let requested_at = ctx.clock.now();
+    let command = InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at: requested_at };
     ctx.cluster.propose(Command::Instance(command)).await?;
     Ok(true)
 }
@@ -203,37 +209,37 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
     let shutdown = agent.ctx.supervisor.shutdown().clone();
     let grace_deadline = tokio::time::Instant::now() + SHARED_POOL_GRACE;
     let mut queue = VecDeque::from(queue.0);
-    let mut deferred = BTreeSet::new();
-    while let Some(next) = queue.pop_front() {
+    let mut deferred_ids = BTreeSet::new();
+    while let Some(queued_start) = queue.pop_front() {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = agent.background.wait_for_shared_pools(&agent.ctx, next.id) => {}
-            () = tokio::time::sleep_until(grace_deadline), if !deferred.contains(&next.id) => {
-                deferred.insert(next.id);
-                queue.push_back(next);
+            () = agent.background.wait_for_shared_pools(&agent.ctx, queued_start.id) => {}
+            () = tokio::time::sleep_until(grace_deadline), if !deferred_ids.contains(&queued_start.id) => {
+                deferred_ids.insert(queued_start.id);
+                queue.push_back(queued_start);
                 continue;
             }
         }
-        let before = agent.ctx.cluster.view();
-        let previous_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
+        let view_before_start = agent.ctx.cluster.view();
+        let previous_report = view_before_start.instances.get(&queued_start.id).and_then(|i| i.report.clone());
         // Request the start before the hold ends: otherwise the task might report a paused guest as stopped.
-        let will_start = match next.latest_request {
+        let will_start = match queued_start.latest_request {
             Some(latest_request) => tokio::select! {
                 // The next agent finds out whether the request was made.
                 () = shutdown.cancelled() => return,
-                will_start = request_start_with_retries(&agent.ctx, next.id, latest_request, next.autostart) => will_start,
+                will_start = request_start_with_retries(&agent.ctx, queued_start.id, latest_request, queued_start.autostart) => will_start,
             },
             None => true,
         };
-        agent.pending_starts.on_hold.lock().remove(&next.id);
-        agent.wake(next.id);
+        agent.pending_starts.on_hold.lock().remove(&queued_start.id);
+        agent.wake(queued_start.id);
         if !will_start {
             continue;
         }
         let new_report = async {
-            let mut view = before;
-            while view.instances.get(&next.id).is_some_and(|i| i.report == previous_report) {
+            let mut view = view_before_start;
+            while view.instances.get(&queued_start.id).is_some_and(|i| i.report == previous_report) {
                 view = agent.ctx.cluster.changed_since(view.version).await;
             }
         };
@@ -241,13 +247,13 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
             () = shutdown.cancelled() => return,
             outcome = tokio::time::timeout(START_TIMEOUT, new_report) => {
                 if outcome.is_err() {
-                    tracing::warn!(instance = %next.id, "slow to start after boot; continuing with the next");
+                    tracing::warn!(instance = %queued_start.id, "slow to start after boot; continuing with the next");
                 }
             }
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(Duration::from_secs(next.delay_secs)) => {}
+            () = tokio::time::sleep(Duration::from_secs(queued_start.delay_secs)) => {}
         }
     }
 }

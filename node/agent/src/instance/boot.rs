@@ -1,5 +1,5 @@
-//! Records the host's latest boot, and the instances that only `boot.autostart` starts after it: those that have never
-//! run or whose last start failed. They leave no stopped guest from which the agent could detect the boot.
+//! Records the host's latest boot, and the instances that start after it only because of `boot.autostart`: those that
+//! have never run or whose last start failed. They leave no stopped guest from which the agent could detect the boot.
 //!
 //! A restarted agent must neither mistake its restart for a boot nor forget the pending starts. So it keeps the list in
 //! a file, with the boot ID.
@@ -27,21 +27,23 @@ pub struct HostBoot {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BootRecord {
+    /// The ID of the boot.
     boot: String,
+    /// The instances that were stopped when the agent first ran after that boot.
     down: StoppedAtBoot,
 }
 
 impl HostBoot {
-    /// Returns the list recorded for this boot. The agent's first run since the boot records and returns `stopped_now`.
-    pub(super) fn load_or_record_stopped(&self, stopped_now: StoppedAtBoot) -> StoppedAtBoot {
+    /// Returns the list recorded for this boot. The agent's first run since the boot records and returns `currently_stopped`.
+    pub(super) fn load_or_record_stopped(&self, currently_stopped: StoppedAtBoot) -> StoppedAtBoot {
         let stored_record = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
-        let down = match stored_record {
+        let stopped_instances = match stored_record {
             Some(record) if record.boot == self.id => return record.down,
-            Some(_) => stopped_now,
+            Some(_) => currently_stopped,
             // No record: only an earlier release has run here, possibly since the boot.
             None => StoppedAtBoot::new(),
         };
-        let record = BootRecord { boot: self.id.clone(), down };
+        let record = BootRecord { boot: self.id.clone(), down: stopped_instances };
         match self.write(&record) {
             Ok(()) => record.down,
             Err(error) => {

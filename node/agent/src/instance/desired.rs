@@ -9,16 +9,16 @@ use basalt_pools::layout;
 use super::plan::Desired;
 use crate::volume::plan::snapshot_requests;
 
-/// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `has_restart_budget`
-/// indicates whether `boot.autorestart` may act now.
+/// Returns the desired state of `instance` if `member` is its owner and no move keeps its guest stopped.
+/// `has_restart_budget` indicates whether `boot.autorestart` may act now.
 pub fn for_instance(
     state: &ClusterState,
     instance: &Instance,
-    me: NodeId,
+    member: NodeId,
     has_restart_budget: bool,
 ) -> Option<Desired> {
     let (owner, epoch) = instance.placement.owner()?;
-    if owner != me || !instance.placement.is_supervised() {
+    if owner != member || !instance.placement.is_supervised() {
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
@@ -27,7 +27,7 @@ pub fn for_instance(
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
     let keeps_running = is_migrating || moves_away && instance.run.intent == Intent::Running;
     // On a member that was evacuated for maintenance, nothing else starts automatically.
-    let is_evacuated = !keeps_running && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
+    let is_evacuated = !keeps_running && state.members.get(&member).is_some_and(|m| m.duty == Duty::Evacuated);
     let autostart = if is_evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
     Some(Desired {
         id: instance.id,
@@ -77,8 +77,8 @@ pub(crate) fn inherited_edit_counts(state: &ClusterState, instance: &Instance) -
     let profile_edits: u64 = profiles.map(|profile| profile.generation.0).sum();
     let owner = instance.placement.owner();
     let volumes = owner.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
-    let volumes: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
-    (volumes << 48) ^ (profile_edits & 0xff_ffff)
+    let volume_edits: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
+    (volume_edits << 48) ^ (profile_edits & 0xff_ffff)
 }
 
 #[cfg(test)]

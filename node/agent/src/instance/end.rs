@@ -1,4 +1,4 @@
-//! Guests that end without a request.
+//! Detects guests that end without a request: by a shutdown from inside, or by a crash.
 
 use basalt_driver::State;
 use basalt_model::instance::Instance;
@@ -27,8 +27,8 @@ pub enum GuestExitKind {
 
 /// Returns the deletion of an ephemeral instance, if `steps` have requested it.
 pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> Option<GuestExit> {
-    let deletes = steps.iter().any(|step| matches!(step, Step::Notify(Message::DeleteEphemeral)));
-    deletes.then(|| GuestExit {
+    let is_deleted = steps.iter().any(|step| matches!(step, Step::Notify(Message::DeleteEphemeral)));
+    is_deleted.then(|| GuestExit {
         project: instance.project.clone(),
         name: instance.name.clone(),
         kind: GuestExitKind::Deletion,
@@ -38,7 +38,7 @@ pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> 
 /// Returns the shutdown or crash that `steps` react to, if any. A guest that ended with its host does not count.
 pub(super) fn detect_shutdown_or_crash(
     view: &ClusterState,
-    me: NodeId,
+    local_member: NodeId,
     instance: &Instance,
     desired: &Desired,
     actual: &Actual,
@@ -52,14 +52,14 @@ pub(super) fn detect_shutdown_or_crash(
         (State::Stopped, Step::Host(HostStep::Start) | Step::Notify(Message::DeleteEphemeral)) => true,
         (State::Stopped, Step::Notify(Message::Report { .. })) => true,
         // The engine keeps running after the guest's system has crashed.
-        (_, Step::Notify(Message::Report { reason: Some(why), .. })) => why.cause == Cause::Crashed,
+        (_, Step::Notify(Message::Report { reason: Some(problem), .. })) => problem.cause == Cause::Crashed,
         _ => false,
     };
     steps.iter().any(reacts_to_exit).then(|| GuestExit {
         project: instance.project.clone(),
         name: instance.name.clone(),
         kind: match &guest.failure {
-            Some(why) => GuestExitKind::Crash(redact_for_record(view, instance.id, me, &why.text)),
+            Some(problem) => GuestExitKind::Crash(redact_for_record(view, instance.id, local_member, &problem.text)),
             None => GuestExitKind::Shutdown,
         },
     })

@@ -1,4 +1,4 @@
-//! Executes the planner's steps. A failed step is reported, which settles the user's request.
+//! Executes the planner's steps. A failed step is reported, which settles (completes) the user's request.
 //!
 //! ```text
 //!   Step::Host --host::perform--> done, or StepError --failure_action--> report to the cluster, or retry later
@@ -30,7 +30,7 @@ pub(super) use host::destroy;
 pub(crate) enum PassAborted {
     /// A step failed, and the failure was reported.
     FailureReported,
-    /// Nothing was settled: the pass must be repeated later.
+    /// The request is still pending: the pass must be repeated later.
     RetryLater(StepError),
     /// The step failed, the failure was reported, and an immediate retry would fail again.
     RetryIsFutile,
@@ -50,6 +50,7 @@ enum FailureAction {
     /// The request stays open, and nothing is reported: the step is retried.
     TryAgain,
     SnapshotFailed(SnapshotId),
+    /// Report this phase, and whether the instance has been created.
     Report(Phase, bool),
 }
 
@@ -92,7 +93,7 @@ pub(crate) async fn run_steps(
     Ok(())
 }
 
-/// Reports to the cluster that a step failed, if that settles anything.
+/// Reports to the cluster that a step failed, unless the step is to be retried or the failure is already reported.
 async fn report_failure(
     ctx: &Context,
     desired: &Desired,
@@ -104,15 +105,16 @@ async fn report_failure(
         Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
+    // No user waits for a start after the host boots, and what the guest is missing may appear later: see the module
+    // `plan`.
     let retries_autostart = step == HostStep::Start
         && is_request_settled(desired)
         && error.is_host_condition()
         && host::is_down_since_host_boot(ctx, instance).await;
-    let undone_request = rolled_back_request(desired, instance, step);
+    let rolled_back_number = rolled_back_request(desired, instance, step);
     let consequence = match failure_action(desired, step, &error) {
         _ if retries_autostart => FailureAction::Report(Phase::Stopped, true),
-        FailureAction::Report(..) if undone_request.is_some() => FailureAction::Report(Phase::Stopped, true),
+        FailureAction::Report(..) if rolled_back_number.is_some() => FailureAction::Report(Phase::Stopped, true),
         // A failed step does not say whether the guest runs: look it up.
         FailureAction::Report(Phase::Failed, is_created) => {
             FailureAction::Report(host::inspect_phase(ctx, instance).await, is_created)
@@ -135,7 +137,7 @@ async fn report_failure(
         }
         FailureAction::Report(phase, is_created) => {
             let status = Status { phase, is_created, problems: error.problems() };
-            let mut report = build_report(ctx, desired, undone_request.unwrap_or(desired.run.request), status);
+            let mut report = build_report(ctx, desired, rolled_back_number.unwrap_or(desired.run.request), status);
             if retries_autostart {
                 // The guest has not run since the last report, so do not advance the time. Otherwise
                 // `snapshots.schedule` would request a snapshot for each attempt.
@@ -162,7 +164,7 @@ async fn report_failure(
 /// requests proceed: a guest that was running starts again.
 fn rolled_back_request(desired: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
-    // A restore that was requested below feature level 9 has replaced the configuration for good.
+    // A restore that was requested below feature level 9 has replaced the configuration permanently.
     (!is_restore_job(desired) || instance.pending.former_spec.is_some()).then_some(number)
 }
 
@@ -174,10 +176,10 @@ fn is_restore_job(desired: &Desired) -> bool {
 async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return false };
-    let Some(former) = &instance.pending.former_root else { return false };
+    let Some(former_root) = &instance.pending.former_root else { return false };
     let volume_on_disk =
         observe::read_actual_state(ctx, id, Some(instance)).await.ok().and_then(|actual| actual.volume);
-    volume_on_disk.is_some_and(|volume_on_disk| volume_on_disk.is_complete && volume_on_disk.epoch == former.epoch)
+    volume_on_disk.is_some_and(|volume_on_disk| volume_on_disk.is_complete && volume_on_disk.epoch == former_root.epoch)
 }
 
 /// Answers a pending request although the host's state cannot be read.
@@ -185,10 +187,10 @@ pub(super) async fn fail_pending_request(
     ctx: &Context,
     desired: &Desired,
     instance: &Instance,
-    why: StepError,
+    cause: StepError,
 ) -> PassAborted {
     let is_created = desired.last_report.as_ref().is_some_and(|last_report| last_report.made);
-    let status = Status { phase: host::inspect_phase(ctx, instance).await, is_created, problems: why.problems() };
+    let status = Status { phase: host::inspect_phase(ctx, instance).await, is_created, problems: cause.problems() };
     let report = build_report(ctx, desired, desired.run.request, status);
     match propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::Report { id: desired.id, report })).await {
         Ok(()) => PassAborted::FailureReported,
@@ -197,12 +199,12 @@ pub(super) async fn fail_pending_request(
 }
 
 /// Reports a guest as stopped if it ran before the host's boot and its volume is unavailable. The recorded reason makes
-/// the guest start once the volume is back: see `plan::keep`.
+/// the guest start once the volume is back: see the module `plan`.
 pub(super) async fn report_down_since_boot(
     ctx: &Context,
     desired: &Desired,
     instance: &Instance,
-    why: &StepError,
+    cause: &StepError,
 ) -> Result<(), StepError> {
     let is_reported_running = desired
         .last_report
@@ -211,13 +213,13 @@ pub(super) async fn report_down_since_boot(
     if !is_reported_running || !host::is_down_since_host_boot(ctx, instance).await {
         return Ok(());
     }
-    let status = Status { phase: Phase::Stopped, is_created: true, problems: why.problems() };
+    let status = Status { phase: Phase::Stopped, is_created: true, problems: cause.problems() };
     let report = build_report(ctx, desired, desired.run.request, status);
     propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::Report { id: desired.id, report })).await
 }
 
 /// Whether the last report already has this failure, for a guest that only needs to be kept running or started after a
-/// boot. The next edit of its configuration, or the next full pass, tries again.
+/// boot. The step is tried again at the next edit of its configuration, or at the next full pass.
 fn is_already_reported(ctx: &Context, desired: &Desired, phase: Phase, error: &StepError) -> bool {
     let is_retryable_phase = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
     let reason = recorded_reason(&ctx.cluster.view(), desired.id, ctx.me, &error.problems());
@@ -268,8 +270,8 @@ async fn propose_message(
             let size = snapshot_size(ctx, view, id.into(), *snapshot).await;
             Command::Snapshot(SnapshotCommand::Taken { instance: id, id: *snapshot, epoch, size })
         }
-        Message::SnapshotFailed(snapshot, why) => {
-            Command::Snapshot(snapshot_failed_command(ctx, desired, *snapshot, why))
+        Message::SnapshotFailed(snapshot, reason) => {
+            Command::Snapshot(snapshot_failed_command(ctx, desired, *snapshot, reason))
         }
         Message::SnapshotRemoved(snapshot) => {
             Command::Snapshot(SnapshotCommand::Forget { instance: id, id: *snapshot, epoch })
@@ -281,21 +283,21 @@ async fn propose_message(
             Command::Instance(InstanceCommand::Report { id, report: build_report(ctx, desired, *request, status) })
         }
         Message::DeleteEphemeral => {
-            if let Some(moving) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
-                let target_epoch = moving.target_epoch;
+            if let Some(current_move) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
+                let target_epoch = current_move.target_epoch;
                 let reason = "it is ephemeral and has stopped".into();
                 propose_ignoring_stale(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }))
                     .await?;
             }
             let intent = Intent::Deleted;
-            let stop = StopMode::default();
-            let at = ctx.clock.now();
-            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })
+            let stop_mode = StopMode::default();
+            let requested_at = ctx.clock.now();
+            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at: requested_at })
         }
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
         Message::Report { phase, made: is_created, reason } => {
-            if let Some(why) = reason {
-                tracing::info!(instance = %desired.id, why = why.text, ?phase, "reporting a problem");
+            if let Some(problem) = reason {
+                tracing::info!(instance = %desired.id, why = problem.text, ?phase, "reporting a problem");
             }
             memory::record_presence(ctx, view, desired, phase.runs()).await;
             let status = Status { phase: *phase, is_created: *is_created, problems: reason.iter().cloned().collect() };
@@ -316,15 +318,15 @@ fn snapshot_failed_command(ctx: &Context, desired: &Desired, id: SnapshotId, rea
 /// Builds the report of the instance's state after `request`.
 fn build_report(ctx: &Context, desired: &Desired, request: u64, status: Status) -> Report {
     let Status { phase, is_created, problems } = status;
-    let at = ctx.clock.now().max(earliest_report_time(desired));
+    let reported_at = ctx.clock.now().max(earliest_report_time(desired));
     let has_reason = problems.iter().any(|problem| !problem.text.is_empty());
     let reason = has_reason.then(|| recorded_reason(&ctx.cluster.view(), desired.id, ctx.me, &problems));
     let epoch = desired.epoch;
     let generation = desired.generation;
-    Report { epoch, generation, phase, made: is_created, request, reason, at }
+    Report { epoch, generation, phase, made: is_created, request, reason, at: reported_at }
 }
 
 /// Returns the earliest time that a report can have: an older one would be ignored.
 fn earliest_report_time(desired: &Desired) -> Timestamp {
-    desired.last_report.as_ref().map_or(Timestamp::default(), |last| Timestamp(last.at.0 + 1))
+    desired.last_report.as_ref().map_or(Timestamp::default(), |last_report| Timestamp(last_report.at.0 + 1))
 }

@@ -1,4 +1,4 @@
-//! Owner ids of a guest's files, as seen by the guest and by the host.
+//! Converts the uids and gids of a guest's files between the guest's and the host's values.
 
 use std::io;
 
@@ -74,7 +74,7 @@ pub(super) struct OwnerMappings {
 }
 
 impl OwnerMappings {
-    /// Whether both owners of a file are in the guest's maps: then the guest's root may do anything to the file.
+    /// Whether a file's uid and gid are both in the guest's maps: then the guest's root may do anything to the file.
     pub(super) fn are_mapped(&self, uid: u32, gid: u32) -> bool {
         self.uids.to_guest(uid).is_some() && self.gids.to_guest(gid).is_some()
     }

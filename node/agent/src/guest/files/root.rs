@@ -1,4 +1,5 @@
-//! A guest's `/`, restricted to what the guest's own root could do.
+//! The root directory of a guest's files, as accessed from the host. Each operation is restricted to what the guest's
+//! own root user could do.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -51,10 +52,10 @@ const STORAGE_FILE_SYSTEMS: [u64; 26] = [
 pub(super) struct Root {
     chroot: Chroot,
     owners: Arc<OwnerMappings>,
-    /// Whether this is the view of a running guest, which includes kernel file systems.
+    /// Whether this is the root of a running guest, whose mounts include kernel file systems.
     is_running_guest: bool,
     /// Keeps a snapshot mounted.
-    _view: Option<Arc<TreeView>>,
+    _snapshot_mount: Option<Arc<TreeView>>,
 }
 
 /// Kind of access to a file.
@@ -84,12 +85,17 @@ impl Root {
             return Err(io::Error::other("the guest's process is not in a container"));
         }
         let owners = OwnerMappings { uids: read_id_map(process, "uid_map")?, gids: read_id_map(process, "gid_map")? };
-        Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), is_running_guest: true, _view: None })
+        Ok(Root {
+            chroot: Chroot::of_process(process)?,
+            owners: Arc::new(owners),
+            is_running_guest: true,
+            _snapshot_mount: None,
+        })
     }
 
     /// Returns the root directory of a volume on which no guest runs.
-    pub(super) fn of_volume(chroot: Chroot, owners: OwnerMappings, view: Option<Arc<TreeView>>) -> Root {
-        Root { chroot, owners: Arc::new(owners), is_running_guest: false, _view: view }
+    pub(super) fn of_volume(chroot: Chroot, owners: OwnerMappings, snapshot_mount: Option<Arc<TreeView>>) -> Root {
+        Root { chroot, owners: Arc::new(owners), is_running_guest: false, _snapshot_mount: snapshot_mount }
     }
 
     pub(super) fn owners(&self) -> Arc<OwnerMappings> {
@@ -98,9 +104,9 @@ impl Root {
 
     /// Whether a file is on the guest's root file system, rather than on another mount.
     pub(super) fn is_on_root_file_system(&self, file: &File) -> bool {
-        let device = |node: io::Result<Node>| node.ok().map(|node| node.attributes().identity.0);
-        let root_device = device(self.node(Path::new("/"), true));
-        root_device.is_some() && root_device == device(Node::of_file(file))
+        let device_number = |node: io::Result<Node>| node.ok().map(|node| node.attributes().identity.0);
+        let root_device = device_number(self.node(Path::new("/"), true));
+        root_device.is_some() && root_device == device_number(Node::of_file(file))
     }
 
     /// Returns an entry, for reading its attributes.
@@ -134,7 +140,7 @@ impl Root {
                     let (directory, name) = self.open_writable_parent(&path)?;
                     match directory.create(&name, mode, options.append) {
                         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !options.exclusive => {}
-                        created => return created,
+                        result => return result,
                     }
                     // The name is a dangling link, or another process created the file first.
                     match directory.entry(&name).and_then(|node| node.link_target()) {
@@ -179,16 +185,16 @@ impl Root {
         }
         self.check_may_act_as_owner(node)?;
         if changes.uid.is_some() || changes.gid.is_some() {
-            let current = node.attributes();
-            let uid = changes.uid.map_or(Ok(current.uid), |uid| self.owners.uids.to_host(uid))?;
-            let gid = changes.gid.map_or(Ok(current.gid), |gid| self.owners.gids.to_host(gid))?;
+            let attributes = node.attributes();
+            let uid = changes.uid.map_or(Ok(attributes.uid), |uid| self.owners.uids.to_host(uid))?;
+            let gid = changes.gid.map_or(Ok(attributes.gid), |gid| self.owners.gids.to_host(gid))?;
             node.chown(uid, gid)?;
         }
         if let Some(mode) = changes.mode {
             node.chmod(mode)?;
         }
-        if let Some((accessed, modified)) = changes.times {
-            node.set_times(accessed, modified)?;
+        if let Some((accessed_at, modified_at)) = changes.times {
+            node.set_times(accessed_at, modified_at)?;
         }
         Ok(())
     }
@@ -232,7 +238,7 @@ impl Root {
     }
 }
 
-/// Returns the identity of a process's mount namespace.
+/// Returns the device and inode number that identify a process's mount namespace.
 fn mount_namespace_id(process: BorrowedFd<'_>) -> io::Result<(u64, u64)> {
     let stat = fs::statat(process, "ns/mnt", AtFlags::empty())?;
     Ok((stat.st_dev, stat.st_ino))

@@ -1,4 +1,5 @@
-//! Steps on this host: each changes a driver's guest or a pool's volume, and can be repeated.
+//! Executes the steps planned for an instance on this host. Each changes a driver's guest or a pool's volume, and is
+//! idempotent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,19 +55,19 @@ pub(super) async fn perform(
         HostStep::Stop(mode) => {
             check_before_stop(agent, view, instance, desired).await?;
             let started_at = Instant::now();
-            let stopped = require_driver(ctx, instance)?.stop(desired.id, mode);
+            let stop = require_driver(ctx, instance)?.stop(desired.id, mode);
             if mode.force {
-                return Ok(stopped.await?);
+                return Ok(stop.await?);
             }
             // A guest may never react to a request to stop, and a newer request must not wait for it.
             tokio::select! {
-                stopped = stopped => stopped?,
-                () = wait_for_newer_request(&*ctx.cluster, desired) => return Err(StepError::Superseded),
-            }
+            result = stop => result?,
+                            () = wait_for_newer_request(&*ctx.cluster, desired) => return Err(StepError::Superseded),
+                        }
             downtime::record_stop_time(&ctx.pools, instance, started_at.elapsed());
-            // The host may be shut down next.
-            if let Err(why) = ctx.pools.flush(view, instance).await {
-                tracing::warn!(instance = %instance.name, %why, "cannot flush its shared volumes");
+            // Flush the shared volumes, because the host may be shut down next.
+            if let Err(error) = ctx.pools.flush(view, instance).await {
+                tracing::warn!(instance = %instance.name, why = %error, "cannot flush its shared volumes");
             }
             Ok(())
         }
@@ -77,10 +78,10 @@ pub(super) async fn perform(
         HostStep::Resume => {
             match require_driver(ctx, instance)?.resume(desired.id).await {
                 // The migration paused the guest, not its user, so retry instead of reporting a failure.
-                Err(why) if agent.migration.downtimes.is_down(desired.id) => {
-                    return Err(StepError::Busy(why.user_message()));
+                Err(error) if agent.migration.downtimes.is_down(desired.id) => {
+                    return Err(StepError::Busy(error.user_message()));
                 }
-                resumed => resumed?,
+                result => result?,
             }
             agent.migration.downtimes.end(&agent.migration, instance, None);
             Ok(())
@@ -92,8 +93,8 @@ pub(super) async fn perform(
         HostStep::Volume(VolumeStep::RunJob(number)) => {
             volume::run_job(ctx, Volume::root(view, instance), number).await?;
             // Only a warning: the job has succeeded, and the next start deletes the memory too.
-            if let Err(why) = memory::delete_unless_resumable(ctx, view, instance).await {
-                tracing::warn!(instance = %instance.name, %why, "cannot delete saved memory that it will not use");
+            if let Err(error) = memory::delete_unless_resumable(ctx, view, instance).await {
+                tracing::warn!(instance = %instance.name, why = %error, "cannot delete saved memory that it will not use");
             }
             spec::renew_generation_id(ctx, desired).await
         }
@@ -126,8 +127,8 @@ async fn check_before_stop(
     instance: &Instance,
     desired: &Desired,
 ) -> Result<(), StepError> {
-    if let Some(restored) = desired.job.as_ref().and_then(Job::restored_snapshot) {
-        return snapshot::check_exists(&agent.ctx, view, instance, restored).await;
+    if let Some(restored_snapshot) = desired.job.as_ref().and_then(Job::restored_snapshot) {
+        return snapshot::check_exists(&agent.ctx, view, instance, restored_snapshot).await;
     }
     if desired.run.intent != Intent::Running || desired.job.is_some() {
         return Ok(());
@@ -186,9 +187,9 @@ async fn update_running_guest(
         spec.generation = Generation::default();
     }
     // Use the latest view: the MAC address for a DHCP lease may just have been generated.
-    if let Err(why) = prepare_networks(ctx, &ctx.cluster.view(), instance).await {
+    if let Err(error) = prepare_networks(ctx, &ctx.cluster.view(), instance).await {
         // A change that does not need this network must not fail. One that does fails later and names the device.
-        tracing::warn!(instance = %instance.name, %why, "a network of the running guest is not ready");
+        tracing::warn!(instance = %instance.name, why = %error, "a network of the running guest is not ready");
     }
     if ctx.manages_host_network {
         apply_nic_rules(ctx, desired.id).await?;
@@ -203,11 +204,11 @@ async fn update_running_guest(
         ) {
             Ok(()) => None,
             Err(StepError::Refused(_)) if view.is_shared_volume(instance.id) => {
-                let why = "size: a container on shared storage gets a larger root disk at its next start";
-                Some(Problem::new(Cause::Deferred, why).into())
+                let message = "size: a container on shared storage gets a larger root disk at its next start";
+                Some(Problem::new(Cause::Deferred, message).into())
             }
-            Err(why) if why.is_transient() => Some(why),
-            Err(why) => return Err(why),
+            Err(error) if error.is_transient() => Some(error),
+            Err(error) => return Err(error),
         };
         if resize_deferral.is_some() {
             // Apply the rest of the configuration now; a later pass retries the resize.
@@ -215,12 +216,12 @@ async fn update_running_guest(
             deferred_error = resize_deferral;
         }
     }
-    let prepared = ctx.drivers.prepare(&spec).await;
+    let prepare_result = ctx.drivers.prepare(&spec).await;
     // NAT proxies come last: until now, a proxy process may have listened on a port that the firewall takes over. They
     // are applied even if another device has failed.
-    let proxies_applied = if ctx.manages_host_network { apply_nat_proxies(ctx, desired.id).await } else { Ok(()) };
-    prepared?;
-    proxies_applied?;
+    let proxy_result = if ctx.manages_host_network { apply_nat_proxies(ctx, desired.id).await } else { Ok(()) };
+    prepare_result?;
+    proxy_result?;
     deferred_error.map_or(Ok(()), Err)
 }
 
@@ -266,14 +267,14 @@ async fn start(
     let spec = spec::build(agent, view, instance, desired, Purpose::Start).await?;
     device::check_interfaces(ctx, view, instance, &spec)?;
     if !is_root_size_applied(instance, desired, guest_status)
-        && let Err(why) = resize_root_volume(ctx, view, instance).await
+        && let Err(error) = resize_root_volume(ctx, view, instance).await
     {
         // With its old, larger size, the volume could use space that the project's quota no longer counts.
-        if view.is_shared_volume(instance.id) && matches!(why, StepError::Refused(_)) {
-            return Err(why);
+        if view.is_shared_volume(instance.id) && matches!(error, StepError::Refused(_)) {
+            return Err(error);
         }
         // The volume already holds more data. Earlier releases ignored the size, and the container must still start.
-        tracing::warn!(instance = %instance.name, %why, "starting it with its old size");
+        tracing::warn!(instance = %instance.name, why = %error, "starting it with its old size");
     }
     ctx.drivers.prepare(&spec).await?;
     // The next steps need values that may just have been generated, such as MAC addresses for DHCP leases.
@@ -289,14 +290,14 @@ async fn start(
     let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(desired.id).read()).await;
     let _guard =
         lock_result.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
-    let _volumes = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
+    let _volume_guards = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
     let latest_view = ctx.cluster.view();
     if latest_view.instances.get(&desired.id).is_some_and(|i| !i.placement.is_supervised()) {
         return Err(StepError::Superseded);
     }
     grow_vm_disk(ctx, view, instance).await?;
-    if let Err(why) = snapshot::take_scheduled_at_start(ctx, view, instance).await {
-        tracing::warn!(instance = %instance.name, %why, "starting it without its scheduled snapshot");
+    if let Err(error) = snapshot::take_scheduled_at_start(ctx, view, instance).await {
+        tracing::warn!(instance = %instance.name, why = %error, "starting it without its scheduled snapshot");
     }
     // This member may have lost ownership during the steps above.
     let latest_view = ctx.cluster.view();
@@ -318,12 +319,12 @@ async fn start(
     agent.migration.downtimes.end(&agent.migration, instance, Some(started_at));
     if instance.spec.kind == Kind::VirtualMachine
         && !resumes_from_memory
-        && let Err(why) = templates::record_delivery(ctx, instance).await
+        && let Err(error) = templates::record_delivery(ctx, instance).await
     {
-        tracing::warn!(instance = %instance.name, why, "the guest may receive its first-start files again");
+        tracing::warn!(instance = %instance.name, why = error, "the guest may receive its first-start files again");
     }
-    if let Err(why) = spec::report_hardware(ctx, desired, instance, &spec).await {
-        tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU and CPU the VM needs");
+    if let Err(error) = spec::report_hardware(ctx, desired, instance, &spec).await {
+        tracing::warn!(instance = %instance.name, why = %error, "the scheduler does not know which QEMU and CPU the VM needs");
     }
     if let Some(overlay) = &ctx.overlay {
         overlay.wait_for_ports_up(&latest_view, instance).await;
@@ -342,8 +343,8 @@ fn is_root_size_applied(instance: &Instance, desired: &Desired, guest_status: Op
 async fn resize_root_volume(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     let Root { pool, size } = layout::root_disk(view, instance)?;
     let volumes = ctx.pools.get(&pool)?.volumes;
-    let resized = volumes.resize(instance.id.into(), size, root_accounting(view, &pool)).await;
-    resized.map_err(|error| resize_error(view, instance, error))
+    let result = volumes.resize(instance.id.into(), size, root_accounting(view, &pool)).await;
+    result.map_err(|error| resize_error(view, instance, error))
 }
 
 /// Adds the name of the root device if its size is refused. The error names the key.
@@ -420,7 +421,8 @@ async fn ensure_volume(
     Ok(())
 }
 
-/// Removes one kind of leftover from this host: of an `instance` placed here, or of any other.
+/// Removes one kind of leftover of instance `id` from this host. `instance` is its record, if it is placed on this
+/// member.
 pub(crate) async fn destroy(
     ctx: &Context,
     id: InstanceId,
@@ -467,7 +469,7 @@ async fn destroy_volumes(
     pools: Vec<(PoolName, Store)>,
 ) -> Result<(), StepError> {
     let _guard = ctx.pools.lock(id).write().await;
-    let mut destroyed = Ok(());
+    let mut overall_result = Ok(());
     for (pool, store) in pools {
         let pool_result = match store.volumes.find(id.into()).await {
             Ok(None) => Ok(()),
@@ -478,7 +480,7 @@ async fn destroy_volumes(
                 Ok(())
             }
         };
-        destroyed = destroyed.and(pool_result);
+        overall_result = overall_result.and(pool_result);
     }
-    Ok(destroyed?)
+    Ok(overall_result?)
 }
