@@ -1,6 +1,7 @@
-//! Volumes that are built state by state. Each is a dataset in `views`, mounted there, with its snapshots. Once it is
-//! complete it is renamed, and then it is the volume: a new one, or one that [replaces](super::place) or refreshes
-//! another. Volumes that [follow](super::follow) another one are different.
+//! Builds a ZFS volume one state at a time: the content of each snapshot, then the current content. The volume under
+//! construction is a temporary dataset below `views`. Once it is complete, it is renamed and becomes a new volume, or
+//! [replaces](super::place) an existing one, or refreshes (updates) an existing one. [Replicas](super::follow) are
+//! instead updated in place.
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
@@ -17,7 +18,7 @@ use crate::confined::Tree;
 use crate::dir::make_empty;
 use crate::{Accounting, Attached, Build, BuildStart, Content, Error, Guid, NewVolume, disk, shift};
 
-/// Names the origin of a volume that is made from other content, in errors.
+/// How error messages refer to the content that a volume is made from.
 pub(super) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 /// A volume under construction.
@@ -34,7 +35,7 @@ pub(super) struct ZfsBuild {
     pub(super) makes_zvol: bool,
     /// Whether the size limit is already set on the dataset.
     pub(super) is_limited: bool,
-    /// Where the last native stream was interrupted, if it was.
+    /// Where the last `zfs send` stream was interrupted, if it was.
     pub(super) interruption: Option<Interruption>,
     /// Destroys the dataset on drop, unless it has become the volume.
     pub(super) lease: Lease,
@@ -55,7 +56,8 @@ impl ZfsStore {
         }
     }
 
-    /// Makes sure that the volume may be built. Its dataset does not exist yet, unless the volume follows another one.
+    /// Checks that the volume may be built. Does not create the dataset: it exists only if the volume is a replica that
+    /// is updated in place.
     pub(super) async fn prepare_build(
         &self,
         new_volume: &NewVolume,
@@ -64,9 +66,9 @@ impl ZfsStore {
         self.destroy_released_views().await;
         let base = match base {
             Some(base) => {
-                let found = self.require_volume(new_volume.id).await?.epoch;
-                if found != new_volume.epoch {
-                    return Err(Error::Epoch { id: new_volume.id, found, wanted: new_volume.epoch });
+                let existing_epoch = self.require_volume(new_volume.id).await?.epoch;
+                if existing_epoch != new_volume.epoch {
+                    return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
                 }
                 Some(self.find_snapshot(new_volume.id, base).await?)
             }
@@ -77,13 +79,10 @@ impl ZfsStore {
         };
         let dataset = self.names.new_view();
         let lease = self.lease(dataset.clone());
-        // A disk that is a file stays one.
+        // If the base's disk is a file and not a zvol, it stays a file.
         let makes_zvol = self.makes_zvol(new_volume.content) && base.as_ref().is_none_or(|base| base.has_zvol);
         let store = self.clone();
         let mut new_volume = *new_volume;
-        let begun = false;
-        let is_limited = true;
-        let cut = None;
         // A refreshed volume keeps its existing reservation.
         new_volume.accounting.reserves_space &= base.is_none();
         let build = ZfsBuild {
@@ -91,10 +90,10 @@ impl ZfsStore {
             new_volume,
             dataset,
             base,
-            has_dataset: begun,
+            has_dataset: false,
             makes_zvol,
-            is_limited,
-            interruption: cut,
+            is_limited: true,
+            interruption: None,
             lease,
         };
         Ok(PreparedBuild::New(Box::new(build).in_place_if_replica().await?))
@@ -103,6 +102,7 @@ impl ZfsStore {
 
 /// See [`ZfsStore::prepare_build`].
 pub(super) enum PreparedBuild {
+    /// The volume already exists and is complete.
     Already(Attached),
     New(Box<ZfsBuild>),
 }
@@ -126,22 +126,23 @@ impl ZfsBuild {
         let stamps = self.store.new_stamps(&self.new_volume);
         let base = base.name();
         let properties = stamps.properties();
-        let reading = self.store.origins_lock.read().await;
+        let origins_guard = self.store.origins_lock.read().await;
         if let Err(error) = zfs.try_run(argv::clone(&base, &self.dataset, &properties)).await {
             return Err(zfs.clone_error(error, &base, &properties).await);
         }
         if self.makes_zvol {
             self.store.clone_zvol(&base, &self.dataset.name).await?;
         }
-        drop(reading);
+        drop(origins_guard);
         zfs.mount(&self.dataset).await
     }
 
     /// Refuses a snapshot id that the volume or the build already has.
     pub(super) async fn check_snapshot_unused(&self, id: SnapshotId) -> Result<(), Error> {
         let name = names::user_snapshot(&self.dataset.name, id);
-        let taken = if self.base.is_some() { self.store.user_snapshots(self.new_volume.id).await? } else { Vec::new() };
-        if taken.iter().any(|taken| taken.id == id) || self.store.zfs.exists(&name).await? {
+        let existing_snapshots =
+            if self.base.is_some() { self.store.user_snapshots(self.new_volume.id).await? } else { Vec::new() };
+        if existing_snapshots.iter().any(|snapshot| snapshot.id == id) || self.store.zfs.exists(&name).await? {
             Err(Error::invalid(format!("snapshot {id}"), "exists already"))
         } else {
             Ok(())
@@ -199,24 +200,24 @@ impl ZfsBuild {
 
 #[async_trait]
 impl Build for ZfsBuild {
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+    async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         self.ensure_dataset().await?;
         self.store.zfs.mount(&self.dataset).await?;
         let new_volume = self.new_volume;
         let directory = self.dataset.mount.clone();
         let error_context = self.store.zfs.error_context.clone();
-        let begin = move || -> Result<(), Error> {
-            if keep {
+        let prepare_state = move || -> Result<(), Error> {
+            if keep_content {
                 disk::refuse_links(&directory, ORIGIN_IN_ERRORS)?;
             } else {
-                let emptied = Tree::open(&directory)
+                let result = Tree::open(&directory)
                     .and_then(|tree| tree.clearing_protection().clear())
                     .and_then(|()| make_empty(&directory, &new_volume));
-                emptied.map_err(|error| Error::io(error_context, "make empty state", error))?;
+                result.map_err(|error| Error::io(error_context, "make empty state", error))?;
             }
             disk::set_size(&directory, size)
         };
-        spawn_blocking("begin state", begin).await??;
+        spawn_blocking("begin state", prepare_state).await??;
         if let Some(size) = size
             && self.makes_zvol
         {

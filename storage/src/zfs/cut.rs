@@ -1,9 +1,10 @@
-//! The parts of a native stream, and where its transfer was interrupted.
+//! The parts of a volume's `zfs send` stream, and where its transfer was interrupted. A volume with a zvol is sent as
+//! two parts.
 
 use super::names;
 use basalt_model::SnapshotId;
 
-/// A stream that was cut off while this part of snapshot `point` was read.
+/// A stream that was interrupted while this part of the snapshot `point` was being received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interruption {
     pub(super) point: SnapshotId,
@@ -12,7 +13,9 @@ pub(super) struct Interruption {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamPart {
+    /// The volume's file system dataset.
     Volume,
+    /// The zvol, which is a child of that dataset.
     Disk,
 }
 
@@ -25,7 +28,8 @@ impl StreamPart {
         }
     }
 
-    /// The dataset or snapshot that has this part of a volume.
+    /// Given the name of a volume's dataset or snapshot, returns the name of the dataset or snapshot that holds this
+    /// part.
     pub(super) fn dataset_name(self, name: &str) -> String {
         match self {
             StreamPart::Volume => name.to_owned(),

@@ -18,23 +18,27 @@ const PID_FILE: &str = "/run/zfs-fuse.pid";
 const LOCK_FILE: &str = "/run/basalt-zfs-fuse.lock";
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Held while a command of zfs-fuse runs. The daemon notifies its threads of a new mount through a pipe, in two writes.
-/// The writes of two concurrent mounts can interleave; after that the daemon may stop serving all its file systems and
-/// releasing unmounted ones. It has also crashed while it destroyed some datasets and listed others.
+/// A host-wide lock that is held while a zfs-fuse command runs. The daemon notifies its threads of a new mount through
+/// a pipe, in two writes. The writes of two concurrent mounts can interleave, after which the daemon may stop serving
+/// all its file systems and stop releasing unmounted ones. The daemon can also crash if it destroys some datasets while
+/// it lists others.
 #[derive(Debug)]
 pub(super) struct Lock(#[allow(dead_code, reason = "the lock ends when this is dropped")] File);
 
-/// Waits until no other command on this host holds the lock exclusively, or at all if `exclusive` is set.
-pub(super) async fn lock(exclusive: bool) -> io::Result<Lock> {
-    let lock = move || {
+/// Takes the lock, in exclusive or shared mode, and waits for it if necessary.
+pub(super) async fn lock(is_exclusive: bool) -> io::Result<Lock> {
+    let acquire = move || {
         let file = File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(LOCK_FILE)?;
-        rustix::fs::flock(&file, if exclusive { FlockOperation::LockExclusive } else { FlockOperation::LockShared })?;
+        rustix::fs::flock(
+            &file,
+            if is_exclusive { FlockOperation::LockExclusive } else { FlockOperation::LockShared },
+        )?;
         Ok(Lock(file))
     };
-    spawn_blocking("lock zfs-fuse", lock).await.map_err(io::Error::other)?
+    spawn_blocking("lock zfs-fuse", acquire).await.map_err(io::Error::other)?
 }
 
-/// The version of ZFS, or why it cannot be used. Starts nothing.
+/// The version of ZFS, or the reason why it cannot be used. Does not start zfs-fuse.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
     match Flavour::detect() {
         Flavour::Kernel => {
@@ -63,8 +67,8 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     }
 }
 
-/// Ensures that ZFS answers, and starts zfs-fuse if that is the implementation. Several agents may do so at once: the
-/// daemon takes a lock, the losers exit, and all retry until one answers.
+/// Ensures that ZFS responds, and starts zfs-fuse if that is the implementation. Several agents may do so at once: one
+/// daemon gets the daemon's own lock, the others exit, and all agents retry until ZFS responds.
 pub(super) async fn ensure_running(
     runner: &dyn CommandRunner,
     flavour: Flavour,
@@ -81,15 +85,15 @@ pub(super) async fn ensure_running(
     tracing::info!("starting {DAEMON}");
     remove_stale_pid_file(Path::new(PID_FILE))
         .map_err(|error| Error::io(error_context, "remove the pid file of a dead zfs-fuse", error))?;
-    let started =
+    let start_result =
         runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).deadline(START_TIMEOUT)).await;
-    let since = Instant::now();
+    let started_at = Instant::now();
     loop {
         match runner.run(argv::ping()).await {
             Ok(_) => return Ok(()),
-            Err(_) if since.elapsed() < START_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) if started_at.elapsed() < START_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(error) => {
-                let error = started.err().unwrap_or(error);
+                let error = start_result.err().unwrap_or(error);
                 return Err(Error::exec(error_context, format!("start {DAEMON}"), error));
             }
         }
@@ -104,7 +108,7 @@ fn remove_stale_pid_file(pid_file: &Path) -> io::Result<()> {
         return Ok(());
     }
     match fs::remove_file(pid_file) {
-        // Another agent was faster.
+        // Another agent has already removed the file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }

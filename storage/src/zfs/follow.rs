@@ -1,14 +1,14 @@
-//! Replica volumes, which only receive the states of another volume.
+//! Updates replica volumes, whose only changes are the snapshots that they receive from another volume.
 //!
-//! A normal refresh makes a volume a clone of its former content, which must be kept as its origin. For a replica that
-//! chain would grow without bound, so replicas receive each state in place:
+//! A normal update makes a volume a clone of its former content, which must be kept as the clone's origin. For a
+//! replica that chain of clones would grow without bound, so replicas receive each snapshot in place:
 //!
 //! ```text
-//!   <id>@snap-A --changes--> <id>@coming --all parts are there--> <id>@snap-B
+//!   <id>@snap-A --receive changes--> <id>@coming --dataset and zvol are complete--> <id>@snap-B
 //! ```
 //!
-//! **Failure.** The last snapshot is always complete. A partly received state is discarded when the next refresh
-//! begins.
+//! **Failure.** The last `snap-` snapshot is always complete. A partly received snapshot is discarded when the next
+//! update begins.
 
 use super::build::ZfsBuild;
 use super::parse::Properties;
@@ -27,11 +27,12 @@ impl ZfsBuild {
             // Fails harmlessly if there is no interrupted receive.
             let _ = store.zfs.try_run(argv::abort_receive(&dataset)).await;
         }
-        let all = store.zfs.get_all(&volume.name, &["createtxg"]).await?;
-        let is_later = |found: &Properties| found.number("createtxg").is_some_and(|at| at > base.transaction);
-        let states = all.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
-        for (state, _) in states.filter(|(_, found)| is_later(found)) {
-            store.zfs.destroy("destroy later state", state).await?;
+        let datasets = store.zfs.get_all(&volume.name, &["createtxg"]).await?;
+        let is_newer_than_base =
+            |properties: &Properties| properties.number("createtxg").is_some_and(|txg| txg > base.transaction);
+        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
+        for (snapshot_name, _) in snapshots.filter(|(_, properties)| is_newer_than_base(properties)) {
+            store.zfs.destroy("destroy later state", snapshot_name).await?;
         }
         store.shrink_branch(self.new_volume.id, &volume).await?;
         self.lease.keep_dataset();
@@ -41,7 +42,7 @@ impl ZfsBuild {
         Ok(self)
     }
 
-    /// Whether states are received directly into the volume's dataset.
+    /// Whether snapshots are received directly into the volume's dataset.
     pub(super) fn is_in_place(&self) -> bool {
         self.dataset == self.store.names.volume(self.new_volume.id)
     }

@@ -23,33 +23,33 @@ impl Images for ZfsStore {
             return Ok(());
         }
         let image = self.names.image(fingerprint);
-        let deleted = self.names.deleted_image(fingerprint);
+        let deleted_name = self.names.deleted_image(fingerprint);
         self.remove(&image).await?;
-        if self.zfs.exists(&names::image_snapshot(&deleted)).await? {
-            let _writing = self.origins_lock.write().await;
-            return self.zfs.rename("restore deleted image", &deleted, &image.name).await;
+        if self.zfs.exists(&names::image_snapshot(&deleted_name)).await? {
+            let _origins_guard = self.origins_lock.write().await;
+            return self.zfs.rename("restore deleted image", &deleted_name, &image.name).await;
         }
-        let unpacked = self.unpack_image(fingerprint, files, progress).await;
-        if unpacked.is_err()
+        let result = self.unpack_image(fingerprint, files, progress).await;
+        if result.is_err()
             && let Err(error) = self.remove(&image).await
         {
             // The first error is returned; leftovers are removed when the pool is opened or the image is requested
             // again.
             tracing::warn!(image = %fingerprint, %error, "cannot remove an incomplete image");
         }
-        unpacked
+        result
     }
 
     async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
         let _guard = self.unpack_lock.lock().await;
-        let _writing = self.origins_lock.write().await;
+        let _origins_guard = self.origins_lock.write().await;
         let image = self.names.image(fingerprint);
         if !self.zfs.exists(&image.name).await? {
             return Ok(());
         }
-        let all = self.zfs.get_all(&self.names.root, &["origin"]).await?;
+        let datasets = self.zfs.get_all(&self.names.root, &["origin"]).await?;
         let snapshot = image.image_snapshot();
-        if all.values().any(|found| found.get("origin") == Some(&snapshot)) {
+        if datasets.values().any(|properties| properties.get("origin") == Some(&snapshot)) {
             return self.zfs.rename("move image to deleted", &image.name, &self.names.deleted_image(fingerprint)).await;
         }
         self.remove(&image).await
@@ -57,10 +57,10 @@ impl Images for ZfsStore {
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
         let directory = self.names.directory("images");
-        let all = self.zfs.get_all(&directory, &["used"]).await?;
-        let complete = parse::children(&all, &directory)
-            .filter(|(name, _)| all.contains_key(&names::image_snapshot(&format!("{directory}/{name}"))));
-        Ok(complete.filter_map(|(name, _)| Fingerprint::new(name).ok()).collect())
+        let datasets = self.zfs.get_all(&directory, &["used"]).await?;
+        let complete_images = parse::children(&datasets, &directory)
+            .filter(|(name, _)| datasets.contains_key(&names::image_snapshot(&format!("{directory}/{name}"))));
+        Ok(complete_images.filter_map(|(name, _)| Fingerprint::new(name).ok()).collect())
     }
 }
 
@@ -73,7 +73,7 @@ impl ZfsStore {
         properties: &[argv::Property<'_>],
         content: Content,
     ) -> Result<(), Error> {
-        let _reading = self.origins_lock.read().await;
+        let _origins_guard = self.origins_lock.read().await;
         let snapshot = self.names.image(fingerprint).image_snapshot();
         match self.zfs.try_run(argv::clone(&snapshot, dataset, properties)).await {
             Err(error) if is_missing(&error) => {
@@ -94,9 +94,9 @@ impl ZfsStore {
         let image = self.names.image(fingerprint);
         self.zfs.run("create image", argv::create(&image, &[])).await?;
         self.zfs.mount(&image).await?;
-        let mount = image.mount.clone();
-        let prepared = spawn_blocking("prepare image", move || make_private(&mount)).await?;
-        prepared.map_err(|error| self.io_error("prepare image", error))?;
+        let mount_point = image.mount.clone();
+        let prepare_result = spawn_blocking("prepare image", move || make_private(&mount_point)).await?;
+        prepare_result.map_err(|error| self.io_error("prepare image", error))?;
         // Use the pool's space: a dataset reports little more than the free space as its size, so its reserve would
         // shrink as the pool fills.
         let limits = Limits { bytes: crate::Volumes::space(self).await?.spare_bytes(), ..Limits::default() };
@@ -116,11 +116,11 @@ impl ZfsStore {
     /// Removes images that a crash left incomplete. Only call this while no image is being unpacked.
     pub(super) async fn sweep_images(&self) -> Result<(), Error> {
         let directory = self.names.directory("images");
-        let all = self.zfs.get_all(&directory, &["used"]).await?;
-        for (name, _) in parse::children(&all, &directory) {
+        let datasets = self.zfs.get_all(&directory, &["used"]).await?;
+        for (name, _) in parse::children(&datasets, &directory) {
             let dataset =
                 Dataset { name: format!("{directory}/{name}"), mount: self.names.mounts.join("images").join(name) };
-            if !all.contains_key(&dataset.image_snapshot()) {
+            if !datasets.contains_key(&dataset.image_snapshot()) {
                 tracing::info!(dataset = dataset.name, "removing an incomplete image");
                 self.remove(&dataset).await?;
             }

@@ -12,14 +12,15 @@ use crate::changed_blocks::ChangedPieces;
 
 const RECORD_BYTES: usize = 312;
 const MAGIC: u64 = 0x2_f5ba_cbac;
-/// The version of a stream of one snapshot.
+/// The header type of a stream with a single snapshot (`DMU_SUBSTREAM`).
 const SINGLE_STREAM_VERSION: u64 = 1;
-/// Features that only concern attributes: spill blocks and large dnodes. They follow the two bits of the version.
+/// Feature flags that only concern attributes: spill blocks and large dnodes. They are shifted past the two bits of the
+/// header type.
 const KNOWN_FEATURES: u64 = ((1 << 2) | (1 << 23)) << 2;
-/// Flags that say that a stream is complete: it has all records of freed ranges, and marks spill blocks.
+/// Header flags that mark a stream as complete: it has records for all freed ranges, and marks spill blocks.
 const KNOWN_FLAGS: u32 = (1 << 2) | (1 << 3);
 
-/// Kinds of records.
+/// Record types (`drr_type`).
 const BEGIN: u32 = 0;
 const OBJECT: u32 = 1;
 const FREE_OBJECTS: u32 = 2;
@@ -31,16 +32,17 @@ const SPILL: u32 = 7;
 struct Record([u8; RECORD_BYTES]);
 
 impl Record {
-    fn u32_at(&self, at: usize) -> u32 {
-        u32::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
+    fn u32_at(&self, offset: usize) -> u32 {
+        u32::from_ne_bytes(std::array::from_fn(|i| self.0[offset + i]))
     }
 
-    fn u64_at(&self, at: usize) -> u64 {
-        u64::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
+    fn u64_at(&self, offset: usize) -> u64 {
+        u64::from_ne_bytes(std::array::from_fn(|i| self.0[offset + i]))
     }
 }
 
-/// The expected stream: the GUIDs of its two snapshots, and the object of interest.
+/// The expected stream: the ZFS GUIDs of its base (`from`) and target (`to`) snapshots, and the number of the ZFS
+/// object whose changes are collected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Increment {
     pub(super) from: u64,
@@ -53,17 +55,17 @@ impl Increment {
     pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<ChangedPieces> {
         let mut input = BufReader::with_capacity(256 << 10, input);
         let mut record = Record([0; RECORD_BYTES]);
-        let mut touched = ChangedPieces::default();
+        let mut changed_pieces = ChangedPieces::default();
         input.read_exact(&mut record.0).await?;
         self.check_begin_record(&record)?;
         while record.u32_at(0) != END {
             input.read_exact(&mut record.0).await?;
-            let data = self.apply(&record, &mut touched)?;
-            // If the data ends early, the next record is missing.
-            tokio::io::copy_buf(&mut (&mut input).take(data), &mut tokio::io::sink()).await?;
+            let payload_bytes = self.apply(&record, &mut changed_pieces)?;
+            // If the payload is truncated, reading the next record fails.
+            tokio::io::copy_buf(&mut (&mut input).take(payload_bytes), &mut tokio::io::sink()).await?;
         }
         if input.fill_buf().await?.is_empty() {
-            Ok(touched)
+            Ok(changed_pieces)
         } else {
             Err(invalid_stream_error("continues after its end"))
         }
@@ -83,13 +85,14 @@ impl Increment {
         }
     }
 
-    /// Notes what a record changes, and returns the length of the data after it.
-    fn apply(self, record: &Record, touched: &mut ChangedPieces) -> io::Result<u64> {
+    /// Adds the ranges that a record changes to `changed_pieces`, and returns the length of the payload after the
+    /// record.
+    fn apply(self, record: &Record, changed_pieces: &mut ChangedPieces) -> io::Result<u64> {
         let kind = record.u32_at(0);
         let object = record.u64_at(8);
         // Each record repeats the GUID of the snapshot, which verifies that the preceding lengths were parsed
         // correctly.
-        let (guid_at, data) = match kind {
+        let (guid_offset, payload_bytes) = match kind {
             OBJECT => (40, u64::from(record.u32_at(28)).next_multiple_of(8)),
             FREE_OBJECTS if (object..object.saturating_add(record.u64_at(16))).contains(&self.object) => {
                 return Err(invalid_stream_error("removes the disk"));
@@ -102,20 +105,20 @@ impl Increment {
             SPILL => (24, record.u64_at(16)),
             _ => return Err(invalid_stream_error(&format!("has an unknown record of type {kind}"))),
         };
-        if record.u64_at(guid_at) != self.to {
+        if record.u64_at(guid_offset) != self.to {
             return Err(invalid_stream_error("has a record of another snapshot"));
         }
         match kind {
-            WRITE if object == self.object => touched.written.add(record.u64_at(24), data),
-            FREE if object == self.object => touched.freed.add(record.u64_at(16), record.u64_at(24)),
+            WRITE if object == self.object => changed_pieces.written.add(record.u64_at(24), payload_bytes),
+            FREE if object == self.object => changed_pieces.freed.add(record.u64_at(16), record.u64_at(24)),
             _ => {}
         }
-        Ok(data)
+        Ok(payload_bytes)
     }
 }
 
-fn invalid_stream_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
+fn invalid_stream_error(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {reason}"))
 }
 
 #[cfg(test)]

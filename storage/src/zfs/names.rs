@@ -1,10 +1,13 @@
-//! Names of datasets and properties.
+//! The names of the ZFS driver's datasets, snapshots and user properties.
+//!
+//! A branch is a former dataset of a volume that is kept for its snapshots. A view is a temporary dataset: a clone for
+//! reading a snapshot, or a volume under construction.
 
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 
-/// Properties that identify the owner of a pool. `POOL` is set last.
+/// Properties that identify the member and state directory that a pool belongs to. `POOL` is set last.
 pub(super) const MEMBER: &str = "basalt:member";
 pub(super) const STATE_DIR: &str = "basalt:state-dir";
 pub(super) const POOL: &str = "basalt:pool";
@@ -16,14 +19,15 @@ pub(super) const READY: &str = "basalt:ready";
 /// Has the value `custom` for a storage volume, as opposed to the root volume of an instance.
 pub(super) const OWNER: &str = "basalt:owner";
 pub(super) const CUSTOM: &str = "custom";
-/// On a snapshot: the guid of its state, if the state was copied from another snapshot.
+/// On a snapshot: the guid that identifies its content, if the content was copied from another snapshot.
 pub(super) const GUID: &str = "basalt:guid";
-/// On a snapshot: the series of backups whose base it is.
+/// On a snapshot: the id of the backup series for which the snapshot is the base of the next incremental backup.
 pub(super) const BASE: &str = "basalt:base";
 
 /// The snapshot that marks an image as complete.
 pub(super) const IMAGE_SNAPSHOT: &str = "readonly";
-/// The container datasets of a pool, in the order in which they can be destroyed once there are no views.
+/// The datasets that group a pool's other datasets, in the order in which they can be destroyed once there are no
+/// views.
 pub(super) const DIRECTORIES: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
 
 /// Last part of the name of a disk, which is a child of its volume.
@@ -39,7 +43,7 @@ const INCOMING: &str = "coming";
 /// Names and paths in one pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Names {
-    /// The dataset that contains all of ours.
+    /// The dataset that contains all datasets of the pool.
     pub(super) root: String,
     /// The directory that volumes and images are mounted below.
     pub(super) mounts: PathBuf,
@@ -69,7 +73,7 @@ impl Names {
         format!("{}/{fingerprint}", self.directory("deleted"))
     }
 
-    /// Former content of the volume. It has the volume's mount point, but is never mounted there.
+    /// A former dataset of the volume. It has the volume's mount point, but is never mounted there.
     pub(super) fn branch(&self, id: VolumeId, number: u64) -> Dataset {
         self.branch_named(id, &number.to_string())
     }
@@ -84,7 +88,7 @@ impl Names {
         Dataset { name: format!("{}/{id}.{name}", self.directory("branches")), mount: self.volume(id).mount }
     }
 
-    /// A clone of a snapshot, for reading.
+    /// A new, unique name for a view.
     pub(super) fn new_view(&self) -> Dataset {
         self.dataset("views", &uuid::Uuid::new_v4().to_string())
     }
@@ -115,7 +119,7 @@ impl Dataset {
     }
 }
 
-/// The disk of a volume, or its state in a snapshot of the volume.
+/// The name of the zvol of a volume's dataset, or of the zvol's snapshot if `name` is a snapshot.
 pub(super) fn disk(name: &str) -> String {
     match name.split_once('@') {
         Some((dataset, snapshot)) => format!("{dataset}/{DISK}@{snapshot}"),
@@ -123,9 +127,12 @@ pub(super) fn disk(name: &str) -> String {
     }
 }
 
-/// Whether this is the disk of a volume, or its state in a snapshot.
+/// Whether `name` is the zvol of a volume, or a snapshot of such a zvol.
 pub(super) fn is_disk(name: &str) -> bool {
-    name.split('@').next().and_then(|dataset| dataset.rsplit_once('/')).is_some_and(|(_, last)| last == DISK)
+    name.split('@')
+        .next()
+        .and_then(|dataset| dataset.rsplit_once('/'))
+        .is_some_and(|(_, last_component)| last_component == DISK)
 }
 
 /// Name of a user's snapshot of a dataset.
@@ -133,7 +140,7 @@ pub(super) fn user_snapshot(dataset: &str, snapshot: SnapshotId) -> String {
     format!("{dataset}@{USER_PREFIX}{snapshot}")
 }
 
-/// Name of the snapshot that a replica is receiving, until all its parts have arrived.
+/// Name of the snapshot that a replica is receiving, until both the dataset and the zvol have arrived.
 pub(super) fn incoming_snapshot(dataset: &str) -> String {
     format!("{dataset}@{INCOMING}")
 }
@@ -166,14 +173,14 @@ pub(super) fn image_snapshot(dataset: &str) -> String {
 
 /// Whether a text is a valid dataset name that is safe as a command argument.
 pub(super) fn is_dataset(text: &str) -> bool {
-    let part = |part: &str| {
-        part.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-.:".contains(c))
+    let is_valid_component = |component: &str| {
+        component.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && component.chars().all(|c| c.is_ascii_alphanumeric() || "_-.:".contains(c))
     };
-    text.len() <= 128 && text.split('/').all(part)
+    text.len() <= 128 && text.split('/').all(is_valid_component)
 }
 
-/// A path as an argument or property; ours are UTF-8, and ZFS cannot be given any others.
+/// Converts a path for use as an argument or property value. The pool's paths are UTF-8, and ZFS accepts no others.
 pub(super) fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -1,8 +1,9 @@
-//! Native ZFS streams. Unsupported with zfs-fuse, which can neither receive a clone nor resume after an interruption.
+//! Sends and receives volumes as `zfs send` streams. Unsupported with zfs-fuse, which can neither receive a clone nor
+//! resume after an interruption.
 //!
 //! ```text
 //!   volume of files       the output of `zfs send`
-//!   volume with a zvol    "zfs+disk", that of the volume, that of its disk: each in pieces with their length, and an empty one
+//!   volume with a zvol    "zfs+disk", the dataset's stream, the zvol's stream: each in length-prefixed pieces, ended by an empty piece
 //! ```
 //!
 //! ZFS accepts an incremental stream only on top of its base snapshot, which it identifies by its own GUID. A snapshot
@@ -27,10 +28,10 @@ use super::{ZfsStore, argv};
 use crate::{Error, Guid, Native, NativeBuild, NewVolume, Progress};
 use parts::{Input, MAX_PIECE_BYTES, Output};
 
-/// Begins the stream of a volume with a zvol. No output of `zfs send` begins so.
+/// The first bytes of the stream of a volume with a zvol. No output of `zfs send` starts with them.
 const ZVOL_STREAM_MAGIC: [u8; 8] = *b"zfs+disk";
 const RESUME_TOKEN_PROPERTY: &str = "receive_resume_token";
-/// Properties that a stream may have and that would open the volume to the network.
+/// Properties that are ignored in a stream, because they would export the volume to the network.
 const SHARE_PROPERTIES: [&str; 2] = ["sharenfs", "sharesmb"];
 
 #[async_trait]
@@ -47,8 +48,8 @@ impl Native for ZfsStore {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let changes = self.find_send_snapshots(id, base, point).await?;
-        self.send_parts(&changes, None, Output { out, progress, in_pieces: changes.point.has_zvol }).await
+        let request = self.find_send_snapshots(id, base, point).await?;
+        self.send_parts(&request, None, Output { out, progress, in_pieces: request.point.has_zvol }).await
     }
 
     async fn resume(
@@ -60,15 +61,17 @@ impl Native for ZfsStore {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let changes = self.find_send_snapshots(id, base, point).await?;
+        let request = self.find_send_snapshots(id, base, point).await?;
         let part =
             [StreamPart::Volume, StreamPart::Disk].into_iter().find(|part| token.starts_with(part.token_prefix()));
-        let plain = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        let (Some(part), true) = (part, plain) else { return Err(Error::invalid("token", "is not a ZFS token")) };
+        let has_safe_characters = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let (Some(part), true) = (part, has_safe_characters) else {
+            return Err(Error::invalid("token", "is not a ZFS token"));
+        };
         let token = &token[1..];
-        self.check_token(token, &part.dataset_name(&changes.point.name())).await?;
-        let out = Output { out, progress, in_pieces: changes.point.has_zvol };
-        self.send_parts(&changes, Some((part, token)), out).await
+        self.check_token(token, &part.dataset_name(&request.point.name())).await?;
+        let out = Output { out, progress, in_pieces: request.point.has_zvol };
+        self.send_parts(&request, Some((part, token)), out).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
@@ -79,7 +82,7 @@ impl Native for ZfsStore {
     }
 }
 
-/// What is sent: a snapshot, or the changes to it.
+/// The snapshot to send (`point`), and the base snapshot if the stream is incremental.
 struct SendRequest {
     base: Option<UserSnapshot>,
     point: UserSnapshot,
@@ -111,20 +114,20 @@ impl ZfsStore {
     /// Sends all parts. With `resume_at`, resumes that part from its token, and sends the parts after it.
     async fn send_parts(
         &self,
-        changes: &SendRequest,
+        request: &SendRequest,
         resume_at: Option<(StreamPart, &str)>,
         mut out: Output<'_>,
     ) -> Result<(), Error> {
         let parts =
-            if changes.point.has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
-        let base = changes.base.as_ref().map(UserSnapshot::name);
-        let point = changes.point.name();
-        if changes.point.has_zvol {
+            if request.point.has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
+        let base = request.base.as_ref().map(UserSnapshot::name);
+        let point = request.point.name();
+        if request.point.has_zvol {
             out.write(&ZVOL_STREAM_MAGIC).await.map_err(|error| self.io_error("write stream", error))?;
         }
         for part in parts {
             let command = match resume_at {
-                Some((begin, token)) if begin == *part => Some(argv::resume_send(token)),
+                Some((resumed_part, token)) if resumed_part == *part => Some(argv::resume_send(token)),
                 Some((StreamPart::Disk, _)) if *part == StreamPart::Volume => None,
                 Some(_) | None => Some(argv::send(
                     base.as_ref().map(|base| part.dataset_name(base)).as_deref(),
@@ -140,9 +143,9 @@ impl ZfsStore {
     }
 
     async fn send_output(&self, command: Invocation, out: &mut Output<'_>) -> Result<(), Error> {
-        let failed = |error| self.zfs.command_error("send snapshot", error);
-        let mut running = self.zfs.runner.stream(command).await.map_err(failed)?;
-        let pipe = running.stdout.take();
+        let command_error = |error| self.zfs.command_error("send snapshot", error);
+        let mut process = self.zfs.runner.stream(command).await.map_err(command_error)?;
+        let pipe = process.stdout.take();
         let mut piece = vec![0; MAX_PIECE_BYTES];
         if let Some(mut pipe) = pipe {
             loop {
@@ -154,27 +157,27 @@ impl ZfsStore {
                 }
             }
         }
-        running.wait().await.map_err(failed)
+        process.wait().await.map_err(command_error)
     }
 
     /// Refuses a token for anything but this snapshot, because the token alone determines what ZFS sends.
     async fn check_token(&self, token: &str, snapshot: &str) -> Result<(), Error> {
-        let refused = |why: String| Error::invalid("token", why);
-        let explained = self.zfs.runner.run(argv::describe_token(token)).await;
-        let explained = explained.map_err(|error| refused(error.stderr().trim().to_owned()))?;
-        let found = self.zfs.get(snapshot, &["guid"]).await?;
-        let wanted = found.and_then(|found| found.number("guid"));
-        if wanted.is_some() && wanted == target_guid(&(explained.text() + &explained.stderr_tail)) {
+        let token_error = |reason: String| Error::invalid("token", reason);
+        let result = self.zfs.runner.run(argv::describe_token(token)).await;
+        let output = result.map_err(|error| token_error(error.stderr().trim().to_owned()))?;
+        let properties = self.zfs.get(snapshot, &["guid"]).await?;
+        let expected_guid = properties.and_then(|properties| properties.number("guid"));
+        if expected_guid.is_some() && expected_guid == target_guid(&(output.text() + &output.stderr_tail)) {
             Ok(())
         } else {
-            Err(refused("belongs to another snapshot".to_owned()))
+            Err(token_error("belongs to another snapshot".to_owned()))
         }
     }
 }
 
 /// Extracts the GUID of the target snapshot from the description of a token.
-fn target_guid(explained: &str) -> Option<u64> {
-    let line = explained.lines().find_map(|line| line.trim().strip_prefix("toguid = "))?;
+fn target_guid(description: &str) -> Option<u64> {
+    let line = description.lines().find_map(|line| line.trim().strip_prefix("toguid = "))?;
     u64::from_str_radix(line.strip_prefix("0x")?, 16).ok()
 }
 
@@ -187,7 +190,11 @@ impl NativeBuild for ZfsBuild {
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let resumed_part = self.interruption.take().filter(|cut| cut.point == point).map(|cut| cut.part);
+        let resumed_part = self
+            .interruption
+            .take()
+            .filter(|interruption| interruption.point == point)
+            .map(|interruption| interruption.part);
         if resumed_part.is_none() {
             self.check_snapshot_unused(point).await?;
         }
@@ -200,7 +207,7 @@ impl NativeBuild for ZfsBuild {
         let has_zvol = head == ZVOL_STREAM_MAGIC;
         let mut input = Input { from: input, progress, in_pieces: has_zvol, remaining_in_piece: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
-        let incoming = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
+        let receive_name = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
         let parts = if has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         for part in parts {
             let head: &[u8] = if has_zvol { &[] } else { &head };
@@ -210,14 +217,14 @@ impl NativeBuild for ZfsBuild {
                     _ => return Err(Error::invalid("stream refused", "it repeats data already received")),
                 }
             }
-            let command = self.receive_command(*part, &incoming, resumed_part == Some(*part));
+            let command = self.receive_command(*part, &receive_name, resumed_part == Some(*part));
             if let Err(error) = self.receive_part(command, head, &mut input).await {
                 self.interruption = Some(Interruption { point, part: *part });
                 return Err(error);
             }
         }
-        if incoming != name {
-            self.store.zfs.rename("keep state", &incoming, &name).await?;
+        if receive_name != name {
+            self.store.zfs.rename("keep state", &receive_name, &name).await?;
         }
         // The disk stays a zvol or a file, as on the sender.
         self.makes_zvol = has_zvol;
@@ -229,46 +236,49 @@ impl NativeBuild for ZfsBuild {
 
     async fn resume_token(&mut self) -> Result<Option<String>, Error> {
         let Some(Interruption { part, .. }) = self.interruption else { return Ok(None) };
-        let found = self.store.zfs.get(&part.dataset_name(&self.dataset.name), &[RESUME_TOKEN_PROPERTY]).await?;
-        Ok(found.and_then(|found| Some(format!("{}{}", part.token_prefix(), found.get(RESUME_TOKEN_PROPERTY)?))))
+        let properties = self.store.zfs.get(&part.dataset_name(&self.dataset.name), &[RESUME_TOKEN_PROPERTY]).await?;
+        Ok(properties
+            .and_then(|properties| Some(format!("{}{}", part.token_prefix(), properties.get(RESUME_TOKEN_PROPERTY)?))))
     }
 }
 
 impl ZfsBuild {
-    /// The command that receives a part. The first state makes the dataset: from nothing, or as a clone of the base.
+    /// The command that receives a part. The first snapshot creates the dataset: from a full stream, or as a clone of
+    /// the base.
     fn receive_command(&self, part: StreamPart, snapshot: &str, is_resumed: bool) -> Invocation {
         let name = part.dataset_name(snapshot);
-        let refused = if part == StreamPart::Volume { &SHARE_PROPERTIES[..] } else { &[] };
+        let excluded_properties = if part == StreamPart::Volume { &SHARE_PROPERTIES[..] } else { &[] };
         if self.has_dataset || is_resumed {
-            return argv::receive(&name, None, &[], refused);
+            return argv::receive(&name, None, &[], excluded_properties);
         }
         let base = self.base.as_ref().map(|base| part.dataset_name(&base.name()));
         let stamps = self.store.new_stamps(&self.new_volume);
-        let mount = names::path_text(&self.dataset.mount);
+        let mount_point = names::path_text(&self.dataset.mount);
         let properties: Vec<argv::Property<'_>> = match part {
-            // The limit is set when the volume is complete: an earlier state may have been larger.
+            // The size limit is set when the volume is complete, because an earlier snapshot may be larger.
             StreamPart::Volume => stamps
                 .properties()
                 .into_iter()
                 .filter(|(name, _)| !LIMIT_PROPERTIES.contains(name))
-                .chain([("canmount", "noauto"), ("mountpoint", mount.as_str())])
+                .chain([("canmount", "noauto"), ("mountpoint", mount_point.as_str())])
                 .collect(),
             StreamPart::Disk => vec![("volmode", "dev")],
         };
-        argv::receive(&name, base.as_deref(), &properties, refused)
+        argv::receive(&name, base.as_deref(), &properties, excluded_properties)
     }
 
+    /// Pipes one part into `zfs receive`. `head` holds the bytes of the part that were already read.
     async fn receive_part(&self, command: Invocation, head: &[u8], input: &mut Input<'_>) -> Result<(), Error> {
         let zfs = &self.store.zfs;
-        let mut running = zfs.runner.stream(command).await.map_err(|error| self.receive_error(error))?;
-        let piped = match running.stdin.take() {
+        let mut process = zfs.runner.stream(command).await.map_err(|error| self.receive_error(error))?;
+        let pipe_result = match process.stdin.take() {
             Some(mut pipe) => input.pipe_part_to(head, &mut pipe).await,
             None => Ok(true),
         };
         // Wait even after an interruption, so that ZFS saves the partial state.
-        let received = running.wait().await;
-        match piped.map_err(|error| self.stream_read_error(error))? {
-            _ if received.is_err() => received.map_err(|error| self.receive_error(error)),
+        let exit_result = process.wait().await;
+        match pipe_result.map_err(|error| self.stream_read_error(error))? {
+            _ if exit_result.is_err() => exit_result.map_err(|error| self.receive_error(error)),
             true => Ok(()),
             false => Err(Error::invalid("stream refused", "it has trailing data")),
         }
@@ -281,7 +291,7 @@ impl ZfsBuild {
         }
     }
 
-    /// Classifies a failure to receive: unless the pool is at fault, the stream is.
+    /// Classifies a failure of `zfs receive`. The stream is considered invalid unless the error points to the pool.
     fn receive_error(&self, error: ExecError) -> Error {
         let stderr = error.stderr().trim().to_owned();
         match self.store.zfs.command_error("receive snapshot", error) {

@@ -1,4 +1,5 @@
-//! Sets up a pool: find, import or create it, then check that it is ours, and create its directories.
+//! Opens and removes ZFS pools. Opening finds, imports or creates the zpool, checks that it belongs to this member, and
+//! creates the datasets that group volumes and images.
 
 pub(super) mod grow;
 pub(super) mod take;
@@ -24,7 +25,7 @@ pub(crate) use take::take;
 /// `volmode` of a new zvol only after it has exposed the partitions, so that property must be inherited.
 const INHERITED_PROPERTIES: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
 
-/// Owner of a pool: the values of the three stamps.
+/// The member, state directory and pool name that a pool is stamped with, as ZFS user properties.
 struct Owner {
     member: String,
     state_dir: String,
@@ -34,9 +35,11 @@ struct Owner {
 /// Ownership of a pool, according to its stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
+    /// The stamps match this member, state directory and pool.
     Ours,
-    /// Ours, but stamped with a former path or name of the state directory.
+    /// The pool belongs to this member, but is stamped with a former path or name of the state directory.
     Moved,
+    /// The pool belongs to another member, state directory or pool.
     Theirs,
     Unstamped,
 }
@@ -71,11 +74,13 @@ pub(super) async fn open(
     }
     setup.create_directories().await?;
     let mounts = host.pool_dir(name);
-    // Guests without idmapped mounts walk to their root with their own ids: these directories must let them pass.
-    let above = mounts.parent().unwrap_or(&mounts).to_owned();
-    let below = |directory: &str| mounts.join(directory);
-    let own = [(below("instances"), 0o711), (below("images"), 0o700), (below("views"), 0o700)];
-    let modes = [(above, 0o711), (mounts.clone(), 0o711)].into_iter().chain(own);
+    // Without idmapped mounts, a guest's root path is resolved with the guest's ids, so these directories must be
+    // searchable by all users.
+    let pools_directory = mounts.parent().unwrap_or(&mounts).to_owned();
+    let subdirectory = |directory: &str| mounts.join(directory);
+    let subdirectory_modes =
+        [(subdirectory("instances"), 0o711), (subdirectory("images"), 0o700), (subdirectory("views"), 0o700)];
+    let modes = [(pools_directory, 0o711), (mounts.clone(), 0o711)].into_iter().chain(subdirectory_modes);
     for (directory, mode) in modes {
         make_directory(&directory, mode).map_err(|error| setup.io_error("make directories", error))?;
     }
@@ -124,8 +129,8 @@ impl PoolSetup {
         Error::io(&self.zfs.error_context, step, error)
     }
 
-    fn invalid_error(&self, why: String) -> Error {
-        Error::invalid(&self.zfs.error_context, why)
+    fn invalid_error(&self, reason: String) -> Error {
+        Error::invalid(&self.zfs.error_context, reason)
     }
 
     /// Whether the pool exists; imports it if necessary.
@@ -152,14 +157,15 @@ impl PoolSetup {
         self.import(&self.storage.zpool, None).await
     }
 
-    /// Imports a zpool from the linked vdev, under a new name if one is given. Returns whether it is there.
+    /// Imports a zpool from the vdev that is linked in the import directory, under a new name if one is given. Returns
+    /// whether the zpool was found.
     ///
     /// Zpools are not exported at shutdown, and a reinstalled host has a new ID. ZFS cannot distinguish that from a
-    /// second host that uses the disk, where an import would destroy the zpool. So only the operator may force it,
-    /// except for a file in our state directory.
+    /// second host that uses the disk, where an import would destroy the zpool. So only the operator may force the
+    /// import, except for a file in this member's state directory.
     async fn import(&self, zpool: &str, new_name: Option<&str>) -> Result<bool, Error> {
-        let command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import_directory, force);
-        let Err(error) = self.zfs.try_run(command(self.storage.is_in_state_dir()).args(new_name)).await else {
+        let import_command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import_directory, force);
+        let Err(error) = self.zfs.try_run(import_command(self.storage.is_in_state_dir()).args(new_name)).await else {
             return Ok(true);
         };
         let stderr = error.stderr();
@@ -169,15 +175,15 @@ impl PoolSetup {
             Err(Error::Host {
                 place: self.zfs.error_context.clone(),
                 step: format!("zpool {zpool} was last used by another system"),
-                source: format!("if no other host uses it now, run `{}` and try again", command(true)).into(),
+                source: format!("if no other host uses it now, run `{}` and try again", import_command(true)).into(),
             })
         } else {
             Err(self.zfs.command_error("import pool", error))
         }
     }
 
-    /// The current path of the vdev: disks can change their names at a boot. A new pool is only ever where it is
-    /// configured.
+    /// The current path of the vdev, because disks can change their names at boot. A pool that has not been created yet
+    /// always uses the configured path.
     fn current_vdev_path(&self, vdev: &Path) -> Result<PathBuf, Error> {
         let was_created =
             self.location.was_created().map_err(|error| self.io_error("look for its previous location", error))?;
@@ -186,7 +192,7 @@ impl PoolSetup {
 
     async fn is_imported(&self) -> Result<bool, Error> {
         match self.zfs.runner.run(argv::health(&self.storage.zpool)).await {
-            Ok(done) => match done.text().trim() {
+            Ok(output) => match output.text().trim() {
                 "ONLINE" | "DEGRADED" => Ok(true),
                 health => Err(Error::Host {
                     place: self.zfs.error_context.clone(),
@@ -202,13 +208,14 @@ impl PoolSetup {
     /// Creates the zpool. An existing file is only used if it is empty, or if an earlier attempt was creating it.
     async fn create_zpool(&self) -> Result<(), Error> {
         let Some(vdev) = self.storage.vdev() else { return Ok(()) };
-        let started = self.storage.is_being_made().map_err(|error| self.io_error("look for mark", error))?;
+        let was_creation_started =
+            self.storage.is_being_made().map_err(|error| self.io_error("look for mark", error))?;
         let length = match &self.storage.source {
-            Source::File { path, .. } => fs::metadata(path).map_or(0, |found| found.len()),
-            // zpool itself refuses a device with anything on it.
+            Source::File { path, .. } => fs::metadata(path).map_or(0, |metadata| metadata.len()),
+            // `zpool create` itself refuses a device that holds data.
             Source::Device(_) | Source::Existing(_) => 0,
         };
-        if length > 0 && !started {
+        if length > 0 && !was_creation_started {
             return Err(self.invalid_error(format!(
                 "{} exists but contains no zpool {}: restore it, or remove it to start over",
                 vdev.display(),
@@ -227,25 +234,28 @@ impl PoolSetup {
     }
 
     async fn read_stamps(&self) -> Result<parse::Properties, Error> {
-        let found = self.zfs.get(self.storage.root_dataset(), &[MEMBER, STATE_DIR, POOL]).await?;
-        found.ok_or_else(|| Error::not_found(format!("dataset {}", self.storage.root_dataset())))
+        let properties = self.zfs.get(self.storage.root_dataset(), &[MEMBER, STATE_DIR, POOL]).await?;
+        properties.ok_or_else(|| Error::not_found(format!("dataset {}", self.storage.root_dataset())))
     }
 
     async fn is_ours(&self) -> Result<bool, Error> {
-        let found = self.read_stamps().await?;
-        Ok(matches!(self.ownership(&found)?, Ownership::Ours | Ownership::Moved))
+        let properties = self.read_stamps().await?;
+        Ok(matches!(self.ownership(&properties)?, Ownership::Ours | Ownership::Moved))
     }
 
-    fn ownership(&self, found: &parse::Properties) -> Result<Ownership, Error> {
+    fn ownership(&self, properties: &parse::Properties) -> Result<Ownership, Error> {
         let owner = &self.owner;
-        // The pool's own stamp comes last: without it, an earlier attempt to stamp the dataset was interrupted.
-        let Some(pool) = found.local(POOL) else {
-            let differs = |(name, value): &argv::Property<'_>| found.local(name).is_some_and(|found| found != *value);
+        // The `POOL` stamp is set last. If it is missing, the dataset was never stamped, or stamping was interrupted.
+        let Some(pool) = properties.local(POOL) else {
+            let differs = |(name, value): &argv::Property<'_>| {
+                properties.local(name).is_some_and(|stamped_value| stamped_value != *value)
+            };
             return Ok(if owner.stamps().iter().any(differs) { Ownership::Theirs } else { Ownership::Unstamped });
         };
-        let member = found.local(MEMBER);
-        let state_dir = found.local(STATE_DIR).unwrap_or_default();
-        // A file in the state directory belongs to it, whatever the directory was called.
+        let member = properties.local(MEMBER);
+        let state_dir = properties.local(STATE_DIR).unwrap_or_default();
+        // A loop file inside the state directory belongs to this member, even if it is stamped with another member
+        // name.
         let is_same_member = member == Some(&owner.member) || self.storage.is_in_state_dir();
         if pool != owner.pool || !is_same_member {
             return Ok(Ownership::Theirs);
@@ -254,9 +264,10 @@ impl PoolSetup {
             return Ok(Ownership::Ours);
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
-        let copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
-        let copy = copy.transpose().map_err(|error| self.io_error("look for the pool's previous directory", error))?;
-        Ok(if copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
+        let is_copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
+        let is_copy =
+            is_copy.transpose().map_err(|error| self.io_error("look for the pool's previous directory", error))?;
+        Ok(if is_copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 
     /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was
@@ -290,29 +301,29 @@ impl PoolSetup {
     }
 
     fn foreign_owner_message(&self, properties: &parse::Properties) -> String {
-        let stamp = |name| properties.local(name).unwrap_or("?");
+        let stamp_value = |name| properties.local(name).unwrap_or("?");
         format!(
             "{} belongs to pool {} of member {} in {}; choose another with zfs.pool_name or source",
             self.storage.root_dataset(),
-            stamp(POOL),
-            stamp(MEMBER),
-            stamp(STATE_DIR)
+            stamp_value(POOL),
+            stamp_value(MEMBER),
+            stamp_value(STATE_DIR)
         )
     }
 
     async fn create_directories(&self) -> Result<(), Error> {
         let root = self.storage.root_dataset();
-        let inherited: &[argv::Property<'_>] =
+        let inherited_properties: &[argv::Property<'_>] =
             if self.zfs.flavour == Flavour::Kernel { &INHERITED_PROPERTIES } else { &[] };
-        let names: Vec<&str> = inherited.iter().map(|(name, _)| *name).chain(["used"]).collect();
-        let all = self.zfs.get_children(root, &names).await?;
+        let names: Vec<&str> = inherited_properties.iter().map(|(name, _)| *name).chain(["used"]).collect();
+        let datasets = self.zfs.get_children(root, &names).await?;
         for directory in DIRECTORIES.map(|directory| format!("{root}/{directory}")) {
-            let Some(found) = all.get(&directory) else {
-                self.zfs.run("lay out", argv::create_directory(&directory, inherited)).await?;
+            let Some(properties) = datasets.get(&directory) else {
+                self.zfs.run("lay out", argv::create_directory(&directory, inherited_properties)).await?;
                 continue;
             };
             // Earlier releases did not set these properties. A pool that is too full to set them must still open.
-            for property in inherited.iter().filter(|(name, _)| found.local(name).is_none()) {
+            for property in inherited_properties.iter().filter(|(name, _)| properties.local(name).is_none()) {
                 if let Err(error) = self.zfs.try_run(argv::set(&directory, *property)).await {
                     tracing::warn!(dataset = directory, %error, "cannot set a property that volumes inherit");
                 }
@@ -324,15 +335,15 @@ impl PoolSetup {
     async fn destroy(&self) -> Result<(), Error> {
         let root = self.storage.root_dataset();
         let instances = format!("{root}/instances");
-        let all = self.zfs.get_all(root, &["used"]).await?;
-        if parse::children(&all, &instances).next().is_some() {
+        let datasets = self.zfs.get_all(root, &["used"]).await?;
+        if parse::children(&datasets, &instances).next().is_some() {
             return Err(Error::Busy { what: self.zfs.error_context.clone(), why: "it holds volumes".into() });
         }
         // A zpool that Basalt created is destroyed entirely, so it must contain no foreign datasets.
-        let foreign_dataset = parse::children(&all, root).find(|(name, _)| !DIRECTORIES.contains(name));
+        let foreign_dataset = parse::children(&datasets, root).find(|(name, _)| !DIRECTORIES.contains(name));
         if let (Some((name, _)), Some(_)) = (foreign_dataset, self.storage.vdev()) {
-            let why = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
-            return Err(Error::Busy { what: self.zfs.error_context.clone(), why });
+            let reason = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
+            return Err(Error::Busy { what: self.zfs.error_context.clone(), why: reason });
         }
         self.location.forget()?;
         match &self.storage.source {
@@ -340,16 +351,16 @@ impl PoolSetup {
                 self.zfs.run("destroy zpool", argv::destroy_pool(&self.storage.zpool)).await
             }
             Source::Existing(_) => {
-                // Destroy the views first, as they keep the other datasets in use. Their parent is needed until the
-                // end, because zfs-fuse is woken by creating a view.
+                // Destroy the temporary clones in `views` first, as they keep the other datasets in use. `views` itself
+                // is needed until the end, because a stalled zfs-fuse is woken by creating a dataset in it.
                 let views = format!("{root}/views");
-                for (view, _) in parse::children(&all, &views) {
+                for (view, _) in parse::children(&datasets, &views) {
                     self.zfs.destroy("destroy", &format!("{views}/{view}")).await?;
                 }
                 for directory in DIRECTORIES {
                     self.zfs.destroy("destroy", &format!("{root}/{directory}")).await?;
                 }
-                // Until the last stamp is removed, a repeated call still recognises the dataset as ours.
+                // Until the last stamp is removed, a repeated call still recognises the dataset as this pool's.
                 for (name, _) in self.owner.stamps() {
                     self.zfs.run("unstamp dataset", argv::inherit(root, name)).await?;
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// A value and whether it was set on this very dataset.
+/// A property value, and whether it was set on the dataset itself and not inherited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Value {
     text: String,
@@ -30,9 +30,9 @@ impl Properties {
     }
 }
 
-/// Datasets and snapshots with their properties. A malformed line is an error: better than a guess.
+/// Returns the properties of each dataset and snapshot, by name. A malformed line is an error.
 pub(super) fn properties(output: &str) -> Result<BTreeMap<String, Properties>, String> {
-    let mut all: BTreeMap<String, Properties> = BTreeMap::new();
+    let mut datasets: BTreeMap<String, Properties> = BTreeMap::new();
     for line in output.lines().filter(|line| !line.is_empty()) {
         let mut fields = line.split('\t');
         let (Some(name), Some(property), Some(value), Some(source), None) =
@@ -41,17 +41,17 @@ pub(super) fn properties(output: &str) -> Result<BTreeMap<String, Properties>, S
             return Err(format!("zfs get printed {line:?}"));
         };
         let value = Value { text: value.to_owned(), is_local: source == "local" };
-        all.entry(name.to_owned()).or_default().0.insert(property.to_owned(), value);
+        datasets.entry(name.to_owned()).or_default().0.insert(property.to_owned(), value);
     }
-    Ok(all)
+    Ok(datasets)
 }
 
 /// Direct children of `parent`, without snapshots: the last part of the name, and the properties.
 pub(super) fn children<'a>(
-    all: &'a BTreeMap<String, Properties>,
+    datasets: &'a BTreeMap<String, Properties>,
     parent: &'a str,
 ) -> impl Iterator<Item = (&'a str, &'a Properties)> {
-    all.iter().filter_map(move |(name, properties)| {
+    datasets.iter().filter_map(move |(name, properties)| {
         let child = name.strip_prefix(parent)?.strip_prefix('/')?;
         (!child.contains(['/', '@'])).then_some((child, properties))
     })

@@ -1,8 +1,9 @@
-//! Where new volumes are made, and how one replaces another.
+//! Chooses the dataset in which a new ZFS volume is created, and replaces an existing volume with a new one.
 //!
-//! A volume that replaces another is made as its next branch. The snapshots that come with it are in branches with the
-//! new epoch, which do not count as long as the volume has the old one. Moving the old volume away is the commit: from
-//! then on, the next branch becomes the volume, even after a crash.
+//! A branch is a dataset that belongs to a volume but is not its current dataset. A replacement volume is created as
+//! the next branch (`branches/<id>.next`) of the existing volume. Its snapshots are in branches with the new epoch,
+//! which are ignored as long as the volume has the old epoch. Moving the old volume away is the commit point: from then
+//! on, the next branch becomes the volume, even after a crash.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::{Attached, Error, ErrorKind, NewVolume};
 /// How long to wait for the readers of a dataset before an unmount fails.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Place of a new volume.
+/// Where a new volume is to be created.
 pub(super) enum Destination {
     /// The volume already exists and is complete.
     Taken(Attached),
@@ -24,22 +25,26 @@ pub(super) enum Destination {
 }
 
 impl ZfsStore {
-    /// Finds the location of a volume. One with another epoch is an error, unless it will be replaced. Leftovers of
-    /// earlier attempts are removed.
+    /// Chooses the dataset for a new volume. An existing volume with another epoch is an error, unless it will be
+    /// replaced. Leftovers of earlier attempts are removed.
     pub(super) async fn prepare_destination(&self, new_volume: &NewVolume) -> Result<Destination, Error> {
         let id = new_volume.id;
         let epoch = new_volume.epoch;
         let volume = self.names.volume(new_volume.id);
         match self.read_stamp(id).await? {
-            Some(found) if found.complete && found.epoch == epoch => {
+            Some(existing_volume) if existing_volume.complete && existing_volume.epoch == epoch => {
                 return self.attach(&volume).await.map(Destination::Taken);
             }
-            Some(found) if found.complete && new_volume.may_replace && found.epoch < epoch => {
-                let next = self.names.next_branch(id);
-                self.abandon_next_branch(&next).await?;
-                return Ok(Destination::Free(next));
+            Some(existing_volume)
+                if existing_volume.complete && new_volume.may_replace && existing_volume.epoch < epoch =>
+            {
+                let next_branch = self.names.next_branch(id);
+                self.abandon_next_branch(&next_branch).await?;
+                return Ok(Destination::Free(next_branch));
             }
-            Some(found) if found.complete => return Err(Error::Epoch { id, found: found.epoch, wanted: epoch }),
+            Some(existing_volume) if existing_volume.complete => {
+                return Err(Error::Epoch { id, found: existing_volume.epoch, wanted: epoch });
+            }
             Some(_) => self.remove_datasets(id).await?,
             None if self.unfinished_volumes.lock().contains(&id) => self.remove_datasets(id).await?,
             None => false,
@@ -72,54 +77,54 @@ impl ZfsStore {
         self.attach(&target).await
     }
 
-    async fn replace(&self, id: VolumeId, next: &Dataset) -> Result<(), Error> {
+    async fn replace(&self, id: VolumeId, next_branch: &Dataset) -> Result<(), Error> {
         let volume = self.names.volume(id);
-        let replaced = Dataset { name: self.names.new_deleted(), ..volume.clone() };
-        self.unmount_when_idle(next).await?;
+        let old_dataset = Dataset { name: self.names.new_deleted(), ..volume.clone() };
+        self.unmount_when_idle(next_branch).await?;
         self.unmount_when_idle(&volume).await?;
         self.release_reservations(&volume.name).await?;
-        let unfinished = self.begin_exchange(id).await;
-        self.zfs.rename("move replaced volume to deleted", &volume.name, &replaced.name).await?;
+        let change = self.begin_exchange(id).await;
+        self.zfs.rename("move replaced volume to deleted", &volume.name, &old_dataset.name).await?;
         // A file read may have mounted the old dataset again, and the new volume needs its mount point.
-        self.unmount_when_idle(&replaced).await?;
+        self.unmount_when_idle(&old_dataset).await?;
         self.install_next_branch(id).await?;
-        unfinished.finish();
-        // Space that is not freed now will be when the pool is opened next.
+        change.finish();
+        // After a failure, the space is freed when the pool is next opened.
         if let Err(error) = self.collect_garbage().await {
             tracing::warn!(volume = %id, %error, "cannot remove the replaced volume");
         }
         Ok(())
     }
 
-    /// Unmounts a dataset as soon as nobody reads its files any more.
+    /// Unmounts a dataset, and retries for `UNMOUNT_TIMEOUT` while it is busy.
     pub(super) async fn unmount_when_idle(&self, dataset: &Dataset) -> Result<(), Error> {
-        let since = Instant::now();
+        let started_at = Instant::now();
         loop {
             match self.zfs.unmount(dataset).await {
-                Err(error) if error.kind() == ErrorKind::Busy && since.elapsed() < UNMOUNT_TIMEOUT => {
+                Err(error) if error.kind() == ErrorKind::Busy && started_at.elapsed() < UNMOUNT_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
 
-    /// Removes an incomplete volume after an error. That error is returned; leftovers are removed by the next call for
-    /// the volume, or when the pool is opened.
+    /// Removes an incomplete volume after an error. A failure is only logged, so that the caller can return the
+    /// original error. Leftovers are removed by the next call for the volume, or when the pool is opened.
     pub(super) async fn remove_incomplete(&self, id: VolumeId, new_dataset: &Dataset) {
-        let removed = if *new_dataset == self.names.volume(id) {
+        let result = if *new_dataset == self.names.volume(id) {
             self.remove_datasets(id).await.map(|_| ())
         } else {
             self.abandon_next_branch(new_dataset).await
         };
-        if let Err(error) = removed {
+        if let Err(error) = result {
             tracing::warn!(volume = %id, %error, "cannot remove an incomplete volume");
         }
     }
 
-    /// Removes a volume that was to replace another one, with the branches that came with it.
-    async fn abandon_next_branch(&self, next: &Dataset) -> Result<(), Error> {
-        self.remove(next).await?;
+    /// Removes an unfinished replacement volume, and the branches that hold its snapshots.
+    async fn abandon_next_branch(&self, next_branch: &Dataset) -> Result<(), Error> {
+        self.remove(next_branch).await?;
         self.collect_garbage().await
     }
 }

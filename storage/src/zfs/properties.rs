@@ -1,27 +1,30 @@
-//! The properties of a new volume: stamps that identify it, its size limit, and its block size.
+//! The ZFS properties of a new volume: stamps that identify it, its size limit, and its block size.
 
 use super::names::{CUSTOM, EPOCH, INSTANCE, OWNER};
 use super::quotas::Quotas;
 use super::{Flavour, ZfsStore, argv};
 use crate::{Content, NewVolume, Owner};
 
-/// Limits of the block size. zfs-fuse and zvols support no blocks above the ZFS default of 128 KiB.
+/// Limits of the block size in bytes. zfs-fuse and zvols support no blocks above the ZFS default of 128 KiB.
 const MIN_BLOCK_SIZE: u64 = 512;
 const MAX_BLOCK_SIZE: u64 = 1 << 20;
 const MAX_PORTABLE_BLOCK_SIZE: u64 = 128 << 10;
 
-/// See [`ZfsStore::new_stamps`].
+/// The property values of a new volume, from [`ZfsStore::new_stamps`].
 pub(super) struct Stamps {
     volume: String,
     epoch: String,
+    /// `instance` for a root volume, `custom` for a storage volume.
     owner: &'static str,
+    /// Name and value of each quota property.
     limits: Vec<(&'static str, String)>,
     /// The value of `recordsize`.
     record_size: Option<String>,
 }
 
 impl Stamps {
-    /// Returns all properties. The first two must be the id and the epoch, which are the only ones that branches get.
+    /// Returns all properties. The first two must be the id and the epoch, because datasets that only hold a volume's
+    /// snapshots get just those two.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
         let stamps: [argv::Property<'_>; 3] = [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.owner)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
@@ -30,14 +33,14 @@ impl Stamps {
 }
 
 impl ZfsStore {
-    /// Returns the block size of a new volume: `wanted` or the pool default, rounded up to a supported power of two.
-    /// `None` selects the default of ZFS.
-    pub(super) fn block_size(&self, content: Content, wanted: Option<u64>) -> Option<u64> {
+    /// Returns the block size of a new volume: `requested_size` or the pool default, rounded up to a supported power of
+    /// two. `None` selects the default of ZFS.
+    pub(super) fn block_size(&self, content: Content, requested_size: Option<u64>) -> Option<u64> {
         let max_size = match self.zfs.flavour {
             Flavour::Kernel if content != Content::Block => MAX_BLOCK_SIZE,
             Flavour::Kernel | Flavour::Fuse => MAX_PORTABLE_BLOCK_SIZE,
         };
-        wanted.or(self.block_size).map(|size| size.clamp(MIN_BLOCK_SIZE, max_size).next_power_of_two())
+        requested_size.or(self.block_size).map(|size| size.clamp(MIN_BLOCK_SIZE, max_size).next_power_of_two())
     }
 
     /// Properties of a new volume that is not complete yet.
@@ -49,7 +52,7 @@ impl ZfsStore {
             Owner::Instance(_) => "instance",
             Owner::Custom => CUSTOM,
         };
-        let record = self.block_size(volume.content, volume.block_size).map(|size| size.to_string());
-        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), owner, limits, record_size: record }
+        let record_size = self.block_size(volume.content, volume.block_size).map(|size| size.to_string());
+        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), owner, limits, record_size }
     }
 }

@@ -1,4 +1,5 @@
-//! Framing of native streams. A single part is sent unframed; several parts are sent in length-prefixed pieces.
+//! Framing of `zfs send` streams. A volume has one part (its dataset) or two (its dataset and its zvol). A single part
+//! is sent unframed. Several parts are sent in length-prefixed pieces, and an empty piece ends each part.
 
 use std::io;
 
@@ -13,6 +14,7 @@ pub(super) const MAX_PIECE_BYTES: usize = 256 << 10;
 pub(super) struct Output<'a> {
     pub(super) out: &'a mut (dyn AsyncWrite + Send + Unpin),
     pub(super) progress: &'a Progress,
+    /// Whether the stream is framed.
     pub(super) in_pieces: bool,
 }
 
@@ -40,15 +42,16 @@ impl Output<'_> {
 pub(super) struct Input<'a> {
     pub(super) from: &'a mut (dyn AsyncRead + Send + Unpin),
     pub(super) progress: &'a Progress,
+    /// Whether the stream is framed.
     pub(super) in_pieces: bool,
-    /// Bytes left of the present piece.
+    /// Unread bytes of the current piece.
     pub(super) remaining_in_piece: usize,
 }
 
 impl Input<'_> {
     /// Reads some bytes of the current part. Returns 0 at its end.
-    pub(super) async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let mut max_bytes = into.len();
+    pub(super) async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut max_bytes = buffer.len();
         if self.in_pieces {
             if self.remaining_in_piece == 0 {
                 let mut length = [0; 4];
@@ -61,31 +64,32 @@ impl Input<'_> {
         if max_bytes == 0 {
             return Ok(0);
         }
-        let got = self.from.read(&mut into[..max_bytes]).await?;
-        if self.in_pieces && got == 0 {
+        let bytes_read = self.from.read(&mut buffer[..max_bytes]).await?;
+        if self.in_pieces && bytes_read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.remaining_in_piece = self.remaining_in_piece.saturating_sub(got);
-        self.progress.add(got as u64);
-        Ok(got)
+        self.remaining_in_piece = self.remaining_in_piece.saturating_sub(bytes_read);
+        self.progress.add(bytes_read as u64);
+        Ok(bytes_read)
     }
 
-    /// Writes `head` and the rest of the current part to a program. Returns whether the program has read everything.
+    /// Writes `head` and the rest of the current part to the standard input of a program. Returns whether the program
+    /// has read everything.
     pub(super) async fn pipe_part_to(
         &mut self,
         head: &[u8],
-        program: &mut (dyn AsyncWrite + Send + Unpin),
+        stdin: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> io::Result<bool> {
         let mut piece = vec![0; MAX_PIECE_BYTES];
-        let mut got = head.len();
-        piece[..got].copy_from_slice(head);
+        let mut length = head.len();
+        piece[..length].copy_from_slice(head);
         loop {
-            match program.write_all(&piece[..got]).await {
+            match stdin.write_all(&piece[..length]).await {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(false),
-                written => written?,
+                result => result?,
             }
-            got = self.read(&mut piece).await?;
-            if got == 0 {
+            length = self.read(&mut piece).await?;
+            if length == 0 {
                 return Ok(true);
             }
         }

@@ -1,5 +1,5 @@
-//! Enlarges a pool on its default loop file while it is in use. A crash between the steps only leaves unused space, and
-//! a repeated call completes them.
+//! Enlarges a ZFS pool on its default loop file while it is in use. A crash between the steps only leaves unused space,
+//! and a repeated call completes the remaining steps.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use basalt_model::PoolName;
 use super::{Flavour, PoolSetup, Source, argv};
 use crate::{Error, StorageHost, loop_file};
 
-/// Grows an open pool to its configured `size`. ZFS takes a moment to use the space.
+/// Grows an open pool to its configured `size`. The new space becomes available with a short delay.
 pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
-    // Only the default file can grow: the zpool may know an operator's file by another path.
+    // Only the default file can grow, because the zpool may refer to a file that the operator supplied by another path.
     let Source::File { path, size: Some(size), own: true } = &setup.storage.source else {
         return Err(loop_file::cannot_grow_error(&setup.zfs.error_context));
     };

@@ -1,5 +1,5 @@
-//! Takes over a pool whose state directory was lost. The zpool is named after that directory, and is renamed to match
-//! this one.
+//! Takes over a ZFS pool whose state directory was lost. The zpool is named after the lost directory, and is renamed to
+//! match this member's state directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,17 +35,17 @@ impl PoolSetup {
         if !was_imported {
             self.import(old_name, None).await?;
         }
-        let found = self.zfs.get(old_name, &[STATE_DIR, POOL]).await?;
-        let found = found.ok_or_else(|| Error::not_found(format!("zpool {old_name}")));
-        let verdict = found.and_then(|found| self.check_can_take_over(&found));
-        if verdict.is_ok() || !was_imported {
+        let properties = self.zfs.get(old_name, &[STATE_DIR, POOL]).await?;
+        let properties = properties.ok_or_else(|| Error::not_found(format!("zpool {old_name}")));
+        let check_result = properties.and_then(|properties| self.check_can_take_over(&properties));
+        if check_result.is_ok() || !was_imported {
             self.zfs.run("export zpool", argv::export_pool(old_name)).await?;
         }
-        verdict?;
+        check_result?;
         self.import(old_name, Some(&self.storage.zpool)).await.map(drop)
     }
 
-    /// Refuses another pool, and one that another agent uses.
+    /// Refuses a zpool that is stamped with another pool name, or that another agent uses.
     fn check_can_take_over(&self, properties: &parse::Properties) -> Result<(), Error> {
         match properties.local(POOL) {
             Some(pool) if pool == self.owner.pool => {}
