@@ -1,4 +1,4 @@
-//! Backup targets, and the backups that they hold, as this member reaches them.
+//! The port through which the API lists, reads and removes the backups on backup targets.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -32,9 +32,9 @@ pub struct StoredBackup {
     pub created_at: Timestamp,
     /// Size in the backup target, in bytes.
     pub size: u64,
-    /// Whether it builds on another one.
+    /// Whether it is based on another backup.
     pub incremental: bool,
-    /// Whether a restore has found damage in it, or in a backup that it builds on.
+    /// Whether a restore has found damage in this backup, or in a backup that it is based on.
     pub damaged: bool,
     /// The storage volumes in the backup of an instance. `size` and `damaged` include them.
     pub volumes: Vec<AttachedVolume>,
@@ -60,25 +60,25 @@ impl fmt::Debug for StoredContent {
     }
 }
 
-/// Access to backup targets. Each member has the keys.
+/// Access to backup targets. Each member has the encryption keys.
 #[async_trait]
 pub trait BackupTargets: Send + Sync {
     /// Checks that this member can use a new or changed target, and initializes its directory or bucket if that is
     /// empty.
     async fn check_and_initialize(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
-    /// Returns what a target holds.
+    /// Lists the backups in a target.
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
-    /// Opens a backup for a restore on this member. With `check`, the restore fails unless the result matches the saved
-    /// data, as far as the target can verify it.
+    /// Opens a backup for a restore on this member. With `verifies_data`, the restore fails unless the result matches
+    /// the saved data, as far as the target can verify it.
     async fn open(
         &self,
         backup_target: &BackupTargetName,
         id: &str,
-        check: bool,
+        verifies_data: bool,
     ) -> Result<Box<dyn BackupFile>, PortError>;
     /// Opens a file in a backup. The first call for a volume may read all of its backup.
     async fn open_file(&self, backup_target: &BackupTargetName, id: &str, path: &Path)
     -> Result<StoredFile, FileError>;
-    /// Removes a backup. [`PortError::Conflict`] if others build on it.
+    /// Removes a backup. Fails with [`PortError::Conflict`] if other backups are based on it.
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError>;
 }

@@ -1,10 +1,10 @@
-//! Backup files of this member's instances and storage volumes.
+//! The port that exports and imports backup files of this member's instances and storage volumes.
 //!
 //! ```text
 //!  handler --index--> export --chunks--> client          client --file--> open --index--> handler: checks, makes a record
 //!                                                                           '--> restore: an IncomingVolume for that record
 //! ```
-//! Nothing is written beside the volume, in either direction.
+//! Both directions stream the data: no temporary file is written.
 
 use std::io;
 
@@ -28,35 +28,36 @@ pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 pub struct Export {
     pub backup: Backup,
     pub pool: PoolName,
-    /// The index, which is also the copy of the configuration beside the root of an instance.
+    /// The file's index. For an instance, its configuration is also written as `backup.yaml` beside the root file
+    /// system.
     pub index: Index,
     /// The snapshots that the index names.
     pub snapshots: Vec<SnapshotId>,
-    /// The files of an instance's storage volumes that this file encloses, as its index lists them.
+    /// The backup files of an instance's storage volumes, which are nested in this file, in the order of its index.
     pub enclosed: Vec<Export>,
 }
 
-/// How far a restored volume may exceed its size. Saved data can be larger than the size that was saved with it: files that
-/// shared their blocks no longer do, and a size may have been lowered.
+/// How far a restored volume may exceed its size. Restored data can be larger than the size that was saved with it:
+/// files that shared blocks are restored separately, and the size may have been lowered.
 #[derive(Debug)]
 pub struct GrowthAllowance {
     /// Bytes still available under the project's limits; `None` if the project has no limit.
     pub spare_bytes: Option<u64>,
-    /// Receives the new size before the restore ends, if the volume had to be enlarged.
+    /// Receives the new size in bytes before the restore ends, if the volume had to be enlarged.
     pub new_size: oneshot::Sender<u64>,
 }
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub trait BackupFile: Send {
-    /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
+    /// The index, converted to Basalt's format, whichever release of LXD or Incus has written the file.
     fn index(&self) -> &Index;
-    /// Returns the files of the storage volumes that this one encloses. They can be restored only in this order, and
-    /// before this file.
+    /// Returns the backup files of storage volumes that are nested in this file. They can be restored only in this
+    /// order, and before this file.
     fn enclosed_files(&self) -> Vec<Box<dyn BackupFile>> {
         Vec::new()
     }
-    /// Makes the restore fail if the pool cannot store an attribute, because the original is about to be deleted. Only
-    /// the file of an instance without volumes is part of a move.
+    /// Declares the restore part of a move, after which the original is deleted. The restore then fails if the pool
+    /// cannot store a file attribute. Only the file of an instance without storage volumes can be part of a move.
     fn mark_as_move(&mut self) {}
     /// Restores the rest of the file as the content of volume `id`. `snapshots` are the ids for the snapshots in the
     /// index.

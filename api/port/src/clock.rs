@@ -9,28 +9,29 @@ use time::format_description::well_known::Rfc3339;
 
 /// Returns the current time.
 pub fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Returns the current time minus `before`.
-pub fn ago(before: Duration) -> Timestamp {
-    Timestamp(now().0.saturating_sub(u64::try_from(before.as_micros()).unwrap_or(u64::MAX)))
+/// Returns the current time minus `duration`.
+pub fn ago(duration: Duration) -> Timestamp {
+    Timestamp(now().0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
 }
 
 /// Formats a timestamp as RFC 3339; "never" becomes the zero time.
-pub fn text(at: Timestamp) -> String {
-    if at == Timestamp::NEVER {
+pub fn text(timestamp: Timestamp) -> String {
+    if timestamp == Timestamp::NEVER {
         return ZERO_TIME.to_owned();
     }
-    let nanos = i128::from(at.0) * 1000;
+    let nanos = i128::from(timestamp.0) * 1000;
     let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
     time.and_then(|t| t.format(&Rfc3339).ok()).unwrap_or_else(|| ZERO_TIME.to_owned())
 }
 
 /// Returns the calendar month in UTC, such as 203001 for January 2030.
-pub fn month(at: Timestamp) -> u32 {
-    let time = OffsetDateTime::from_unix_timestamp(at.secs().cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+pub fn month(timestamp: Timestamp) -> u32 {
+    let time =
+        OffsetDateTime::from_unix_timestamp(timestamp.secs().cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     time.year().cast_unsigned() * 100 + u32::from(u8::from(time.month()))
 }
 
@@ -39,14 +40,14 @@ pub fn now_text() -> String {
     text(now())
 }
 
-/// Parses RFC 3339. As in YAML, which people write, a time without a zone is in UTC, and a date without a time is its
-/// first moment. Empty text and times before 1970, such as the zero time, mean "never".
+/// Parses RFC 3339. As in hand-written YAML, a time without a zone is in UTC, and a date without a time means midnight.
+/// Empty text and times before 1970, such as the zero time, mean "never".
 pub fn parse(input: &str) -> Result<Timestamp, String> {
     if input.is_empty() {
         return Ok(Timestamp::NEVER);
     }
-    let texts = ["", "Z", "T00:00:00Z"].map(|missing| format!("{input}{missing}"));
-    let time = texts.iter().find_map(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
+    let candidates = ["", "Z", "T00:00:00Z"].map(|suffix| format!("{input}{suffix}"));
+    let time = candidates.iter().find_map(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
     let time = time.ok_or_else(|| format!("{input:?} is not a time such as 2030-01-31T00:00:00Z"))?;
     let micros = time.unix_timestamp_nanos() / 1000;
     Ok(u64::try_from(micros).map_or(Timestamp::NEVER, Timestamp))

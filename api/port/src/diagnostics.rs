@@ -15,7 +15,7 @@ use crate::error::PortError;
 pub struct PortBinding {
     /// Chassis of the port; `None` if the port is not plugged in anywhere.
     pub chassis: Option<String>,
-    /// Whether the port's flows are installed there.
+    /// Whether the port's flows are installed on that chassis.
     pub up: bool,
 }
 
@@ -37,11 +37,11 @@ pub struct TrafficPath {
 /// Payload of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Payload {
-    /// Echo request.
+    /// An ICMP echo request.
     Echo,
-    /// Destination port.
+    /// A TCP packet to this destination port.
     Tcp(u16),
-    /// Destination port.
+    /// A UDP packet to this destination port.
     Udp(u16),
 }
 
@@ -54,28 +54,29 @@ pub struct TraceRequest {
     pub network: u32,
     pub destination: IpAddr,
     pub payload: Payload,
-    /// Names under which the caller knows logical ports.
+    /// The name to show to the user for each logical port, by its name in OVN.
     pub port_names: BTreeMap<String, String>,
 }
 
-/// Result of OVN's health check of a load balancer backend: its address, protocol (`tcp`, `udp`) and port, and
-/// `online`, `offline` or `error`; `None` before the first check.
+/// Result of OVN's health check of a load balancer backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     pub address: IpAddr,
+    /// `tcp` or `udp`.
     pub protocol: String,
     pub port: u16,
+    /// `online`, `offline` or `error`; `None` before the first check.
     pub status: Option<String>,
 }
 
-/// View of logical networks from this member.
+/// Queries about logical networks, answered by this member.
 #[async_trait]
 pub trait HostDiagnostics: Send + Sync {
-    /// Whether this member knows a southbound database. Hosts that are a chassis do.
+    /// Whether this member knows the address of a southbound database, as every OVN chassis does.
     async fn has_southbound_database(&self) -> bool;
     /// Returns the path of traffic through a network.
     async fn traffic_path(&self, view: &StateView, network: &Network) -> TrafficPath;
-    /// Returns the health checks of the network's interfaces at these addresses as load balancer backends.
+    /// Returns the health checks of the network's load balancer backends at these addresses.
     ///
     /// # Errors
     /// The southbound database gave no answer.
@@ -83,12 +84,12 @@ pub trait HostDiagnostics: Send + Sync {
         &self,
         view: &StateView,
         network: &Network,
-        at: &[IpAddr],
+        addresses: &[IpAddr],
     ) -> Result<Vec<HealthCheck>, PortError>;
-    /// Returns the state of this host's switch.
+    /// Returns the state of Open vSwitch on this host.
     async fn switch_state(&self) -> Host;
-    /// Diagnoses a network from the members' reports about their switches, and returns problems first. Takes some
-    /// seconds if there are any.
+    /// Diagnoses a network. `hosts` has each member's `switch_state`. Problems come first in the result, and the call
+    /// takes some seconds if there are any.
     async fn diagnose(&self, network: &Network, hosts: &BTreeMap<String, Host>) -> Vec<Finding>;
     /// Whether this member meets the requirements of [`HostDiagnostics::trace`].
     async fn can_trace(&self) -> bool;
@@ -96,5 +97,5 @@ pub trait HostDiagnostics: Send + Sync {
     ///
     /// # Errors
     /// The request is invalid, or this member cannot answer it; the error says what is missing.
-    async fn trace(&self, question: TraceRequest) -> Result<Trace, PortError>;
+    async fn trace(&self, request: TraceRequest) -> Result<Trace, PortError>;
 }

@@ -1,9 +1,10 @@
-//! Files of guests and storage volumes, as seen from inside: paths start at the guest's `/` or at the top of the volume,
-//! and ids are the guest's own (0 is its root user). No path, link or race leads out of it.
+//! The port for the files of guests and storage volumes, as seen from inside: paths start at the guest's `/` or at the
+//! top of the volume, and user and group ids are the guest's own (0 is its root user). No path, symbolic link or race
+//! can escape from that tree.
 //!
-//! A running guest includes everything mounted in it; a stopped one has only its root volume. Each call looks up the
-//! guest again, so a guest may start or stop between two calls. Open files and directories stay in the tree in which they
-//! were opened.
+//! The tree of a running guest includes everything mounted in it; that of a stopped guest has only its root volume.
+//! Each call looks up the guest again, so a guest may start or stop between two calls. Open files and directories stay
+//! in the tree in which they were opened.
 
 #[cfg(feature = "testing")]
 pub mod fake;
@@ -23,8 +24,8 @@ use crate::error::PortError;
 /// Maximum number of links that are followed for one path, as in the kernel.
 pub const MAX_LINKS: usize = 40;
 
-/// Returns the path that the symbolic link at `link` leads to. `..` stays in it, since the link's directory may itself be
-/// reached through a link.
+/// Returns the path that the symbolic link at `link` leads to. `..` components are not resolved, since the link's
+/// directory may itself be reached through a link.
 pub fn link_destination(link: &Path, target: &Path) -> PathBuf {
     link.parent().unwrap_or(Path::new("/")).join(target)
 }
@@ -34,7 +35,7 @@ pub fn link_destination(link: &Path, target: &Path) -> PathBuf {
 pub enum Tree {
     /// The file system as this guest sees it.
     Instance(InstanceId),
-    /// A storage volume with a file system. Containers that have it see the same owners.
+    /// A storage volume with a file system. Files have the same owners as in the containers that mount it.
     Volume(VolumeId),
     /// A snapshot of such a volume, or of a container's root volume. Read-only.
     Snapshot(VolumeId, SnapshotId),
@@ -60,7 +61,7 @@ pub enum FileError {
     /// Contains the storage pool of the volume, if it is known.
     #[error("No space left on device{}", in_pool(.0.as_ref()))]
     NoSpace(Option<PoolName>),
-    /// The pool may have space, but the volume may not take more of it.
+    /// The volume has reached its size limit, although the pool may have space.
     #[error("No space left in the volume: it has reached its size")]
     VolumeFull,
     #[error("Read-only file system")]
@@ -101,12 +102,13 @@ pub struct FileAttributes {
     pub uid: u32,
     pub gid: u32,
     pub size: u64,
+    /// Number of hard links.
     pub links: u64,
     /// Last modification, in seconds since 1970.
     pub modified: i64,
 }
 
-/// Attributes to change; `None` leaves one unchanged. Size is set first, times last.
+/// Attributes to change; `None` leaves an attribute unchanged. The size is set first, the times last.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SetAttributes {
     pub size: Option<u64>,
@@ -147,7 +149,7 @@ pub trait OpenFile: Send + Sync {
     /// Writes all of `bytes`.
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError>;
     async fn attributes(&self) -> Result<FileAttributes, FileError>;
-    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError>;
+    async fn set_attributes(&self, attributes: SetAttributes) -> Result<(), FileError>;
     /// Waits until all written data is durable.
     async fn sync(&self) -> Result<(), FileError>;
     /// Whether the file is known to have only one name and no extended attributes, such as an ACL.
@@ -165,13 +167,15 @@ pub trait OpenDir: Send + Sync {
 
 /// Files of this member's guests and volumes. The API calls it only on their owner.
 ///
-/// Paths without a leading `/` also start at the top. Links in the middle of a path are resolved as inside the guest. A link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` on request.
+/// Paths without a leading `/` also start at the top. Links in the middle of a path are resolved as inside the guest. A
+/// link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` with
+/// `follow_symlinks`.
 #[async_trait]
 pub trait Files: Send + Sync {
-    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError>;
-    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError>;
+    async fn stat(&self, tree: Tree, path: &Path, follow_symlinks: bool) -> Result<FileAttributes, FileError>;
+    async fn set_attributes(&self, tree: Tree, path: &Path, attributes: SetAttributes) -> Result<(), FileError>;
     /// Opens a regular file; other types are refused.
-    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError>;
+    async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError>;
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError>;
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError>;
     /// Removes an entry of any type except a directory.
@@ -182,13 +186,14 @@ pub trait Files: Send + Sync {
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError>;
     /// Creates a symbolic link at `path` to `target`, without checking where it leads.
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError>;
-    /// Creates `path` as another name of `existing`.
-    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError>;
+    /// Creates `path` as a hard link to `existing_path`.
+    async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError>;
     /// Returns the target of a link.
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError>;
-    /// Has the guest make `replacement` durable, and give it the extended attributes of `existing`. Returns whether a rename
-    /// would then change only the content, which is not the case for a file with hard links.
-    async fn prepare_replacement(&self, _tree: Tree, _existing: &Path, _replacement: &Path) -> bool {
+    /// Prepares to rename the file `replacement` over the file `existing`: the guest makes `replacement` durable, and
+    /// gives it the extended attributes of `existing`. Returns whether the rename would then change only the content,
+    /// which is not the case for a file with hard links.
+    async fn prepare_replacement(&self, _tree: Tree, _existing_path: &Path, _replacement_path: &Path) -> bool {
         false
     }
 }

@@ -25,17 +25,17 @@ struct Control {
     cluster: Arc<dyn Cluster>,
     telemetry: Arc<NodeTelemetry>,
     shutdown: Shutdown,
-    started: Instant,
+    started_at: Instant,
 }
 
-type Answer = (StatusCode, Json<Envelope<()>>);
+type EmptyResponse = (StatusCode, Json<Envelope<()>>);
 
 pub(super) fn routes(services: &Services) -> Router {
     let control = Control {
         cluster: services.cluster.clone(),
         telemetry: services.telemetry.clone(),
         shutdown: services.supervisor.shutdown().clone(),
-        started: Instant::now(),
+        started_at: Instant::now(),
     };
     Router::new()
         .route("/internal/ready", get(ready))
@@ -44,12 +44,12 @@ pub(super) fn routes(services: &Services) -> Router {
         .merge(serve::local_routes(services.recovery.clone()))
 }
 
-/// Succeeds once this node manages its guests and has caught up. A node without a cluster is ready at once: it
-/// waits for `basalt init`.
-async fn ready(State(control): State<Control>) -> Answer {
-    let standing = control.cluster.raft_status();
-    let is_catching_up = standing.stale && control.started.elapsed() < CATCH_UP_TIMEOUT;
-    if standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
+/// Succeeds once this node manages its guests and has caught up with the leader. A node without a cluster is ready at
+/// once: it waits for `basalt init`.
+async fn ready(State(control): State<Control>) -> EmptyResponse {
+    let raft_status = control.cluster.raft_status();
+    let is_catching_up = raft_status.stale && control.started_at.elapsed() < CATCH_UP_TIMEOUT;
+    if raft_status.me == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {
         let why = "this member has not received the state of its cluster yet".to_owned();
@@ -58,7 +58,7 @@ async fn ready(State(control): State<Control>) -> Answer {
 }
 
 /// Stops basaltd like a signal does: running requests end first, this one included, and guests keep running.
-async fn shutdown(State(control): State<Control>) -> Answer {
+async fn shutdown(State(control): State<Control>) -> EmptyResponse {
     tracing::info!("stopping, as requested on the unix socket");
     control.shutdown.cancel();
     (StatusCode::OK, Json(Envelope::sync(None)))

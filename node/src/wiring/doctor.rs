@@ -14,28 +14,28 @@ use crate::adapter::doctor::examine_host;
 use crate::config::Config;
 
 /// Checks this host, whether its agent runs or not. Does not touch the state directory: the drivers create
-/// their directories in `scratch`.
+/// their directories in `scratch_directory`.
 ///
 /// # Errors
 /// The drivers cannot be set up, which would also keep the agent from starting.
-pub async fn doctor(config: &Config, scratch: &Path) -> anyhow::Result<Checkup> {
-    let probing = Config { state_dir: scratch.to_owned(), ..config.clone() };
+pub async fn doctor(config: &Config, scratch_directory: &Path) -> anyhow::Result<Checkup> {
+    let probe_config = Config { state_dir: scratch_directory.to_owned(), ..config.clone() };
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
-    let built = engine::build(&probing, runner.clone(), &Supervisor::new(Shutdown::new()))?;
-    let (_, facts) = engine::probe_capabilities(&probing, &built, &runner).await;
+    let engines = engine::build(&probe_config, runner.clone(), &Supervisor::new(Shutdown::new()))?;
+    let (_, facts) = engine::probe_capabilities(&probe_config, &engines, &runner).await;
     let state_dir = fs::canonicalize(&config.state_dir).unwrap_or_else(|_| config.state_dir.clone());
     let hostname = facts.hostname.clone();
     let mut checkup = examine_host(&state_dir, facts, false).await;
     checkup.hosts.insert(hostname, Examined::default());
     let socket = config.state_dir.join("unix.socket");
-    let finding = |error: std::io::Error| {
+    let no_agent_finding = |error: std::io::Error| {
         let remedy = match error.kind() {
             ErrorKind::PermissionDenied => "run this as root",
             _ => "run `systemctl start basaltd`; if that fails, `journalctl -u basaltd -n 50` has the reason",
         };
         Finding::new(ERROR, "agent", format!("no agent answers on {}: {error}", socket.display()), remedy)
     };
-    checkup.add("agent", UnixStream::connect(&socket).err().map(finding));
+    checkup.add("agent", UnixStream::connect(&socket).err().map(no_agent_finding));
     checkup.conclude();
     Ok(checkup)
 }

@@ -1,4 +1,4 @@
-//! Drivers that run guests on this host, and the host's abilities.
+//! Builds the drivers that run guests on this host, and probes the host's capabilities.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +26,10 @@ use futures_util::future::join_all;
 use crate::announce::{HostCapabilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
 
+/// The drivers of this host, with what other components need to know about them.
 pub(super) struct Engines {
     pub(super) drivers: Drivers,
-    /// The driver that opens layers and remote disks itself, and so works with the pools.
+    /// The QEMU driver, which the pools also need: QEMU itself opens qcow2 layers and remote disks.
     pub(super) qemu: Option<Arc<QemuDriver>>,
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
@@ -42,7 +43,7 @@ pub(super) fn build(
     supervisor: &Supervisor,
 ) -> anyhow::Result<Engines> {
     let mut qemu_driver = None;
-    let (drivers, boot) = match config.engine {
+    let (drivers, host_boot_id) = match config.engine {
         Engine::Lxc => {
             let state_dir = config.state_dir.clone();
             let cgroup_prefix = config.cgroup_prefix.clone();
@@ -52,23 +53,23 @@ pub(super) fn build(
             let lxc: Arc<dyn InstanceDriver> = Arc::new(lxc.context("containers cannot be run on this host")?);
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
-            let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
+            let microvm = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
             qemu_driver = Some(Arc::clone(&qemu));
-            (Drivers::new([lxc, qemu, micro]), boot_id()?)
+            (Drivers::new([lxc, qemu, microvm]), boot_id()?)
         }
         Engine::Fake => {
             let host = FakeHost::in_directory(config.state_dir.join("fake")).context("the fake engine's directory")?;
-            let boot = host.boot_number()?.to_string();
+            let host_boot_id = host.boot_number()?.to_string();
             let fake: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(host));
-            (Drivers::new([fake]), boot)
+            (Drivers::new([fake]), host_boot_id)
         }
     };
-    let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
+    let boot = HostBoot { id: host_boot_id, file: config.state_dir.join("boot.json") };
     Ok(Engines { drivers, qemu: qemu_driver, host_network: config.engine == Engine::Lxc, boot })
 }
 
 impl Engines {
-    /// Returns the pools of this host, connected with the engine.
+    /// Creates the pools of this host, and connects them with the QEMU driver.
     pub(super) fn pools(&self, host: StorageHost) -> Arc<Pools> {
         let engine = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::Engine>);
         let pools = Arc::new(Pools::new(StorageHost { engine, ..host }));
@@ -79,7 +80,7 @@ impl Engines {
     }
 }
 
-/// Returns the settings with which the guard process finds the guests of this node: see [`guard_drivers`].
+/// Returns the settings with which the lease guard finds the guests of this node: see [`guard_drivers`].
 pub(super) fn guard_settings(config: &Config) -> guard::Settings {
     let engine = match config.engine {
         Engine::Lxc => "lxc",
@@ -90,7 +91,7 @@ pub(super) fn guard_settings(config: &Config) -> guard::Settings {
     guard::Settings { state_dir, cgroup_prefix, engine: engine.to_owned() }
 }
 
-/// Builds the drivers for the guard process.
+/// Builds the drivers for the lease guard.
 pub(super) fn guard_drivers(settings: &guard::Settings, supervisor: &Supervisor) -> anyhow::Result<Drivers> {
     let config = Config::try_from(Raw {
         state_dir: Some(settings.state_dir.clone()),
@@ -101,16 +102,16 @@ pub(super) fn guard_drivers(settings: &guard::Settings, supervisor: &Supervisor)
     Ok(build(&config, Arc::new(HostRunner), supervisor)?.drivers)
 }
 
-/// Connects to this host's switch; `None` if there is none and the configuration does not ask for one.
-pub(super) fn connect_switch(config: &Config, host_network: bool) -> anyhow::Result<Option<Switch>> {
+/// Connects to Open vSwitch; `None` if this host has none and the configuration does not ask for it.
+pub(super) fn connect_switch(config: &Config, uses_host_network: bool) -> anyhow::Result<Option<Switch>> {
     let ovn = &config.ovn;
-    if !host_network || !(ovn.is_configured || fs::exists(&ovn.switch_socket)) {
+    if !uses_host_network || !(ovn.is_configured || fs::exists(&ovn.switch_socket)) {
         return Ok(None);
     }
     Switch::connect(Remote::Unix(ovn.switch_socket.clone())).map(Some).context("the host's switch")
 }
 
-/// Returns this host's abilities, for the cluster and for `GET /1.0`.
+/// Probes this host's capabilities. Returns them in two forms: for the announcement to the cluster, and for `GET /1.0`.
 pub(super) async fn probe_capabilities(
     config: &Config,
     engine: &Engines,
@@ -120,28 +121,28 @@ pub(super) async fn probe_capabilities(
     let probes = join_all(engine.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
     let (storage_drivers, probes) = tokio::join!(probe_storage_drivers(runner, config.engine), probes);
     let mut probes = BTreeMap::from_iter(probes);
-    for shortfall in probes.values().flat_map(|probe| &probe.missing) {
-        tracing::warn!("{shortfall}");
+    for missing_facility in probes.values().flat_map(|probe| &probe.missing) {
+        tracing::warn!("{missing_facility}");
     }
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
-    let emulates = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);
-    if emulates {
+    let emulates_vms = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);
+    if emulates_vms {
         // QEMU's probe has found that /dev/kvm is missing or cannot run ordinary guests, so microVMs cannot run either.
         probes.remove(&instance::Engine::Vmm);
     }
-    let announced = |engine: instance::Engine| match engine {
+    let announced_name = |engine: instance::Engine| match engine {
         instance::Engine::Lxc | instance::Engine::Qemu => engine.kind().as_str(),
         instance::Engine::Vmm => engine.as_str(),
     };
-    let available = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
-    let drivers = available.map(|(engine, version)| (announced(engine).to_owned(), version)).collect();
+    let available_engines = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
+    let drivers = available_engines.map(|(engine, version)| (announced_name(engine).to_owned(), version)).collect();
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
     let vm_driver = engine.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
     let abilities = HostCapabilities {
         host_info: HostInfo::read(),
         drivers,
         storage_drivers,
-        emulates_vms: emulates,
+        emulates_vms,
         vm_driver,
         discards_soft_limits,
     };
@@ -175,9 +176,10 @@ fn host_facts(abilities: &HostCapabilities, probes: BTreeMap<instance::Engine, P
 /// logged.
 async fn probe_storage_drivers(runner: &Arc<dyn CommandRunner>, engine: Engine) -> BTreeMap<String, String> {
     let mut versions = BTreeMap::new();
-    let (local, shared) = tokio::join!(basalt_storage::probe(&**runner), basalt_shared::probe(&**runner));
-    for (kind, verdict) in local.into_iter().chain(shared) {
-        match verdict {
+    let (local_results, shared_results) =
+        tokio::join!(basalt_storage::probe(&**runner), basalt_shared::probe(&**runner));
+    for (kind, probe_result) in local_results.into_iter().chain(shared_results) {
+        match probe_result {
             Ok(version) => {
                 versions.insert(kind.as_str().to_owned(), version);
             }

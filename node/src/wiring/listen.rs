@@ -1,4 +1,4 @@
-//! Listeners: the unix socket, the public API, browsers, metrics, the cluster port.
+//! Opens the listeners: the unix socket, the public API, the ports for browsers and for metrics, and the cluster port.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -51,13 +51,14 @@ pub(super) async fn open(
     services: &Services,
 ) -> anyhow::Result<Listeners> {
     let supervisor = &services.supervisor;
-    let stop = supervisor.shutdown().token();
-    let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
-    let limits = Limits::for_open_file_limit(files.map_or(1024, |(soft, _)| soft));
+    let stop_token = supervisor.shutdown().token();
+    let file_limit = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
+    let limits = Limits::for_open_file_limit(file_limit.map_or(1024, |(soft, _)| soft));
 
     let socket = config.state_dir.join("unix.socket");
     let _ = fs::remove_file(&socket);
-    let unix = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+    let unix_listener =
+        UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     block_in_place(|| nix::unistd::chown(&socket, None, config.socket_group))
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
@@ -65,19 +66,19 @@ pub(super) async fn open(
     let routes = guard.protect(basalt_api::router(api));
     let router = routes.clone().merge(guard.protect(control::routes(services)));
     supervisor.spawn("api unix", OnPanic::Fatal, {
-        let stop = stop.clone();
-        async move { basalt_api::serve_unix(unix, router, limits, stop).await }
+        let stop_token = stop_token.clone();
+        async move { basalt_api::serve_unix(unix_listener, router, limits, stop_token).await }
     });
 
-    let public = bind(config.listen).await?;
+    let public_listener = bind(config.listen).await?;
     let reception = AcceptSettings::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
-    let console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
-    let router = console(routes.clone().merge(guard.protect(join::routes(admission))));
+    let with_console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
+    let router = with_console(routes.clone().merge(guard.protect(join::routes(admission))));
     supervisor.spawn("api tls", OnPanic::Fatal, {
-        let stop = stop.clone();
+        let stop_token = stop_token.clone();
         let reception = reception.clone();
-        async move { basalt_api::serve_tls(public, reception, router, limits, stop).await }
+        async move { basalt_api::serve_tls(public_listener, reception, router, limits, stop_token).await }
     });
     let web_tls = TlsSlot::default();
     supervisor.spawn(
@@ -91,21 +92,21 @@ pub(super) async fn open(
         ),
     );
 
-    let cluster_port = bind(config.cluster_listen).await?;
+    let cluster_listener = bind(config.cluster_listen).await?;
     // Start these last, so that an address for browsers or metrics cannot take the ports bound above.
     for (name, service) in [
-        ("web port", web::service(console(routes.clone()), web_tls, services.cluster.clone(), &reception, limits)),
+        ("web port", web::service(with_console(routes.clone()), web_tls, services.cluster.clone(), &reception, limits)),
         ("metrics port", metrics::service(routes.clone(), reception, limits)),
     ] {
-        let serving = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
-        supervisor.spawn(name, OnPanic::Fatal, serving);
+        let listener_task = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
+        supervisor.spawn(name, OnPanic::Fatal, listener_task);
     }
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
     let router = cluster_router(routes, &guard, api, raft, services);
     supervisor.spawn("cluster port", OnPanic::Fatal, {
         let reception =
             AcceptSettings { other_protocol: Some(raft_frame_protocol(raft.clone())), ..cluster_tls.clone().into() };
-        async move { basalt_api::serve_cluster(cluster_port, reception, router, limits, stop).await }
+        async move { basalt_api::serve_cluster(cluster_listener, reception, router, limits, stop_token).await }
     });
     Ok(Listeners { cluster_tls, socket })
 }
@@ -114,7 +115,7 @@ async fn bind(address: std::net::SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
-/// Keeps the certificates and the trusted proxies as they are in the replicated state.
+/// Keeps the served certificates and the trusted proxies equal to those in the replicated state.
 async fn follow_certificates(
     reception: AcceptSettings,
     web_tls: TlsSlot,
@@ -122,10 +123,10 @@ async fn follow_certificates(
     shutdown: Shutdown,
 ) {
     let mut view = cluster.view();
-    let mut served = Secrets::default();
+    let mut served_secrets = Secrets::default();
     loop {
         let secrets = &view.secrets;
-        if !secrets.api_certificate.is_empty() && *secrets != served {
+        if !secrets.api_certificate.is_empty() && *secrets != served_secrets {
             match basalt_api::serve::tls::public_config(&secrets.api_certificate, &secrets.api_key) {
                 Ok(config) => reception.tls.store(Some(config)),
                 Err(error) => tracing::error!(%error, "cannot serve the cluster's API certificate"),
@@ -133,7 +134,7 @@ async fn follow_certificates(
             if let Some(config) = web::config(secrets) {
                 web_tls.store(Some(config));
             }
-            served = secrets.clone();
+            served_secrets = secrets.clone();
         }
         let proxies = keys::cluster::CORE_HTTPS_TRUSTED_PROXY.of(&view.config).unwrap_or_default();
         if **reception.trusted_proxies.load() != proxies {
@@ -141,7 +142,7 @@ async fn follow_certificates(
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            changed = cluster.settings_changed_since(view.version) => view = changed,
+            changed_view = cluster.settings_changed_since(view.version) => view = changed_view,
         }
     }
 }
@@ -166,7 +167,7 @@ fn cluster_router(
     let sender = services.volume_sender.clone();
     let peers = services.peers.clone();
     let callers = Arc::new(Callers { cluster: raft.clone(), cache: Mutex::default() });
-    let internal = Router::new()
+    let internal_routes = Router::new()
         .merge(crate::peer::history::routes(api.history()))
         .merge(images::routes(services.image_cache.store.clone()))
         .merge(live::routes(services.samples.clone()))
@@ -180,21 +181,22 @@ fn cluster_router(
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
         .merge(backup_targets::routes(services.cluster.clone()))
         .merge(serve::member_routes(services.recovery.clone()));
-    let internal = guard
-        .protect(internal)
+    let internal_routes = guard
+        .protect(internal_routes)
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .layer(middleware::from_fn_with_state(callers.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(pass_certificate_to_raft));
     let api = routes.layer(middleware::from_fn_with_state(callers, only_members));
     // tonic's router answers unknown paths with its own "unimplemented"; one fallback is enough.
-    api.merge(internal).merge(raft.reset_fallback())
+    api.merge(internal_routes).merge(raft.reset_fallback())
 }
 
-/// Passes the certificate on to Raft, which checks it itself: a new joiner has no state to check it against.
+/// Passes the certificate on to Raft, which checks it itself: a member that has just joined has no state to check it
+/// against.
 async fn pass_certificate_to_raft(mut request: Request, next: Next) -> Response {
     if let Some(Origin::Cluster { certificate, .. }) = request.extensions().get::<Origin>() {
-        let shown = basalt_raft::transport::PeerCertificate(certificate.fingerprint.clone());
-        request.extensions_mut().insert(shown);
+        let peer_certificate = basalt_raft::transport::PeerCertificate(certificate.fingerprint.clone());
+        request.extensions_mut().insert(peer_certificate);
     }
     next.run(request).await
 }
@@ -216,7 +218,7 @@ async fn only_members(
     next.run(request).await
 }
 
-/// Finds members by their certificates. Searching all for each heartbeat would take quadratic time.
+/// Finds members by their certificates. Searching all members at each heartbeat would take quadratic time in total.
 struct Callers {
     cluster: Arc<RaftCluster>,
     /// A cache. Each hit is verified against the state.
@@ -224,6 +226,7 @@ struct Callers {
 }
 
 impl Callers {
+    /// Whether the caller presents a member's previous certificate, which has been replaced.
     fn was_replaced(&self, origin: Option<&Origin>) -> bool {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return false };
         self.cluster.is_former_certificate(&certificate.fingerprint)
@@ -233,12 +236,12 @@ impl Callers {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let view = self.cluster.view();
         let fingerprint = &certificate.fingerprint;
-        let mut known = self.cache.lock();
-        if let Some(id) = known.get(fingerprint).filter(|id| view.is_certificate_of(**id, fingerprint.as_str())) {
+        let mut cache = self.cache.lock();
+        if let Some(id) = cache.get(fingerprint).filter(|id| view.is_certificate_of(**id, fingerprint.as_str())) {
             return Some(Caller(*id));
         }
         let id = view.member_with_certificate(fingerprint.as_str())?;
-        known.insert(fingerprint.clone(), id);
+        cache.insert(fingerprint.clone(), id);
         Some(Caller(id))
     }
 }

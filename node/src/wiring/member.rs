@@ -65,6 +65,7 @@ pub(super) struct Services {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) tasks: Arc<TaskContext>,
     pub(super) drivers: Drivers,
+    /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
     pub(super) pools: Arc<Pools>,
     pub(super) networks: Arc<Networks>,
@@ -111,11 +112,11 @@ pub(super) fn start_when_identified(
     let supervisor = services.supervisor.clone();
     supervisor.spawn("membership", OnPanic::Fatal, async move {
         let shutdown = services.supervisor.shutdown().clone();
-        let found = tokio::select! {
-            () = shutdown.cancelled() => return,
-            found = identity.wait_for(Option::is_some) => found.ok().and_then(|held| held.clone()),
+        let first_identity = tokio::select! {
+        () = shutdown.cancelled() => return,
+        result = identity.wait_for(Option::is_some) => result.ok().and_then(|value| value.clone()),
         };
-        let Some(identity) = found else { return };
+        let Some(identity) = first_identity else { return };
         if let Err(error) = start_member(services, &identity, credentials).await {
             tracing::error!(%error, "cannot start this member's services; stopping");
             shutdown.cancel();
@@ -126,22 +127,22 @@ pub(super) fn start_when_identified(
 async fn start_member(services: Services, identity: &NodeIdentity, credentials: Credentials) -> anyhow::Result<()> {
     services.peers.set_identity(tls::client_config(identity)?);
     credentials.cluster_tls.store(Some(tls::server_config(identity)?));
-    let rotating = credentials.run(services.supervisor.shutdown().clone());
-    services.supervisor.spawn("rotation of the CA", OnPanic::Fatal, rotating);
-    let me = identity.node_id;
-    // Wait until a joiner's state is replicated. An agent that started earlier would treat everything on this host as
-    // an orphan.
+    let rotation_task = credentials.run(services.supervisor.shutdown().clone());
+    services.supervisor.spawn("rotation of the CA", OnPanic::Fatal, rotation_task);
+    let local_member = identity.node_id;
+    // Wait until the state has been replicated to a member that has just joined. An agent that started earlier would
+    // treat everything on this host as an orphan.
     let mut view = services.cluster.view();
-    while !view.members.contains_key(&me) {
+    while !view.members.contains_key(&local_member) {
         tokio::select! {
             () = services.supervisor.shutdown().cancelled() => return Ok(()),
-            changed = services.cluster.changed_since(view.version) => view = changed,
+            changed_view = services.cluster.changed_since(view.version) => view = changed_view,
         }
     }
-    let agent = build_agent(&services, me)?;
+    let agent = build_agent(&services, local_member)?;
     start_lease_tasks(&services, &agent)?;
-    let stopping = services.supervisor.shutdown().token();
-    if stopping.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
+    let shutdown_token = services.supervisor.shutdown().token();
+    if shutdown_token.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
         return Ok(());
     }
     if services.telemetry.agent.set(agent.clone()).is_err() {
@@ -157,13 +158,13 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
         .spawn("ends of guests", guest_ends::publish(agent.subscribe_to_guest_exits(), services.tasks.events.clone()));
     watch_pools(&services)?;
     send_backups(&services)?;
-    start_tasks(services, me, agent, metrics);
+    start_tasks(services, local_member, agent, metrics);
     Ok(())
 }
 
-fn build_agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
+fn build_agent(services: &Services, local_member: NodeId) -> anyhow::Result<Arc<Agent>> {
     Ok(Agent::new(basalt_agent::Context {
-        me,
+        me: local_member,
         cluster: services.cluster.clone(),
         drivers: services.drivers.clone(),
         pools: services.pools.clone(),
@@ -194,9 +195,9 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         services;
     agent.spawn_lease_task();
     let shutdown = supervisor.shutdown().clone();
-    let beating =
+    let heartbeat_task =
         heartbeat::run(cluster.clone(), peers.clone(), space.clone(), heartbeats.clone(), leases.clone(), shutdown);
-    supervisor.spawn("heartbeat", OnPanic::Fatal, beating);
+    supervisor.spawn("heartbeat", OnPanic::Fatal, heartbeat_task);
     let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let failover = Failover {
         cluster: cluster.clone(),
@@ -218,8 +219,8 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
     let cluster = cluster.clone();
     let pools = pools.clone();
     let space = space.clone();
-    let watching = PoolWatch { cluster, pools, space, metrics: PoolMetrics::register(registry)? };
-    supervisor.spawn("health of pools", OnPanic::Fatal, watching.run(supervisor.shutdown().clone()));
+    let pool_watch = PoolWatch { cluster, pools, space, metrics: PoolMetrics::register(registry)? };
+    supervisor.spawn("health of pools", OnPanic::Fatal, pool_watch.run(supervisor.shutdown().clone()));
     Ok(())
 }
 
@@ -237,26 +238,26 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         metrics: BackupMetrics::register(registry)?,
         describe: basalt_service::backup::describe,
     };
-    let follow = sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
-    supervisor.spawn("last good backups", OnPanic::Fatal, follow);
+    let metrics_task =
+        sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
+    supervisor.spawn("last good backups", OnPanic::Fatal, metrics_task);
     supervisor.spawn("scheduled backups", OnPanic::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())
 }
 
-fn start_tasks(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
+fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
     let Services { cluster, supervisor, records_shutdown, pools, space, clock, .. } = services;
-    let Services { abilities, image_cache, missing_facilities, overlay, ovn_connections: links, telemetry, .. } =
-        services;
+    let Services { abilities, image_cache, missing_facilities, overlay, ovn_connections, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis =
         overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_chassis_name());
     let discards_soft_limits = abilities.discards_soft_limits;
-    let announcing = announce::run(cluster.clone(), me, abilities, chassis, shutdown.clone());
-    supervisor.spawn("announce", OnPanic::Log, announcing);
+    let announce_task = announce::run(cluster.clone(), local_member, abilities, chassis, shutdown.clone());
+    supervisor.spawn("announce", OnPanic::Log, announce_task);
     let warnings = HostWarnings {
         cluster: cluster.clone(),
-        me,
+        me: local_member,
         missing_facilities,
         discards_soft_limits,
         networks: telemetry.networks.clone(),
@@ -273,18 +274,18 @@ fn start_tasks(services: Services, me: NodeId, agent: Arc<Agent>, metrics: Leade
             tokio::join!(overlay.run(shutdown.clone()), overlay.watch_health(&*cluster, shutdown));
         });
     }
-    let records = Records::new(me, cluster.clone(), pools.clone());
+    let records = Records::new(local_member, cluster.clone(), pools.clone());
     supervisor.spawn("records of volumes", OnPanic::Fatal, records.run(records_shutdown));
     supervisor.spawn("traffic", OnPanic::Fatal, basalt_agent::network::traffic::run(agent.clone()));
     supervisor.spawn("agent", OnPanic::Fatal, agent.clone().run());
     supervisor.spawn("sampler", OnPanic::Fatal, basalt_agent::instance::sample::run(agent));
-    let reporter = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
-    supervisor.spawn("network zones", OnPanic::Log, reporter);
-    let copying = basalt_agent::image::replicas::run(me, cluster, image_cache, shutdown.clone());
-    supervisor.spawn("image copies", OnPanic::Fatal, copying);
-    supervisor.spawn("links to OVN", OnPanic::Fatal, links.run(shutdown.clone()));
-    let measuring = space.run(move || space::measurements(&pools), shutdown);
-    supervisor.spawn("space of pools", OnPanic::Fatal, measuring);
+    let zones_task = basalt_agent::network::zones::run(local_member, cluster.clone(), telemetry, shutdown.clone());
+    supervisor.spawn("network zones", OnPanic::Log, zones_task);
+    let replication_task = basalt_agent::image::replicas::run(local_member, cluster, image_cache, shutdown.clone());
+    supervisor.spawn("image copies", OnPanic::Fatal, replication_task);
+    supervisor.spawn("links to OVN", OnPanic::Fatal, ovn_connections.run(shutdown.clone()));
+    let measurement_task = space.run(move || space::measurements(&pools), shutdown);
+    supervisor.spawn("space of pools", OnPanic::Fatal, measurement_task);
 }
 
 /// Starts the controllers, which act only while this member leads.
@@ -293,8 +294,8 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let cluster = || cluster.clone();
     let heartbeats = || heartbeats.clone();
     let clock = || clock.clone();
-    let (findings, found) = watch::channel(network::Findings::new());
-    let start = ControllerStarter { cluster: cluster(), supervisor };
+    let (findings_sender, findings_receiver) = watch::channel(network::Findings::new());
+    let starter = ControllerStarter { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks } = metrics;
     let placement = InstancePlacement {
         cluster: cluster(),
@@ -303,25 +304,31 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
         metrics: scheduler,
         ledger: Default::default(),
     };
-    start.spawn("placement", placement);
-    start.spawn("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
+    starter.spawn("placement", placement);
+    starter.spawn("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
     let destinations = Destinations::default();
     let evacuations = Evacuations { cluster: cluster(), heartbeats: heartbeats(), clock: clock(), destinations };
-    start.spawn("evacuation", evacuations);
-    start.spawn("expired snapshots", SnapshotExpiry { cluster: cluster(), clock: clock() });
-    start.spawn("scheduled snapshots", SnapshotSchedule::new(cluster(), clock()));
+    starter.spawn("evacuation", evacuations);
+    starter.spawn("expired snapshots", SnapshotExpiry { cluster: cluster(), clock: clock() });
+    starter.spawn("scheduled snapshots", SnapshotSchedule::new(cluster(), clock()));
     let schedule = BackupSchedule::new(cluster(), clock());
-    let backups = schedule.subscribe_overdue();
-    start.spawn("scheduled backups", schedule);
-    start.spawn("shared volumes", SharedVolumes { cluster: cluster() });
-    start.spawn("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
-    start.spawn("images", ImageUpdates::new(tasks.clone(), clock()));
-    let written = telemetry.northbound_version.clone();
-    start.spawn("networks", LogicalNetworks::new(cluster(), Connector::live(), networks, findings, written));
-    start.spawn("traffic limits", TrafficLimits::new(cluster(), telemetry.clone()));
-    start.spawn("warnings", ClusterWarnings { cluster: cluster(), networks: found, backups, clock: clock() });
-    start.spawn("web certificate", WebCertificates::new(cluster(), services.https.clone(), clock()));
-    start.spawn("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
+    let overdue_backups = schedule.subscribe_overdue();
+    starter.spawn("scheduled backups", schedule);
+    starter.spawn("shared volumes", SharedVolumes { cluster: cluster() });
+    starter.spawn("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
+    starter.spawn("images", ImageUpdates::new(tasks.clone(), clock()));
+    let written_version = telemetry.northbound_version.clone();
+    starter.spawn(
+        "networks",
+        LogicalNetworks::new(cluster(), Connector::live(), networks, findings_sender, written_version),
+    );
+    starter.spawn("traffic limits", TrafficLimits::new(cluster(), telemetry.clone()));
+    starter.spawn(
+        "warnings",
+        ClusterWarnings { cluster: cluster(), networks: findings_receiver, backups: overdue_backups, clock: clock() },
+    );
+    starter.spawn("web certificate", WebCertificates::new(cluster(), services.https.clone(), clock()));
+    starter.spawn("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
 }
 
 struct ControllerStarter<'a> {

@@ -1,4 +1,4 @@
-//! The listener for metrics, at an address of its own, so that a firewall can let monitoring in and nobody else.
+//! The listener for metrics. It has its own address, so that a firewall can admit monitoring without opening the API.
 
 use axum::extract::Request;
 use axum::middleware::{self, Next};
@@ -12,7 +12,7 @@ use http::StatusCode;
 use super::optional_port::Service;
 
 const METRICS_PATH: &str = "/1.0/metrics";
-/// Concurrent connections: monitoring needs few, and the API must not run out of file descriptors for its own.
+/// Maximum number of concurrent connections. Monitoring needs few, and the API must not run out of file descriptors.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Returns the service for the metrics page of `router`.

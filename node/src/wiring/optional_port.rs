@@ -1,6 +1,7 @@
-//! A listener at the address in a key of this member, such as `core.metrics_address`.
+//! Runs a listener whose address is set in a configuration key of this member, such as `core.metrics_address`.
 //!
-//! The key is refused if the member cannot listen there. If another program takes the address later, the member retries.
+//! The API refuses to set the key if the member cannot listen on the address. If another program takes the address
+//! later, the member retries.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The routes and settings of one listener.
 #[derive(Clone)]
 pub(super) struct Service {
+    /// The member's configuration key that holds the address.
     pub(super) key: &'static OptionalKey<String>,
     /// The port if the key names none.
     pub(super) default_port: u16,
@@ -33,31 +35,31 @@ pub(super) struct Service {
 pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown: Shutdown) {
     while !shutdown.is_cancelled() {
         let address = configured_address(&*cluster, &cluster.view(), &service);
-        let stop = shutdown.token().child_token();
+        let stop_token = shutdown.token().child_token();
         tokio::select! {
-            () = listen(address, service.clone(), stop.clone()) => {}
-            () = until_address_changes(&*cluster, address, &service) => {}
+            () = listen(address, service.clone(), stop_token.clone()) => {}
+            () = wait_for_address_change(&*cluster, address, &service) => {}
         }
         // Ends the connections to the old address, each after its running request.
-        stop.cancel();
+        stop_token.cancel();
     }
 }
 
 fn configured_address(cluster: &dyn Cluster, view: &StateView, service: &Service) -> Option<SocketAddr> {
-    let me = view.members.get(&cluster.raft_status().me)?;
-    parse_listen(service.key.text(&me.config)?, service.default_port).ok()
+    let local_member = view.members.get(&cluster.raft_status().me)?;
+    parse_listen(service.key.text(&local_member.config)?, service.default_port).ok()
 }
 
-/// Waits until this member has another address.
-async fn until_address_changes(cluster: &dyn Cluster, from: Option<SocketAddr>, service: &Service) {
+/// Waits until the configured address differs from `current_address`.
+async fn wait_for_address_change(cluster: &dyn Cluster, current_address: Option<SocketAddr>, service: &Service) {
     let mut view = cluster.view();
-    while configured_address(cluster, &view, service) == from {
+    while configured_address(cluster, &view, service) == current_address {
         view = cluster.settings_changed_since(view.version).await;
     }
 }
 
-async fn listen(address: Option<SocketAddr>, service: Service, stop: CancellationToken) {
-    let Some(address) = address else { return stop.cancelled().await };
+async fn listen(address: Option<SocketAddr>, service: Service, stop_token: CancellationToken) {
+    let Some(address) = address else { return stop_token.cancelled().await };
     let mut has_warned = false;
     let listener = loop {
         match TcpListener::bind(address).await {
@@ -69,11 +71,11 @@ async fn listen(address: Option<SocketAddr>, service: Service, stop: Cancellatio
         }
         has_warned = true;
         tokio::select! {
-            () = stop.cancelled() => return,
+            () = stop_token.cancelled() => return,
             () = tokio::time::sleep(RETRY_DELAY) => {}
         }
     };
-    basalt_api::serve_tls(listener, service.reception, service.router, service.limits, stop).await;
+    basalt_api::serve_tls(listener, service.reception, service.router, service.limits, stop_token).await;
 }
 
 #[cfg(test)]

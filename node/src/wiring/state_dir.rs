@@ -29,12 +29,12 @@ pub(super) fn create_and_lock(dir: &Path) -> anyhow::Result<Lock> {
         std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))?;
         let path = dir.join("basaltd.pid");
         let mut file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path)?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut lock = loop {
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => break lock,
                 // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
-                Err((given_back, _)) if begun.elapsed() < LOCK_TIMEOUT => file = given_back,
+                Err((returned_file, _)) if started_at.elapsed() < LOCK_TIMEOUT => file = returned_file,
                 Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
             }
             std::thread::sleep(Duration::from_millis(20));

@@ -1,5 +1,6 @@
-//! The listener for browsers. It has a certificate of its own, so a renewal breaks no client that has pinned the API's,
-//! and it does not ask for a client certificate, for which a browser would open a dialog.
+//! The listener for browsers. It has its own certificate, so a renewal breaks no client that has pinned the API's
+//! certificate. It does not ask for a client certificate, for which a browser would open a dialog. It also answers ACME
+//! challenges (TLS-ALPN-01).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,54 +17,59 @@ use tokio::sync::Mutex;
 
 use super::optional_port::Service;
 
-/// Time that a quorum may take to confirm the answer to a challenge.
+/// Time limit for the linearizable read that fetches the answer to an ACME challenge.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the service for `router`, which trusts the same load balancers as the `public` listener.
+/// Returns the service for `router`, which trusts the same load balancers as the public API's listener.
 pub(super) fn service(
     router: Router,
     tls: TlsSlot,
     cluster: Arc<dyn Cluster>,
-    public: &AcceptSettings,
+    public_settings: &AcceptSettings,
     limits: Limits,
 ) -> Service {
-    // The certificate in the handshake is the whole answer to a challenge.
-    let last = Arc::<LastRead>::default();
-    let answer = move || confirmed_tls_config(cluster.clone(), last.clone()).boxed();
-    let acme = OtherProtocol {
+    // The certificate in the TLS handshake is the whole answer to a challenge, so nothing is served on the connection.
+    let last_read = Arc::<LastRead>::default();
+    let get_challenge_config = move || confirmed_tls_config(cluster.clone(), last_read.clone()).boxed();
+    let acme_protocol = OtherProtocol {
         name: tls::ACME_PROTOCOL,
         serve: Arc::new(|_| async {}.boxed()),
-        config: Some(Arc::new(answer)),
+        config: Some(Arc::new(get_challenge_config)),
     };
     Service {
         key: &CORE_WEB_ADDRESS,
         default_port: WEB_PORT,
         router,
-        reception: AcceptSettings { tls, trusted_proxies: public.trusted_proxies.clone(), other_protocol: Some(acme) },
+        reception: AcceptSettings {
+            tls,
+            trusted_proxies: public_settings.trusted_proxies.clone(),
+            other_protocol: Some(acme_protocol),
+        },
         // Each of the three other listeners may use a quarter of the file descriptors.
         limits: Limits { max_connections: limits.max_connections / 2, ..limits },
     }
 }
 
-/// Start and result of the last read from a quorum.
+/// The start time and the resulting TLS configuration of the last linearizable read.
 type LastRead = Mutex<Option<(Instant, Option<Arc<ServerConfig>>)>>;
 
 /// Returns the TLS configuration from a linearizable read: the authority may connect before this member has applied the
 /// challenge's answer. Anybody can trigger this, so only one read runs at a time, and it serves all callers that were
 /// waiting when it began.
-async fn confirmed_tls_config(cluster: Arc<dyn Cluster>, last: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
+async fn confirmed_tls_config(cluster: Arc<dyn Cluster>, last_read: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
     ACME_DOMAIN.of(&cluster.view().config)?;
-    let arrived = Instant::now();
-    let mut last = last.lock().await;
-    if last.as_ref().is_none_or(|(begun, _)| *begun < arrived) {
-        let begun = Instant::now();
+    let called_at = Instant::now();
+    let mut last_read = last_read.lock().await;
+    if last_read.as_ref().is_none_or(|(read_started_at, _)| *read_started_at < called_at) {
+        let read_started_at = Instant::now();
         let view = tokio::time::timeout(CONFIRMATION_TIMEOUT, cluster.linearizable()).await.ok().and_then(Result::ok);
-        *last = Some((begun, view.and_then(|view| config(&view.secrets))));
+        *last_read = Some((read_started_at, view.and_then(|view| config(&view.secrets))));
     }
-    last.as_ref()?.1.clone()
+    last_read.as_ref()?.1.clone()
 }
 
-/// Returns the configuration with the web certificate, or with that of the API while there is none.
+/// Returns the TLS configuration with the web certificate, or with the API's certificate while there is no web
+/// certificate.
 pub(super) fn config(secrets: &Secrets) -> Option<Arc<ServerConfig>> {
     let (certificate, key) = match &secrets.web {
         Some(web) => (&web.certificate, &web.key),

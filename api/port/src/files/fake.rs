@@ -40,17 +40,17 @@ fn entry_at<'a>(tree: &'a mut BTreeMap<PathBuf, Entry>, path: &Path) -> Result<&
     tree.get_mut(&Path::new("/").join(path)).ok_or(FileError::NotFound)
 }
 
-fn apply_attributes(entry: &mut Entry, set: SetAttributes) {
-    if let Some(size) = set.size {
+fn apply_attributes(entry: &mut Entry, changes: SetAttributes) {
+    if let Some(size) = changes.size {
         // Test files stay small, whatever size a test of hostile input requests.
         entry.content.resize(usize::try_from(size).unwrap_or(usize::MAX).min(1 << 20), 0);
         entry.attributes.size = entry.content.len() as u64;
     }
     let attributes = &mut entry.attributes;
-    attributes.uid = set.uid.unwrap_or(attributes.uid);
-    attributes.gid = set.gid.unwrap_or(attributes.gid);
-    attributes.mode = set.mode.unwrap_or(attributes.mode);
-    attributes.modified = set.times.map_or(attributes.modified, |(_, modified)| modified);
+    attributes.uid = changes.uid.unwrap_or(attributes.uid);
+    attributes.gid = changes.gid.unwrap_or(attributes.gid);
+    attributes.mode = changes.mode.unwrap_or(attributes.mode);
+    attributes.modified = changes.times.map_or(attributes.modified, |(_, modified)| modified);
 }
 
 impl MemoryFiles {
@@ -58,7 +58,7 @@ impl MemoryFiles {
         self.0.lock().get(Path::new(path)).map(|entry| entry.content.clone())
     }
 
-    fn add(&self, path: &Path, new: Entry) -> Result<(), FileError> {
+    fn add(&self, path: &Path, entry: Entry) -> Result<(), FileError> {
         let mut tree = self.0.lock();
         let path = Path::new("/").join(path);
         let parent = path.parent().ok_or(FileError::Exists)?;
@@ -68,53 +68,57 @@ impl MemoryFiles {
         if tree.contains_key(&path) {
             return Err(FileError::Exists);
         }
-        tree.insert(path, new);
+        tree.insert(path, entry);
         Ok(())
     }
 
     fn children(&self, path: &Path) -> Vec<FileEntry> {
         let path = Path::new("/").join(path);
         let tree = self.0.lock();
-        let child = |(name, entry): (&PathBuf, &Entry)| {
+        let as_child = |(name, entry): (&PathBuf, &Entry)| {
             if name.parent() != Some(&path) {
                 return None;
             }
             let name = name.file_name()?.to_owned();
             Some(FileEntry { name, attributes: entry.attributes.clone() })
         };
-        tree.iter().filter_map(child).collect()
+        tree.iter().filter_map(as_child).collect()
     }
 }
 
-struct MemoryFile(Entries, PathBuf, bool);
+struct MemoryFile {
+    entries: Entries,
+    path: PathBuf,
+    appends: bool,
+}
 
 #[async_trait]
 impl OpenFile for MemoryFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
-        let mut tree = self.0.lock();
-        let content = &entry_at(&mut tree, &self.1)?.content;
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
-        let to = from.saturating_add(length).min(content.len());
-        Ok(Bytes::copy_from_slice(&content[from..to]))
+        let mut tree = self.entries.lock();
+        let content = &entry_at(&mut tree, &self.path)?.content;
+        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
+        let end = start.saturating_add(length).min(content.len());
+        Ok(Bytes::copy_from_slice(&content[start..end]))
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
-        let mut tree = self.0.lock();
-        let entry = entry_at(&mut tree, &self.1)?;
-        let from = if self.2 { entry.content.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
-        let to = from.checked_add(bytes.len()).filter(|to| *to < 64 << 20).ok_or(FileError::NoSpace(None))?;
-        entry.content.resize(entry.content.len().max(to), 0);
-        entry.content[from..to].copy_from_slice(&bytes);
+        let mut tree = self.entries.lock();
+        let entry = entry_at(&mut tree, &self.path)?;
+        let start = if self.appends { entry.content.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
+        let end = start.checked_add(bytes.len()).filter(|end| *end < 64 << 20).ok_or(FileError::NoSpace(None))?;
+        entry.content.resize(entry.content.len().max(end), 0);
+        entry.content[start..end].copy_from_slice(&bytes);
         entry.attributes.size = entry.content.len() as u64;
         Ok(())
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        Ok(entry_at(&mut self.0.lock(), &self.1)?.attributes.clone())
+        Ok(entry_at(&mut self.entries.lock(), &self.path)?.attributes.clone())
     }
 
-    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        apply_attributes(entry_at(&mut self.0.lock(), &self.1)?, set);
+    async fn set_attributes(&self, changes: SetAttributes) -> Result<(), FileError> {
+        apply_attributes(entry_at(&mut self.entries.lock(), &self.path)?, changes);
         Ok(())
     }
 
@@ -123,13 +127,14 @@ impl OpenFile for MemoryFile {
     }
 }
 
+/// The entries of a directory that have not been returned yet.
 struct MemoryDir(Vec<FileEntry>);
 
 #[async_trait]
 impl OpenDir for MemoryDir {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
-        let rest = self.0.split_off(count.min(self.0.len()));
-        Ok(std::mem::replace(&mut self.0, rest))
+        let remaining_entries = self.0.split_off(count.min(self.0.len()));
+        Ok(std::mem::replace(&mut self.0, remaining_entries))
     }
 }
 
@@ -139,29 +144,29 @@ impl Files for MemoryFiles {
         Ok(entry_at(&mut self.0.lock(), path)?.attributes.clone())
     }
 
-    async fn set_attributes(&self, _: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        apply_attributes(entry_at(&mut self.0.lock(), path)?, set);
+    async fn set_attributes(&self, _: Tree, path: &Path, changes: SetAttributes) -> Result<(), FileError> {
+        apply_attributes(entry_at(&mut self.0.lock(), path)?, changes);
         Ok(())
     }
 
-    async fn open(&self, _: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
-        if let Some(mode) = how.create {
+    async fn open(&self, _: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
+        if let Some(mode) = options.create {
             match self.add(path, new_entry(FileKind::File, mode, b"")) {
-                Err(FileError::Exists) if !how.exclusive => {}
+                Err(FileError::Exists) if !options.exclusive => {}
                 other => other?,
             }
         }
         let mut tree = self.0.lock();
-        let found = entry_at(&mut tree, path)?;
-        match found.attributes.kind {
-            FileKind::File if how.truncate => {
-                apply_attributes(found, SetAttributes { size: Some(0), ..Default::default() })
+        let entry = entry_at(&mut tree, path)?;
+        match entry.attributes.kind {
+            FileKind::File if options.truncate => {
+                apply_attributes(entry, SetAttributes { size: Some(0), ..Default::default() })
             }
             FileKind::File => {}
             FileKind::Dir => return Err(FileError::IsDir),
             _ => return Err(FileError::Invalid("no regular file".into())),
         }
-        Ok(Arc::new(MemoryFile(self.0.clone(), path.to_owned(), how.append)))
+        Ok(Arc::new(MemoryFile { entries: self.0.clone(), path: path.to_owned(), appends: options.append }))
     }
 
     async fn open_dir(&self, _: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
@@ -195,9 +200,9 @@ impl Files for MemoryFiles {
         if !replace && entry_at(&mut tree, to).is_ok() {
             return Err(FileError::Exists);
         }
-        let moved = entry_at(&mut tree, from)?.clone();
+        let entry = entry_at(&mut tree, from)?.clone();
         tree.remove(&Path::new("/").join(from));
-        tree.insert(Path::new("/").join(to), moved);
+        tree.insert(Path::new("/").join(to), entry);
         Ok(())
     }
 
@@ -205,16 +210,16 @@ impl Files for MemoryFiles {
         self.add(path, new_entry(FileKind::Symlink, 0o777, target.as_os_str().as_encoded_bytes()))
     }
 
-    async fn hard_link(&self, _: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        let same = entry_at(&mut self.0.lock(), existing)?.clone();
-        self.add(path, same)
+    async fn hard_link(&self, _: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError> {
+        let entry = entry_at(&mut self.0.lock(), existing_path)?.clone();
+        self.add(path, entry)
     }
 
     async fn readlink(&self, _: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let mut tree = self.0.lock();
-        let found = entry_at(&mut tree, path)?;
-        match found.attributes.kind {
-            FileKind::Symlink => Ok(String::from_utf8_lossy(&found.content).into_owned().into()),
+        let entry = entry_at(&mut tree, path)?;
+        match entry.attributes.kind {
+            FileKind::Symlink => Ok(String::from_utf8_lossy(&entry.content).into_owned().into()),
             _ => Err(FileError::Invalid("no link".into())),
         }
     }
