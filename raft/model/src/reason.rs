@@ -1,6 +1,6 @@
 //! Why a request for an instance has failed, or what is wrong with its guest.
 //!
-//! Code decides by the [`Cause`]. The text is only for users.
+//! Code branches on the [`Cause`], never on the text, which is only for users.
 
 mod stored_text;
 
@@ -22,7 +22,7 @@ pub enum Cause {
     Crashed,
     /// The engine does not respond.
     Unresponsive,
-    /// The content of a new volume was expected from outside the cluster, and nobody sent it.
+    /// The content of a new volume was expected from outside the cluster, but was never sent.
     NeverArrived,
     /// The agent on the target of a move was restarted. The move may be retried.
     TargetRestarted,
@@ -56,9 +56,10 @@ impl Problem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Reason {
-    /// Only a text: every reason below level 11, and later those whose cause does not matter.
+    /// Plain text. Below feature level 11 every reason has this form; from that level, only those whose cause does not
+    /// matter.
     Text(String),
-    /// Level 11.
+    /// A list of problems with their causes (from feature level 11).
     Problems {
         problems: Vec<Problem>,
         /// The member whose log has the details that the texts omit.
@@ -93,13 +94,14 @@ impl Reason {
         self.problems().iter().all(|problem| problem.cause == Cause::Deferred)
     }
 
-    /// Returns the reason with only the problems that `keep` accepts; `None` if none is left.
-    pub fn filter(&self, keep: impl Fn(&Problem) -> bool) -> Option<Reason> {
+    /// Returns the reason with only the problems that `should_keep` accepts; `None` if none is left.
+    pub fn filter(&self, should_keep: impl Fn(&Problem) -> bool) -> Option<Reason> {
         let (mut problems, logged_on) = self.clone().into_parts();
-        problems.retain(keep);
+        problems.retain(should_keep);
         if problems.is_empty() { None } else { Some(Reason::Problems { problems, logged_on }) }
     }
 
+    /// Returns the problems, and the member whose log has the details.
     fn into_parts(self) -> (Vec<Problem>, Option<MemberName>) {
         match self {
             Reason::Text(text) => stored_text::parse(&text),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Refusal of a command. It is the same on every replica, and nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    /// `what` is the name of the kind of object, such as `instance`.
+    /// `what` is the name of the kind of object, such as `instance`, here and in the next two variants.
     #[error("{what} not found: {name}")]
     NotFound { what: String, name: String },
     #[error("{what} already exists: {name}")]
@@ -23,7 +23,7 @@ pub enum Rejected {
     /// The epoch, id or counter is not the current one: the proposer must plan again.
     #[error("{0}")]
     Stale(String),
-    /// Not all members support this command yet.
+    /// Not all members support this command yet. `needs` is the required feature level, and `at` the current one.
     #[error("needs cluster feature level {needs}, the cluster is at {at}: upgrade all members first")]
     FeatureLevel { needs: u32, at: u32 },
     /// The token is unknown, expired, used, or of another kind.
@@ -49,10 +49,10 @@ pub fn invalid(field: &str, why: impl ToString) -> Rejected {
 }
 
 /// Compares the expected generation with the current one, for compare-and-set.
-pub fn check_generation(object_type: &str, expect: Option<Generation>, found: Generation) -> Outcome {
+pub fn check_generation(object_type: &str, expect: Option<Generation>, current_generation: Generation) -> Outcome {
     match expect {
-        Some(generation) if generation != found => {
-            Err(Rejected::Changed { what: object_type.into(), generation: found })
+        Some(generation) if generation != current_generation => {
+            Err(Rejected::Changed { what: object_type.into(), generation: current_generation })
         }
         Some(_) | None => Ok(()),
     }
@@ -62,16 +62,16 @@ pub fn check_generation(object_type: &str, expect: Option<Generation>, found: Ge
 pub fn next_generation(
     object_type: &str,
     name: impl ToString,
-    found: Option<Generation>,
+    current_generation: Option<Generation>,
     expect: Expect,
 ) -> Result<Generation, Rejected> {
-    match (expect, found) {
+    match (expect, current_generation) {
         (Expect::Absent, Some(_)) => Err(already_exists(object_type, name)),
         (Expect::Present(_), None) => Err(not_found(object_type, name)),
         (Expect::Absent, None) => Ok(Generation(1)),
-        (Expect::Present(expect), Some(found)) => {
-            check_generation(object_type, expect, found)?;
-            Ok(found.next())
+        (Expect::Present(expect), Some(current_generation)) => {
+            check_generation(object_type, expect, current_generation)?;
+            Ok(current_generation.next())
         }
     }
 }

@@ -36,7 +36,7 @@ const UPLINKS_KEY: &str = project::RESTRICTED_NETWORKS_UPLINKS.name();
 const DISK_PATHS_KEY: &str = project::RESTRICTED_DEVICES_DISK_PATHS.name();
 const BACKUP_TARGETS_KEY: &str = project::RESTRICTED_BACKUPS_TARGETS.name();
 
-/// Container keys that reach beyond what Basalt itself sets up.
+/// Low-level container keys, which give control over the host beyond what Basalt itself sets up.
 const LOWLEVEL_KEYS: &[&str] = &[
     instance::BOOT_HOST_SHUTDOWN_ACTION.name(),
     instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name(),
@@ -52,10 +52,10 @@ const LOWLEVEL_KEYS: &[&str] = &[
 /// Whether a key of `config` gives low-level access. Members of an earlier release do not know the VM keys, and all
 /// members must refuse the same ones.
 fn is_lowlevel_key(state: &ClusterState, config: &Config, key: &str) -> bool {
-    let isolated = instance::SECURITY_IDMAP_ISOLATED;
+    let isolation_key = instance::SECURITY_IDMAP_ISOLATED;
     LOWLEVEL_KEYS.contains(&key)
         // Without isolation, the container shares its host IDs with containers of other projects.
-        || (key == isolated.name() && !isolated.of(config))
+        || (key == isolation_key.name() && !isolation_key.of(config))
         || (state.feature_level >= LEVEL_9 && key == instance::RAW_QEMU.name())
         // These keys name files of the host.
         || (state.feature_level >= LEVEL_9 && [instance::VM_KERNEL.name(), instance::VM_INITRD.name()].contains(&key))
@@ -113,7 +113,7 @@ pub fn allowed_image_servers(project: &Project) -> Option<BTreeSet<String>> {
 
 /// Whether the project may use a network, or a bridge of the host.
 pub fn allows_network(project: &Project, network: &str) -> bool {
-    allow_list(project, NETWORKS_KEY).is_none_or(|mut open| open.any(|name| name == network))
+    allow_list(project, NETWORKS_KEY).is_none_or(|mut allowed_names| allowed_names.any(|name| name == network))
 }
 
 /// Whether the project may use interfaces of the host that are not managed networks.
@@ -125,16 +125,16 @@ impl ClusterState {
     /// Whether a project may use a network: it must be among the networks that the project uses, and the project's
     /// restrictions must allow it.
     pub fn may_use_network(&self, project: &ProjectName, network: &Network) -> bool {
-        let open = |found: &Project| {
-            allows_network(found, network.name.as_str()) && !blocks(found, &project::RESTRICTED_DEVICES_NIC)
+        let is_allowed_by = |record: &Project| {
+            allows_network(record, network.name.as_str()) && !blocks(record, &project::RESTRICTED_DEVICES_NIC)
         };
-        self.network_project(project) == network.project && self.projects.get(project).is_none_or(open)
+        self.network_project(project) == network.project && self.projects.get(project).is_none_or(is_allowed_by)
     }
 
     /// Whether instances and storage volumes of a project may be on a member.
     pub fn may_be_on(&self, project: &ProjectName, node: NodeId) -> bool {
-        let open = self.projects.get(project).and_then(allowed_groups);
-        open.is_none_or(|open| self.members.get(&node).is_some_and(|member| !open.is_disjoint(&member.groups)))
+        let groups = self.projects.get(project).and_then(allowed_groups);
+        groups.is_none_or(|groups| self.members.get(&node).is_some_and(|member| !groups.is_disjoint(&member.groups)))
     }
 
     /// Whether networks of a project may use an uplink.
@@ -151,8 +151,8 @@ impl ClusterState {
 
 /// Whether the project's restrictions allow its networks to use an uplink.
 fn allows_uplink(project: &Project, uplink: &str) -> bool {
-    let named = || effective_value(project, UPLINKS_KEY).split(',').any(|name| name.trim() == uplink);
-    !is_restricted(project) || named()
+    let is_listed = || effective_value(project, UPLINKS_KEY).split(',').any(|name| name.trim() == uplink);
+    !is_restricted(project) || is_listed()
 }
 
 /// Checks the instances, profiles, volumes and networks of a project against its restrictions. Networks of the default
@@ -175,8 +175,8 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
     for instance in state.instances.values().filter(|i| i.project == project.name) {
         // Profiles were checked above; this checks what the instance adds to them.
-        let what = format!("instance {:?}", instance.name.as_str());
-        check_config_and_devices(state, project, &what, &instance.spec.config, &instance.spec.devices)?;
+        let description = format!("instance {:?}", instance.name.as_str());
+        check_config_and_devices(state, project, &description, &instance.spec.config, &instance.spec.devices)?;
         imposed::check(state, project, instance)?;
         networks::check_routes(state, project, instance)?;
     }
@@ -185,9 +185,12 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
     for network in state.networks.values().filter(|n| n.project == project.name) {
         if let Some(uplink) = network.uplink().filter(|uplink| !state.may_use_uplink(&project.name, &uplink.name)) {
-            let of = project.name.as_str();
+            let project_name = project.name.as_str();
             let network = network.name.as_str();
-            let why = format!("project {of:?} does not allow uplink {:?} of network {network:?}", uplink.name.as_str());
+            let why = format!(
+                "project {project_name:?} does not allow uplink {:?} of network {network:?}",
+                uplink.name.as_str()
+            );
             return Err(invalid(UPLINKS_KEY, why));
         }
     }
@@ -200,9 +203,9 @@ fn profiles<'a>(state: &'a ClusterState, project: &Project) -> Vec<&'a Profile> 
     if state.profile_project(&project.name) == project.name {
         return state.profiles.values().filter(|profile| profile.project == project.name).collect();
     }
-    let users = state.instances.values().filter(|i| i.project == project.name);
-    let named: BTreeSet<&ProfileName> = users.flat_map(|i| &i.spec.profiles).collect();
-    named.into_iter().filter_map(|name| state.profile_of(&project.name, name)).collect()
+    let instances = state.instances.values().filter(|i| i.project == project.name);
+    let profile_names: BTreeSet<&ProfileName> = instances.flat_map(|i| &i.spec.profiles).collect();
+    profile_names.into_iter().filter_map(|name| state.profile_of(&project.name, name)).collect()
 }
 
 fn check_config_and_devices(
@@ -212,29 +215,30 @@ fn check_config_and_devices(
     config: &Config,
     devices: &Devices,
 ) -> Outcome {
-    let refuse = |key: &str, what: String| {
-        let why = format!("project {:?} does not allow {what} of {object_description}", project.name.as_str());
+    let refuse = |key: &str, setting: String| {
+        let why = format!("project {:?} does not allow {setting} of {object_description}", project.name.as_str());
         Err(invalid(key, why))
     };
-    let nesting = project::RESTRICTED_CONTAINERS_NESTING;
-    let privilege = project::RESTRICTED_CONTAINERS_PRIVILEGE;
-    if instance::SECURITY_NESTING.of(config) && blocks(project, &nesting) {
-        return refuse(nesting.name(), instance::SECURITY_NESTING.name().into());
+    let nesting_key = project::RESTRICTED_CONTAINERS_NESTING;
+    let privilege_key = project::RESTRICTED_CONTAINERS_PRIVILEGE;
+    if instance::SECURITY_NESTING.of(config) && blocks(project, &nesting_key) {
+        return refuse(nesting_key.name(), instance::SECURITY_NESTING.name().into());
     }
-    if instance::SECURITY_PRIVILEGED.of(config) && privilege.of(&project.config) != "allow" {
-        return refuse(privilege.name(), instance::SECURITY_PRIVILEGED.name().into());
+    if instance::SECURITY_PRIVILEGED.of(config) && privilege_key.of(&project.config) != "allow" {
+        return refuse(privilege_key.name(), instance::SECURITY_PRIVILEGED.name().into());
     }
-    let lowlevel_keys = project::RESTRICTED_CONTAINERS_LOWLEVEL;
-    if blocks(project, &lowlevel_keys) {
-        let exempt =
+    let lowlevel_key = project::RESTRICTED_CONTAINERS_LOWLEVEL;
+    if blocks(project, &lowlevel_key) {
+        let exempt_key =
             ids::check_idmap_exemption(project, object_description, config)?.then(|| instance::RAW_IDMAP.name());
-        if let Some(key) = config.keys().find(|key| is_lowlevel_key(state, config, key) && Some(key.as_str()) != exempt)
+        if let Some(key) =
+            config.keys().find(|key| is_lowlevel_key(state, config, key) && Some(key.as_str()) != exempt_key)
         {
-            return refuse(lowlevel_keys.name(), key.clone());
+            return refuse(lowlevel_key.name(), key.clone());
         }
     }
-    for (name, properties) in devices {
-        if let Err(key) = devices::check(project, properties) {
+    for (name, device_config) in devices {
+        if let Err(key) = devices::check(project, device_config) {
             return refuse(&key, format!("device {name:?}"));
         }
     }
@@ -246,18 +250,18 @@ fn check_config_and_devices(
 
 /// Whether a project may use the backup target of this name.
 pub fn allows_backup_target(project: &Project, target: &str) -> bool {
-    allow_list(project, BACKUP_TARGETS_KEY).is_none_or(|mut allowed| allowed.any(|name| name == target))
+    allow_list(project, BACKUP_TARGETS_KEY).is_none_or(|mut allowed_targets| allowed_targets.any(|name| name == target))
 }
 
 /// Checks `backups.target`, a key of instances, profiles and volumes.
-fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outcome {
+fn check_backup_target(project: &Project, object_description: &str, config: &Config) -> Outcome {
     let key = instance::BACKUPS_TARGET;
     let Some(target) = key.text(config).filter(|target| !allows_backup_target(project, target)) else { return Ok(()) };
     let name = project.name.as_str();
-    let allowed = effective_value(project, BACKUP_TARGETS_KEY);
+    let allowed_targets = effective_value(project, BACKUP_TARGETS_KEY);
     Err(invalid(
         BACKUP_TARGETS_KEY,
-        format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}"),
+        format!("project {name:?} does not allow {key}={target} of {object_description}: use one of {allowed_targets}"),
     ))
 }
 

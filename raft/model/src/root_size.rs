@@ -30,9 +30,9 @@ impl ClusterState {
         if is_container && self.is_shared_pool(&root.pool) {
             return Some((size.unwrap_or(DEFAULT_DISK_SIZE), "is on shared storage"));
         }
-        let counts = (!is_container || pool.kind.enforces_file_system_size())
+        let counts_for_quota = (!is_container || pool.kind.enforces_file_system_size())
             && self.must_enforce_disk_sizes(project, &root.pool);
-        if !counts {
+        if !counts_for_quota {
             return None;
         }
         Some((size?, "counts for the quota of a restricted project"))
@@ -43,16 +43,16 @@ impl ClusterState {
     }
 
     /// Refuses to shrink the root disk of an instance. Its new size follows from `project`, `spec` and the profiles in
-    /// `after`.
+    /// `new_state`.
     pub(crate) fn check_root_not_shrunk(
         &self,
         instance: &Instance,
-        after: &Self,
+        new_state: &Self,
         project: &ProjectName,
         spec: &Spec,
     ) -> Outcome {
         match self.min_root_size(instance, project) {
-            Some((min_size, why)) if after.is_root_below(project, spec, min_size) => Err(invalid(
+            Some((min_size, why)) if new_state.is_root_below(project, spec, min_size) => Err(invalid(
                 "devices",
                 format!("the root disk of {} {why}, and cannot shrink: copy it with a smaller size", instance.name),
             )),

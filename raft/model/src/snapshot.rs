@@ -1,7 +1,7 @@
 //! Snapshots of volumes: the content and the configuration at one point in time.
 //!
 //! ```text
-//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
+//!  user Create -> Pending -owner-> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
 //!                    +--owner--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
 //!
@@ -119,20 +119,20 @@ impl ClusterState {
 
     /// Returns the snapshots of all volumes.
     pub fn all_snapshots(&self) -> impl Iterator<Item = &AnySnapshot> {
-        let of_roots = self.snapshots.values().map(|snapshot| snapshot as &AnySnapshot);
-        of_roots.chain(self.volume_snapshots.values().map(|snapshot| snapshot as &AnySnapshot))
+        let root_snapshots = self.snapshots.values().map(|snapshot| snapshot as &AnySnapshot);
+        root_snapshots.chain(self.volume_snapshots.values().map(|snapshot| snapshot as &AnySnapshot))
     }
 
     /// Returns the snapshots of any volume in any stage, oldest first.
     pub fn snapshots_of_any(&self, id: VolumeId) -> impl Iterator<Item = &AnySnapshot> {
-        let of_root = self.snapshots_of(InstanceId(id.0)).map(|snapshot| snapshot as &AnySnapshot);
-        of_root.chain(self.snapshots_of_volume(id).map(|snapshot| snapshot as &AnySnapshot))
+        let root_snapshots = self.snapshots_of(InstanceId(id.0)).map(|snapshot| snapshot as &AnySnapshot);
+        root_snapshots.chain(self.snapshots_of_volume(id).map(|snapshot| snapshot as &AnySnapshot))
     }
 
     /// Returns the snapshots of an instance in any stage, oldest first.
     pub fn snapshots_of(&self, id: InstanceId) -> impl Iterator<Item = &Snapshot> {
-        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
-        self.snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
+        let key_for = |uuid: Uuid| (id, SnapshotId(uuid));
+        self.snapshots.range(key_for(Uuid::nil())..=key_for(Uuid::max())).map(|(_, snapshot)| snapshot)
     }
 
     /// Returns the available snapshot with this name.
@@ -142,7 +142,7 @@ impl ClusterState {
 
     /// Returns the snapshots of a storage volume in any stage, oldest first.
     pub fn snapshots_of_volume(&self, id: VolumeId) -> impl Iterator<Item = &Snapshot<VolumeSpec>> {
-        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
-        self.volume_snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
+        let key_for = |uuid: Uuid| (id, SnapshotId(uuid));
+        self.volume_snapshots.range(key_for(Uuid::nil())..=key_for(Uuid::max())).map(|(_, snapshot)| snapshot)
     }
 }

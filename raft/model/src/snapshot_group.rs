@@ -1,8 +1,9 @@
 //! Snapshots and backups of an instance that include its storage volumes, all taken at the same point in time.
 //!
-//! Each volume has an ordinary snapshot or backup record. The instance's task takes all snapshots, but reports only on
-//! the root volume's; the stages of the others are derived from that. A backup's group lasts as long as the backup. A
-//! snapshot's group ends once it is taken: from then on, each snapshot belongs to its volume.
+//! Such a set of snapshots is a group, in which each volume has an ordinary snapshot or backup record. The owner of the
+//! instance takes all snapshots, but reports only on the root volume's; the stages of the others are derived from that
+//! report. A backup's group lasts as long as the backup. A snapshot's group ends once the snapshot is taken: from then
+//! on, each snapshot belongs to its volume.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -25,10 +26,14 @@ pub struct GroupVolume {
 
 impl GroupVolume {
     /// Derives the snapshot id from the id of the root volume's snapshot. The time bits are kept, so both sort alike.
-    pub(crate) fn new(root: SnapshotId, volume: VolumeId, devices: Vec<String>) -> Self {
+    pub(crate) fn new(root_snapshot: SnapshotId, volume: VolumeId, devices: Vec<String>) -> Self {
         let (high, low) = volume.0.as_u64_pair();
-        let mixed = ((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1;
-        GroupVolume { volume, snapshot: SnapshotId(Uuid::from_u128(root.0.as_u128() ^ u128::from(mixed))), devices }
+        let volume_hash = ((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1;
+        GroupVolume {
+            volume,
+            snapshot: SnapshotId(Uuid::from_u128(root_snapshot.0.as_u128() ^ u128::from(volume_hash))),
+            devices,
+        }
     }
 
     /// Returns the key of its snapshot or backup record.
@@ -45,16 +50,16 @@ impl ClusterState {
         }
         let Some((node, _)) = instance.placement.owner() else { return Vec::new() };
         let devices = self.expanded_devices(&instance.project, &instance.spec);
-        let saved = devices.values().filter_map(|properties| {
-            let volume = self.volume_on(node, &instance.project, device::parse(properties).ok()?.volume()?)?;
-            let users = devices.iter().filter(|(_, other)| is_volume(other, &volume.pool, &volume.name));
-            let is_saved = disk::BACKUP.of(properties).unwrap_or(volume.content != Content::Iso);
-            is_saved.then(|| (volume, users.map(|(name, _)| name.clone()).collect()))
+        let volumes = devices.values().filter_map(|device_config| {
+            let volume = self.volume_on(node, &instance.project, device::parse(device_config).ok()?.volume()?)?;
+            let volume_devices = devices.iter().filter(|(_, other)| is_volume(other, &volume.pool, &volume.name));
+            let is_saved = disk::BACKUP.of(device_config).unwrap_or(volume.content != Content::Iso);
+            is_saved.then(|| (volume, volume_devices.map(|(name, _)| name.clone()).collect()))
         });
-        let mut saved: Vec<(&CustomVolume, Vec<String>)> = saved.collect();
-        saved.sort_by_key(|(volume, _)| volume.id);
-        saved.dedup_by_key(|(volume, _)| volume.id);
-        saved
+        let mut volumes: Vec<(&CustomVolume, Vec<String>)> = volumes.collect();
+        volumes.sort_by_key(|(volume, _)| volume.id);
+        volumes.dedup_by_key(|(volume, _)| volume.id);
+        volumes
     }
 
     /// Returns the snapshots that are taken together with this snapshot or backup of a root volume.
@@ -65,6 +70,6 @@ impl ClusterState {
     /// Returns the snapshot or backup of a root volume whose group contains this snapshot of a storage volume.
     pub fn group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
         let mut groups = self.snapshot_groups.iter();
-        groups.find(|(_, volumes)| volumes.iter().any(|one| one.key() == key)).map(|(root, _)| *root)
+        groups.find(|(_, volumes)| volumes.iter().any(|volume| volume.key() == key)).map(|(root, _)| *root)
     }
 }

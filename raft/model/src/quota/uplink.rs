@@ -10,25 +10,25 @@ use crate::{ClusterState, NetworkKey, NetworkName, ProjectName};
 
 /// Counts the addresses of one family. Routers and interfaces count before their addresses are allocated, so that the
 /// leader's allocation is never refused.
-pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, v4: bool) -> u64 {
+pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, is_ipv4: bool) -> u64 {
     let id = NetworkKey::in_default(name.clone());
     let Some(uplink) = state.networks.get(&id) else { return 0 };
-    let own = u64::from(uplink.subnets().any(|subnet| subnet.addr().is_ipv4() == v4));
-    let is_behind = |network: &&Network| network.uplink().as_ref() == Some(&id);
+    let count_per_attachment = u64::from(uplink.subnets().any(|subnet| subnet.addr().is_ipv4() == is_ipv4));
+    let uses_uplink = |network: &&Network| network.uplink().as_ref() == Some(&id);
     let mut used = 0;
-    for network in state.networks.values().filter(|network| network.project == *project).filter(is_behind) {
-        used += own + network.listen_addresses().filter(|ip| ip.is_ipv4() == v4).count() as u64;
+    for network in state.networks.values().filter(|network| network.project == *project).filter(uses_uplink) {
+        used += count_per_attachment + network.listen_addresses().filter(|ip| ip.is_ipv4() == is_ipv4).count() as u64;
     }
     let devices = instances(state, project).flat_map(|instance| state.parsed_devices(project, &instance.spec));
     for (_, device) in devices {
         let Some(nic) = device.nic() else { continue };
-        let sum = |routes: &[IpNet]| {
-            routes.iter().filter(|route| route.addr().is_ipv4() == v4).map(route_address_count).sum::<u64>()
+        let count_route_addresses = |routes: &[IpNet]| {
+            routes.iter().filter(|route| route.addr().is_ipv4() == is_ipv4).map(route_address_count).sum::<u64>()
         };
         if is_on_uplink(state, project, nic, uplink) {
-            used += own + sum(&nic.managed.routes);
-        } else if state.network_of_nic(project, nic).filter(is_behind).is_some() {
-            used += sum(&nic.managed.external_routes);
+            used += count_per_attachment + count_route_addresses(&nic.managed.routes);
+        } else if state.network_of_nic(project, nic).filter(uses_uplink).is_some() {
+            used += count_route_addresses(&nic.managed.external_routes);
         }
     }
     used

@@ -83,7 +83,7 @@ pub fn of(state: &ClusterState, name: &ProjectName) -> Option<Confinement> {
 /// Whether an administrator has given this address on a bridge to a project.
 pub fn is_assigned(state: &ClusterState, project: &ProjectName, bridge: &Network, address: IpAddr) -> bool {
     let entries =
-        state.projects.get(project).and_then(|found| allow_list(found, project::RESTRICTED_NETWORKS_SUBNETS.name()));
+        state.projects.get(project).and_then(|record| allow_list(record, project::RESTRICTED_NETWORKS_SUBNETS.name()));
     let mut subnets = entries.into_iter().flatten().filter_map(parse_uplink_subnet);
     subnets.any(|(name, subnet)| name == bridge.name.as_str() && subnet.contains(&address))
 }
@@ -130,10 +130,11 @@ fn host_addresses(state: &ClusterState) -> BTreeSet<IpAddr> {
 }
 
 fn member_addresses(member: &Member) -> Vec<IpAddr> {
-    let announced = [&member.announced.api_address, &member.announced.cluster_address].map(String::as_str);
+    let announced_addresses = [&member.announced.api_address, &member.announced.cluster_address].map(String::as_str);
     let keys = [member::CORE_DNS_ADDRESS, member::CORE_METRICS_ADDRESS, member::CORE_WEB_ADDRESS];
-    let configured = keys.iter().filter_map(|key| key.text(&member.config));
-    let endpoints = announced.into_iter().chain(configured).filter_map(|text| parse_listen(text, 1).ok());
+    let configured_addresses = keys.iter().filter_map(|key| key.text(&member.config));
+    let endpoints =
+        announced_addresses.into_iter().chain(configured_addresses).filter_map(|text| parse_listen(text, 1).ok());
     endpoints.map(|endpoint| endpoint.ip()).filter(|ip| !ip.is_unspecified()).collect()
 }
 
@@ -145,8 +146,8 @@ pub fn web_address(member: &Member) -> Option<SocketAddr> {
 /// Returns the listen addresses of the forwards and load balancers of logical networks. Only a router answers there.
 pub fn router_listeners(state: &ClusterState) -> BTreeSet<IpAddr> {
     let hosts = host_addresses(state);
-    let logical = state.networks.values().filter(|network| network.kind == NetworkKind::Ovn);
-    logical.flat_map(Network::listen_addresses).filter(|address| !hosts.contains(address)).collect()
+    let logical_networks = state.networks.values().filter(|network| network.kind == NetworkKind::Ovn);
+    logical_networks.flat_map(Network::listen_addresses).filter(|address| !hosts.contains(address)).collect()
 }
 
 /// Returns the ports that members publish: the web console, and the forwards of bridges. They do not overlap.
@@ -204,25 +205,25 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
 }
 
 /// Replaces the name of a renamed project in `restricted.networks.reachable`, or removes that of a deleted one.
-pub(crate) fn replace_project(state: &mut ClusterState, old: &ProjectName, new: Option<&ProjectName>) {
-    let mut changed = Vec::new();
+pub(crate) fn replace_project(state: &mut ClusterState, old_name: &ProjectName, new_name: Option<&ProjectName>) {
+    let mut changed_projects = Vec::new();
     for project in state.projects.values() {
         let Some(value) = project.config.get(REACHABLE_KEY) else { continue };
-        let (matching, mut entries): (Vec<&str>, Vec<&str>) =
-            value.split(',').map(str::trim).partition(|entry| *entry == old.as_str());
-        if matching.is_empty() {
+        let (matching_entries, mut entries): (Vec<&str>, Vec<&str>) =
+            value.split(',').map(str::trim).partition(|entry| *entry == old_name.as_str());
+        if matching_entries.is_empty() {
             continue;
         }
-        entries.extend(new.map(ProjectName::as_str));
+        entries.extend(new_name.map(ProjectName::as_str));
         let mut project = Project { generation: project.generation.next(), ..project.clone() };
         if entries.is_empty() {
             project.config.remove(REACHABLE_KEY);
         } else {
             project.config.insert(REACHABLE_KEY.to_owned(), entries.join(","));
         }
-        changed.push(project);
+        changed_projects.push(project);
     }
-    for project in changed {
+    for project in changed_projects {
         state.projects.insert(project.name.clone(), project);
     }
 }

@@ -8,28 +8,28 @@ use crate::keys::project;
 use crate::project::Project;
 
 /// Checks a device; the error is the restriction that it violates.
-pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) -> Result<(), String> {
-    let kind = properties.get("type").map(String::as_str).unwrap_or_default();
+pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>) -> Result<(), String> {
+    let kind = device_config.get("type").map(String::as_str).unwrap_or_default();
     let key = format!("restricted.devices.{kind}");
-    let parsed = device::parse(properties).ok();
-    let references = match &parsed {
+    let parsed_device = device::parse(device_config).ok();
+    let references = match &parsed_device {
         // The root disk is always allowed: every instance needs one. So is a TPM, which gives no access to the host.
         Some(Device::Root(_) | Device::Tpm | Device::None) => return Ok(()),
         Some(device) => device.references(),
         None => Vec::new(),
     };
-    let managed = parsed.is_some() && !references.iter().any(Reference::is_local);
+    let is_managed = parsed_device.is_some() && !references.iter().any(Reference::is_local);
     match effective_value(project, &key) {
         "allow" => {}
-        "managed" if managed => {}
+        "managed" if is_managed => {}
         _ => return Err(key),
     }
     // A proxy that connects on the host can reach any server there, including Basalt's administrative socket.
-    let leads_out = matches!(&parsed, Some(Device::Proxy(proxy)) if proxy.bind == Side::Instance);
-    if leads_out && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
+    let connects_on_host = matches!(&parsed_device, Some(Device::Proxy(proxy)) if proxy.bind == Side::Instance);
+    if connects_on_host && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
-    if matches!(&parsed, Some(Device::Mount(mount)) if mount.options.shift)
+    if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.shift)
         && let Some(key) = restriction_on_host_owners(project)
     {
         return Err(key.into());

@@ -1,7 +1,7 @@
 //! The shared networks that a restricted project may use if its configuration lists none.
 //!
-//! They are written into `restricted.networks.access`, so a later change of the default profile neither opens a network
-//! to tenants nor closes one that they use.
+//! These networks are written into `restricted.networks.access`, so that a later change of the default profile neither
+//! gives tenants another network nor takes away one that they use.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,8 @@ pub fn set_default_access(state: &ClusterState, project: &mut Project) -> bool {
     true
 }
 
-/// Confines the restricted projects of earlier releases, without taking a network from any instance.
+/// Sets `restricted.networks.access` on the restricted projects that earlier releases created, without taking a network
+/// from any instance.
 pub(crate) fn set_default_access_for_all(state: &mut ClusterState) {
     let projects: Vec<Project> = state.projects.values().cloned().collect();
     for mut project in projects {
@@ -61,13 +62,15 @@ fn networks_in_use(state: &ClusterState, project: &Project) -> BTreeSet<String> 
         if instance.project == project.name {
             names.extend(networks(&instance.spec.devices));
         }
-        if let Some(moving) = instance.placement.moving().filter(|moving| moving.plan.project == project.name) {
-            names.extend(networks(&state.configured_devices(&project.name, &moving.plan.spec)));
+        if let Some(current_move) =
+            instance.placement.moving().filter(|current_move| current_move.plan.project == project.name)
+        {
+            names.extend(networks(&state.configured_devices(&project.name, &current_move.plan.spec)));
         }
     }
     names
 }
 
 fn networks(devices: &Devices) -> impl Iterator<Item = String> {
-    devices.values().filter_map(|properties| Some(device::parse(properties).ok()?.nic()?.network()?.to_string()))
+    devices.values().filter_map(|device_config| Some(device::parse(device_config).ok()?.nic()?.network()?.to_string()))
 }

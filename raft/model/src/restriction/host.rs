@@ -1,4 +1,4 @@
-//! Settings with which an instance of an unrestricted project reaches its host.
+//! Finds the settings that give an instance of an unrestricted project access to its host.
 
 use super::{devices, is_lowlevel_key, is_restricted};
 use crate::instance::{Config, Devices, Spec};
@@ -24,14 +24,15 @@ impl ClusterState {
         {
             return Some(key.clone());
         }
-        let strictest = Config::from([(project::RESTRICTED.name().to_owned(), true.to_string())]);
-        let confined = Project { config: strictest, ..project.clone() };
-        let (name, _) = devices.iter().find(|(_, properties)| self.is_host_device(&confined, properties))?;
+        let strictest_config = Config::from([(project::RESTRICTED.name().to_owned(), true.to_string())]);
+        let restricted_project = Project { config: strictest_config, ..project.clone() };
+        let (name, _) =
+            devices.iter().find(|(_, device_config)| self.is_host_device(&restricted_project, device_config))?;
         Some(format!("device {name:?}"))
     }
 
-    /// Like [`ClusterState::find_host_access`], for an instance with its profiles. A setting counts even if a later layer
-    /// overrides it, so that no two harmless changes add up to access.
+    /// Like [`ClusterState::find_host_access`], for an instance with its profiles. A setting counts even if a later
+    /// profile or the instance overrides it, so that two individually harmless changes cannot combine to give access.
     pub fn find_host_access_in_spec(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
         self.find_host_access(project, &spec.config, &spec.devices).or_else(|| {
             let mut profiles = spec.profiles.iter().filter_map(|name| self.profile_of(project, name));
@@ -42,15 +43,17 @@ impl ClusterState {
         })
     }
 
-    fn is_host_device(&self, confined: &Project, properties: &Config) -> bool {
-        let parsed = device::parse(properties).ok();
-        let nic = parsed.as_ref().and_then(device::Device::nic);
-        match nic.and_then(|nic| self.network_of_nic(&confined.name, nic)) {
-            // A managed bridge may also be named as the `parent`, if the project uses the networks of its owner.
+    fn is_host_device(&self, restricted_project: &Project, device_config: &Config) -> bool {
+        let parsed_device = device::parse(device_config).ok();
+        let nic = parsed_device.as_ref().and_then(device::Device::nic);
+        match nic.and_then(|nic| self.network_of_nic(&restricted_project.name, nic)) {
+            // A managed bridge may also be named as the `parent`, if the project uses the networks of the project that
+            // owns the bridge.
             Some(network) => {
-                network.kind == NetworkKind::Physical || network.project != self.network_project(&confined.name)
+                network.kind == NetworkKind::Physical
+                    || network.project != self.network_project(&restricted_project.name)
             }
-            None => devices::check(confined, properties).is_err(),
+            None => devices::check(restricted_project, device_config).is_err(),
         }
     }
 }

@@ -10,7 +10,11 @@ use crate::rejected::{Rejected, invalid};
 
 /// Whether `raw.idmap` in `config` is exempt from the ban on low-level keys, because the project lists allowed IDs.
 /// Refuses a mapping with IDs that are not listed.
-pub(super) fn check_idmap_exemption(project: &Project, owner: &str, config: &Config) -> Result<bool, Rejected> {
+pub(super) fn check_idmap_exemption(
+    project: &Project,
+    object_description: &str,
+    config: &Config,
+) -> Result<bool, Rejected> {
     let users = project::RESTRICTED_IDMAP_UID.of(&project.config);
     let groups = project::RESTRICTED_IDMAP_GID.of(&project.config);
     if users.is_none() && groups.is_none() {
@@ -18,21 +22,24 @@ pub(super) fn check_idmap_exemption(project: &Project, owner: &str, config: &Con
     }
     let Some(mappings) = instance::RAW_IDMAP.of(config) else { return Ok(false) };
     for ids in mappings {
-        let (key, open, what) = match ids.kind {
+        let (key, allowed_ranges, id_kind) = match ids.kind {
             IdKind::User => (project::RESTRICTED_IDMAP_UID, &users, "users"),
             IdKind::Group => (project::RESTRICTED_IDMAP_GID, &groups, "groups"),
         };
         let first = ids.host;
         let last = ids.host + ids.count - 1;
         let has_all = |range: &RangeInclusive<u32>| range.contains(&first) && range.contains(&last);
-        if open.iter().flatten().any(has_all) {
+        if allowed_ranges.iter().flatten().any(has_all) {
             continue;
         }
-        let open = key.text(&project.config).map_or_else(|| format!("no {what}"), |list| format!("{what} {list}"));
-        let found = if first == last { first.to_string() } else { format!("{first}-{last}") };
+        let allowed_ids =
+            key.text(&project.config).map_or_else(|| format!("no {id_kind}"), |list| format!("{id_kind} {list}"));
+        let mapped_ids = if first == last { first.to_string() } else { format!("{first}-{last}") };
         let name = project.name.as_str();
-        let raw = instance::RAW_IDMAP;
-        let why = format!("project {name:?} allows {open} of the host, but {raw} of {owner} has {found}");
+        let idmap_key = instance::RAW_IDMAP;
+        let why = format!(
+            "project {name:?} allows {allowed_ids} of the host, but {idmap_key} of {object_description} has {mapped_ids}"
+        );
         return Err(invalid(key.name(), why));
     }
     Ok(true)

@@ -1,6 +1,6 @@
 //! Rate limits and address filters that a restricted or throttled project imposes on the devices of its instances.
 //!
-//! The limits and filters are added when devices are expanded. So every engine and network enforces them like a
+//! The limits and filters are added when devices are expanded. Every engine and network therefore enforces them like a
 //! device's own keys, and they are not stored anywhere that a tenant can edit.
 
 use super::is_restricted;
@@ -18,15 +18,17 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, ProjectName, traffic};
 
-/// Changes a device as the project key requires.
+/// A function that changes the configuration of a device as one project key requires.
 type Rule = fn(&ClusterState, &Project, &mut Config);
 
+/// The project keys that impose something on devices, each with its rule.
 const RULES: [(&str, Rule); 3] = [
     (RESTRICTED_DEVICES_DISK_LIMIT.name(), limit_disk),
     (RESTRICTED_DEVICES_NIC_LIMIT.name(), limit_nic),
     (RESTRICTED_DEVICES_NIC_FILTERING.name(), filter_nic),
 ];
 
+/// Returns the entries of `RULES` that apply to a project.
 fn rules(state: &ClusterState, project: &Project) -> impl Iterator<Item = (&'static str, Rule)> {
     let is_filtered = filtering_mode(state, project) != "optional";
     let applies = move |key: &str| {
@@ -49,12 +51,12 @@ impl ClusterState {
     pub(crate) fn impose_project_limits(&self, project: &ProjectName, devices: &mut Devices) {
         let Some(project) = self.projects.get(project) else { return };
         for (_, rule) in rules(self, project) {
-            devices.values_mut().for_each(|properties| rule(self, project, properties));
+            devices.values_mut().for_each(|device_config| rule(self, project, device_config));
         }
         if traffic::action(project) == Some("throttle") {
             let rate = LIMITS_TRAFFIC_RATE.text(&project.config).unwrap_or(LIMITS_TRAFFIC_RATE.entry.default);
-            let metered = |properties: &&mut Config| is_metered(properties) == Some(true);
-            devices.values_mut().filter(metered).for_each(|properties| cap_nic(properties, rate));
+            let is_metered_nic = |device_config: &&mut Config| is_metered(device_config) == Some(true);
+            devices.values_mut().filter(is_metered_nic).for_each(|device_config| cap_nic(device_config, rate));
         }
     }
 }
@@ -62,10 +64,10 @@ impl ClusterState {
 /// Refuses devices on which a limit or a filter cannot be enforced.
 pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
     for (key, rule) in rules(state, project) {
-        for (name, mut properties) in state.configured_devices(&project.name, &instance.spec) {
-            rule(state, project, &mut properties);
-            let why = match device::parse(&properties) {
-                Err(wrong) => format!("{} {}: use another kind of device", wrong.key, wrong.why),
+        for (name, mut device_config) in state.configured_devices(&project.name, &instance.spec) {
+            rule(state, project, &mut device_config);
+            let why = match device::parse(&device_config) {
+                Err(error) => format!("{} {}: use another kind of device", error.key, error.why),
                 Ok(device) if device.nic().is_some_and(|nic| lacks_address(state, project, nic)) => {
                     format!("a bridge filters only fixed addresses: set {}", nic::IPV4_ADDRESS)
                 }
@@ -84,8 +86,8 @@ pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance
 }
 
 /// Whether the traffic of an interface can be counted, throttled and blocked; `None` for other devices.
-fn is_metered(properties: &Config) -> Option<bool> {
-    Some(matches!(device::parse(properties).ok()?.nic()?.parent, Parent::Network(_) | Parent::Bridge(_)))
+fn is_metered(device_config: &Config) -> Option<bool> {
+    Some(matches!(device::parse(device_config).ok()?.nic()?.parent, Parent::Network(_) | Parent::Bridge(_)))
 }
 
 /// Refuses interfaces that would escape the traffic limit of a project.
@@ -95,7 +97,7 @@ pub(super) fn check_metered(state: &ClusterState, project: &Project) -> Outcome 
     }
     for instance in state.instances.values().filter(|instance| instance.project == project.name) {
         let devices = state.configured_devices(&project.name, &instance.spec);
-        if let Some((name, _)) = devices.iter().find(|(_, properties)| is_metered(properties) == Some(false)) {
+        if let Some((name, _)) = devices.iter().find(|(_, device_config)| is_metered(device_config) == Some(false)) {
             let instance = instance.name.as_str();
             let why =
                 format!("cannot be enforced on device {name:?} of instance {instance:?}: use a network or a bridge");
@@ -113,78 +115,80 @@ fn cannot_limit_io(state: &ClusterState, instance: &Instance, device: &device::D
 
 /// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.
 fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
-    let is_unknown = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
-    let has_ipv4 = || state.network_of_nic(&project.name, nic).is_none_or(is_unknown);
+    let has_unknown_addresses = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
+    let has_ipv4 = || state.network_of_nic(&project.name, nic).is_none_or(has_unknown_addresses);
     nic.filter.ipv4 && !nic.fixes_ipv4() && has_ipv4()
 }
 
-fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {
+fn limit_disk(_: &ClusterState, project: &Project, device_config: &mut Config) {
     let Some(ceiling) = RESTRICTED_DEVICES_DISK_LIMIT.text(&project.config) else { return };
-    if disk::TYPE.of(properties).is_none() {
+    if disk::TYPE.of(device_config).is_none() {
         return;
     }
     let keys = [disk::LIMITS_MAX.name(), disk::LIMITS_READ.name(), disk::LIMITS_WRITE.name()];
-    cap_limits(properties, keys, ceiling, |own| match (parse_disk_rate(own), parse_disk_rate(ceiling)) {
-        (Ok(DiskRate::Bytes(own)), Ok(DiskRate::Bytes(most)))
-        | (Ok(DiskRate::Requests(own)), Ok(DiskRate::Requests(most))) => own <= most,
-        // A limit in one unit does not bound the other.
-        _ => false,
+    cap_limits(device_config, keys, ceiling, |device_limit| {
+        match (parse_disk_rate(device_limit), parse_disk_rate(ceiling)) {
+            (Ok(DiskRate::Bytes(device_limit)), Ok(DiskRate::Bytes(max_limit)))
+            | (Ok(DiskRate::Requests(device_limit)), Ok(DiskRate::Requests(max_limit))) => device_limit <= max_limit,
+            // A limit in one unit does not bound the other.
+            _ => false,
+        }
     });
 }
 
-fn limit_nic(_: &ClusterState, project: &Project, properties: &mut Config) {
+fn limit_nic(_: &ClusterState, project: &Project, device_config: &mut Config) {
     if let Some(ceiling) = RESTRICTED_DEVICES_NIC_LIMIT.text(&project.config)
-        && nic::TYPE.of(properties).is_some()
+        && nic::TYPE.of(device_config).is_some()
     {
-        cap_nic(properties, ceiling);
+        cap_nic(device_config, ceiling);
     }
 }
 
-fn cap_nic(properties: &mut Config, ceiling: &str) {
+fn cap_nic(device_config: &mut Config, ceiling: &str) {
     let keys = [nic::LIMITS_MAX.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_EGRESS.name()];
     cap_limits(
-        properties,
+        device_config,
         keys,
         ceiling,
-        |own| matches!((parse_rate(own), parse_rate(ceiling)), (Ok(own), Ok(most)) if own <= most),
+        |device_limit| matches!((parse_rate(device_limit), parse_rate(ceiling)), (Ok(device_limit), Ok(max_limit)) if device_limit <= max_limit),
     );
 }
 
 /// Lowers each limit in effect to the ceiling, unless it is already within it. `keys` are the key for both directions,
 /// which overrides the others, and the keys for each direction.
-fn cap_limits(properties: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
-    let [both, first, second] = keys;
-    let has_both = properties.get(both).is_some_and(|value| !value.is_empty());
-    let keys = if has_both { vec![both] } else { vec![first, second] };
+fn cap_limits(device_config: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
+    let [max_key, first_key, second_key] = keys;
+    let has_max = device_config.get(max_key).is_some_and(|value| !value.is_empty());
+    let keys = if has_max { vec![max_key] } else { vec![first_key, second_key] };
     for key in keys {
-        if !properties.get(key).is_some_and(|own| is_within(own)) {
-            properties.insert(key.to_owned(), ceiling.to_owned());
+        if !device_config.get(key).is_some_and(|limit| is_within(limit)) {
+            device_config.insert(key.to_owned(), ceiling.to_owned());
         }
     }
 }
 
 /// Whether an interface is on a bridge that assigns its addresses, so that IP filtering blocks no legitimate traffic.
-fn has_known_addresses(state: &ClusterState, project: &Project, properties: &Config) -> bool {
-    let Ok(device) = device::parse(properties) else { return false };
-    let untagged = device.nic().filter(|nic| nic.vlans.tagged.is_empty());
-    untagged.and_then(|nic| state.network_of_nic(&project.name, nic)).is_some_and(Network::assigns_ipv4)
+fn has_known_addresses(state: &ClusterState, project: &Project, device_config: &Config) -> bool {
+    let Ok(device) = device::parse(device_config) else { return false };
+    let untagged_nic = device.nic().filter(|nic| nic.vlans.tagged.is_empty());
+    untagged_nic.and_then(|nic| state.network_of_nic(&project.name, nic)).is_some_and(Network::assigns_ipv4)
 }
 
-fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) {
+fn filter_nic(state: &ClusterState, project: &Project, device_config: &mut Config) {
     let filtering = filtering_mode(state, project);
-    let network = nic::NETWORK.of(properties).and_then(|name| state.find_network(&project.name, &name));
+    let network = nic::NETWORK.of(device_config).and_then(|name| state.find_network(&project.name, &name));
     let is_required = filtering == "required";
     // `mac` is the default, so it skips interfaces that cannot be filtered instead of refusing them.
-    let can_filter = network.is_some() || nic::NICTYPE.of(properties) == Some("bridged");
+    let can_filter = network.is_some() || nic::NICTYPE.of(device_config) == Some("bridged");
     let applies = is_required || (filtering == "mac" && can_filter);
-    if !applies || nic::TYPE.of(properties).is_none() {
+    if !applies || nic::TYPE.of(device_config).is_none() {
         return;
     }
-    let are_known = has_known_addresses(state, project, properties);
-    let mut enable = |key: &str| properties.insert(key.to_owned(), true.to_string());
+    let are_addresses_known = has_known_addresses(state, project, device_config);
+    let mut enable = |key: &str| device_config.insert(key.to_owned(), true.to_string());
     // On OVN, this key covers IP addresses, too.
     enable(nic::SECURITY_MAC_FILTERING.name());
-    if are_known || (is_required && network.is_none_or(|network| network.kind != NetworkKind::Ovn)) {
+    if are_addresses_known || (is_required && network.is_none_or(|network| network.kind != NetworkKind::Ovn)) {
         enable(nic::SECURITY_IPV4_FILTERING.name());
         enable(nic::SECURITY_IPV6_FILTERING.name());
     }

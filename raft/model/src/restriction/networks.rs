@@ -21,19 +21,20 @@ pub fn parse_uplink_subnet(text: &str) -> Option<(&str, IpNet)> {
 
 /// Checks the zones and the networks of a project, which is not the default one.
 pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
-    let refuse = |key: &str, what: String| {
-        Err(invalid(key, format!("project {:?} does not allow {what}", project.name.as_str())))
+    let refuse = |key: &str, description: String| {
+        Err(invalid(key, format!("project {:?} does not allow {description}", project.name.as_str())))
     };
     let networks = || state.networks.values().filter(|network| network.project == project.name);
-    let own = state.zones.values().filter(|zone| zone.project == project.name).map(|zone| zone.name.clone());
-    if let Some(zone) = own.chain(networks().flat_map(zones)).find(|zone| !allows_zone(project, zone)) {
+    let project_zones = state.zones.values().filter(|zone| zone.project == project.name).map(|zone| zone.name.clone());
+    if let Some(zone) = project_zones.chain(networks().flat_map(zones)).find(|zone| !allows_zone(project, zone)) {
         return refuse(ZONES_KEY, format!("network zone {:?}", zone.as_str()));
     }
-    let Some(open) = allow_list(project, SUBNETS_KEY) else { return Ok(()) };
-    let open: Vec<(&str, IpNet)> = open.filter_map(parse_uplink_subnet).collect();
+    let Some(entries) = allow_list(project, SUBNETS_KEY) else { return Ok(()) };
+    let allowed_subnets: Vec<(&str, IpNet)> = entries.filter_map(parse_uplink_subnet).collect();
     let is_forbidden = |(network, subnet): &(&Network, IpNet)| {
-        let is_open = |uplink: &str| open.iter().any(|(name, all)| *name == uplink && all.contains(subnet));
-        network.uplink().is_some_and(|uplink| !is_open(uplink.name.as_str()))
+        let is_allowed =
+            |uplink: &str| allowed_subnets.iter().any(|(name, net)| *name == uplink && net.contains(subnet));
+        network.uplink().is_some_and(|uplink| !is_allowed(uplink.name.as_str()))
     };
     match networks().flat_map(uplink_addresses).chain(external_routes(state, project)).find(is_forbidden) {
         Some((network, subnet)) => {
@@ -48,8 +49,9 @@ pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &I
     for route in state.bridge_routes(instance) {
         let bridge = route.bridge.name.as_str();
         let subnet = route.subnet;
-        let mut open = allow_list(project, SUBNETS_KEY).into_iter().flatten().filter_map(parse_uplink_subnet);
-        if !open.any(|(name, all)| name == bridge && all.contains(&subnet)) {
+        let mut allowed_subnets =
+            allow_list(project, SUBNETS_KEY).into_iter().flatten().filter_map(parse_uplink_subnet);
+        if !allowed_subnets.any(|(name, net)| name == bridge && net.contains(&subnet)) {
             let project = project.name.as_str();
             let instance = instance.name.as_str();
             let why = format!("project {project:?} needs {bridge}:{subnet} for the route of instance {instance:?}");
@@ -61,24 +63,24 @@ pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &I
 
 /// Returns the zones that contain a network's records.
 fn zones(network: &Network) -> impl Iterator<Item = ZoneName> + use<> {
-    let reverse = [network.reverse_zone(true), network.reverse_zone(false)];
-    network.forward_zones().into_iter().chain(reverse.into_iter().flatten())
+    let reverse_zones = [network.reverse_zone(true), network.reverse_zone(false)];
+    network.forward_zones().into_iter().chain(reverse_zones.into_iter().flatten())
 }
 
 /// Whether the project may use a zone: it is listed, or below one that is.
 fn allows_zone(project: &Project, zone: &ZoneName) -> bool {
-    let within = |domain: &str| {
+    let is_within = |domain: &str| {
         let rest = zone.as_str().strip_suffix(domain.trim_end_matches('.'));
         rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
-    allow_list(project, ZONES_KEY).is_none_or(|mut open| open.any(within))
+    allow_list(project, ZONES_KEY).is_none_or(|mut domains| domains.any(is_within))
 }
 
 /// Returns the addresses by which a network is known on its uplink, besides that of its router: those on which it
 /// listens, and its subnets without NAT.
 fn uplink_addresses(network: &Network) -> impl Iterator<Item = (&Network, IpNet)> {
-    let untranslated = network.subnets().filter(move |subnet| !network.has_nat(subnet.addr().is_ipv4()));
-    network.listen_addresses().map(IpNet::from).chain(untranslated).map(move |subnet| (network, subnet))
+    let subnets_without_nat = network.subnets().filter(move |subnet| !network.has_nat(subnet.addr().is_ipv4()));
+    network.listen_addresses().map(IpNet::from).chain(subnets_without_nat).map(move |subnet| (network, subnet))
 }
 
 /// Returns the subnets that uplinks route to instances on the project's own networks.

@@ -1,10 +1,10 @@
-//! The next step for a user whom a restriction refuses: who can allow the request, and with which key.
+//! Advice for a user whose request a restriction refuses: who can allow the request, and with which key.
 //!
 //! Apply does not use these texts, because all members must compute the same refusal. The API adds them.
 
 use crate::keys::{self, project};
 
-/// Returns the step that lifts the restriction with this key.
+/// Returns the advice on how to lift the restriction with this key.
 pub fn remedy(key: &str) -> String {
     if key == project::RESTRICTED_DEVICES_NIC_FILTERING.name() {
         return format!("an administrator can set {key}=optional on the project");

@@ -1,4 +1,5 @@
-//! The released encodings of snapshots, in the state, in commands and in recovery records.
+//! The serialized forms of snapshots in the state, in commands and in recovery records. They are fixed by earlier
+//! releases, and differ between root volumes and custom volumes.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -6,6 +7,7 @@ use super::{Snapshot, Stage, VolumeSpec};
 use crate::instance::{Config, Spec};
 use crate::{SnapshotId, SnapshotName, Timestamp, VolumeId};
 
+/// The serialized form of a snapshot of a root volume.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Snapshot::<Spec>")]
 struct OfRoot {
@@ -20,6 +22,7 @@ struct OfRoot {
     size: u64,
 }
 
+/// The serialized form of a snapshot of a custom volume.
 #[derive(Serialize, Deserialize)]
 struct StoredVolumeSnapshot {
     id: SnapshotId,
