@@ -1,19 +1,20 @@
 //! The interface to guest engines: containers, virtual machines, microVMs.
 //!
 //! ```text
-//!   agent --InstanceDriver--> lxc | qemu | micro | fake    life cycle, idempotent where said so
-//!         --GuestAccess-----> the same                     exec and console inside a running guest
-//!         --GuestScreen-----> qemu                         its screen, keyboard and mouse
-//!         --Migratable------> qemu | micro                 moves with what the guest has in memory
-//!         --Stateful--------> qemu | micro | fake          the same, on the guest's volume until it starts again
-//!         <--GuestCalls------ lxc | qemu | micro           what a guest asks its host
-//!         <--Event----------- the same                     "look at this instance again"; carries no data
+//!   agent --InstanceDriver--> lxc | qemu | micro | fake    life cycle; idempotent where documented
+//!         --GuestAccess-----> lxc | qemu | micro | fake    exec and console inside a running guest
+//!         --GuestScreen-----> qemu                         a guest's screen, keyboard and mouse
+//!         --Migratable------> qemu | micro                 live migration
+//!         --Stateful--------> qemu | micro | fake          saves a guest's memory on its volume until it starts again
+//!         <--GuestCalls------ lxc | qemu | micro           requests from a guest to its host
+//!         <--Event----------- lxc | qemu | micro | fake    "inspect this instance again"; carries no state
 //! ```
 //!
-//! **Invariants.** A driver holds no desired state: it executes calls and reports the actual state. All its state can
-//! be rediscovered on the host after its process exits (`list`, `inspect`); guests outlive it. Every method may be
-//! called again after a crash at any instruction. Methods on one instance are never called concurrently (the agent has
-//! one serial task per instance), except for `inspect`, `pause` and `resume`; methods on different instances are.
+//! **Invariants.** A driver holds no desired state: it executes calls and reports the actual state. Guests outlive the
+//! agent's process, and all of a driver's state can be rediscovered on the host (`list`, `inspect`). Every method may
+//! be called again after a crash at any instruction. Methods on one instance are never called concurrently (the agent
+//! has one serial task per instance), except for `inspect`, `pause` and `resume`. Methods on different instances are
+//! called concurrently.
 //!
 //! **Failure.** [`Error`] names the operation and the instance; `destroy` of a missing instance succeeds.
 
@@ -59,7 +60,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// The engine behind this driver.
     fn engine(&self) -> Engine;
 
-    /// Whether the guest has a runtime directory of this engine. Only asked of engines that share a kind of guest.
+    /// Whether the guest has a runtime directory of this engine. Only called on engines that share a kind of guest with
+    /// another engine.
     fn has_guest(&self, _id: InstanceId) -> bool {
         false
     }
@@ -73,14 +75,15 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// Checks the host's support for this engine. Missing components are part of the result, never an error.
     async fn probe(&self) -> Probe;
 
-    /// All our guests on this host, running or not, known to the agent or not.
+    /// All of this engine's guests on this host, whether or not they run or the agent knows them.
     async fn list(&self) -> Result<Vec<GuestStatus>, Error>;
 
     /// One guest; `None` if the host has no record of it.
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error>;
 
-    /// Writes what `start` needs (runtime directory, engine config), stamped with the guest's epoch. Idempotent. Changes
-    /// that a running guest can take (limits and devices) apply at once, each by itself, all others at its next start.
+    /// Writes what `start` needs (runtime directory, engine config), stamped with the guest's epoch. Idempotent.
+    /// Changes that a running guest can take (limits and devices) apply at once, independently of each other; all other
+    /// changes apply at its next start.
     ///
     /// # Errors
     /// Names each limit and device of a running guest that could not be changed. The guest keeps their old settings,
@@ -112,8 +115,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// Where to read the interfaces of a running guest.
     async fn links(&self, id: InstanceId) -> Result<Links, Error>;
 
-    /// The stream of wake-ups, which can be taken once. An event says that an instance's state may have changed by
-    /// itself.
+    /// The stream of events, which can be taken once. An event says that an instance's state may have changed without a
+    /// call to the driver.
     fn take_events(&self) -> Option<mpsc::Receiver<Event>>;
 
     /// Exec and console, if the engine supports them.

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!   source                                    target
-//!   hardware  -- text ---------------------->  check_hardware   also of a guest that is stopped
+//!   hardware  -- text ---------------------->  check_hardware     also for a stopped guest
 //!   describe  -- text ---------------------->  check_description
 //!   track_writes, then each disk is copied
-//!                                              prepare_incoming   makes the guest, which does not run
+//!                                              prepare_incoming   creates the guest, which does not run
 //!   send      == MigrationStreams ==========>  receive
-//!     copy_changes    of the disks, again and again while the guest runs
-//!     begin_memory    beside that
-//!     wait_until_paused   little is left ---->  buffer_packets
-//!     copy_changes    the last ones
+//!     copy_changes    of the disks, repeatedly while the guest runs
+//!     begin_memory    concurrently with copy_changes
+//!     wait_until_paused  --------------------> buffer_packets     once little memory is left to send
+//!     copy_changes    the final disk changes
 //!     finish  ------------------------------->  receive returns, with the guest paused
 //!                                              verify_and_flush, resume
 //! ```
@@ -43,8 +43,8 @@ pub struct MigrationStreams {
 }
 
 impl Debug for MigrationStreams {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Lines")
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Lines")
     }
 }
 
@@ -56,14 +56,15 @@ pub trait Migratable: Send + Sync {
         false
     }
 
-    /// Returns the hardware that a guest keeps across starts, from its engine's files in `state`. `None` if it keeps
-    /// none, because it will get new hardware for this `hardware.version`.
-    async fn hardware(&self, _state: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
+    /// Returns a description of the virtual hardware that a guest keeps across starts, from its engine's files in
+    /// `state_directory`. `None` if it keeps none, because it will get new hardware for this `hardware.version`.
+    async fn hardware(&self, _state_directory: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
         Ok(None)
     }
 
-    /// Returns the machine type that a guest keeps, from the same files. `None` if it keeps none, as above.
-    async fn machine_type(&self, _state: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
+    /// Returns the machine type that a guest keeps across starts. The arguments and `None` mean the same as for
+    /// `hardware`.
+    async fn machine_type(&self, _state_directory: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
         Ok(None)
     }
 
@@ -72,7 +73,7 @@ pub trait Migratable: Send + Sync {
         None
     }
 
-    /// Returns the CPU with which a guest was started. `None` as above.
+    /// Returns the CPU with which a guest was started. `None` if the guest is emulated, or if its CPU is unknown.
     fn guest_cpu(&self, _id: InstanceId) -> Option<CpuModel> {
         None
     }
@@ -93,7 +94,7 @@ pub trait Migratable: Send + Sync {
         Ok(())
     }
 
-    /// Checks whether this host can run a guest that another one has described.
+    /// Checks whether this host can run a guest that another host has described.
     async fn check_description(&self, description: &str) -> Result<(), Error>;
 
     /// Starts tracking writes to the guest's root disk, or to `volume`. Call this before each copy of the disk.
@@ -106,35 +107,37 @@ pub trait Migratable: Send + Sync {
     /// memory.
     async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
 
-    /// Receives the memory and the remaining disk changes of an expected guest. The guest stays paused.
-    async fn receive(&self, id: InstanceId, lines: MigrationStreams) -> Result<(), Error>;
+    /// Receives the memory and the remaining disk changes of a guest that `prepare_incoming` has created. The guest
+    /// stays paused.
+    async fn receive(&self, id: InstanceId, streams: MigrationStreams) -> Result<(), Error>;
 
-    /// From now on, packets that logical networks send here are buffered until the guest resumes. Call this once the
-    /// guest is paused on the source, even while [`receive`](Migratable::receive) runs: it has received all earlier
-    /// packets.
+    /// Starts to buffer the packets that logical networks send to the guest on this host, until the guest resumes. Call
+    /// this once the guest is paused on the source, even while [`receive`](Migratable::receive) runs: the guest has
+    /// received all earlier packets on the source.
     async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Verifies that a received guest is complete, and flushes it to the host's disk. Idempotent.
     async fn verify_and_flush(&self, id: InstanceId) -> Result<(), Error>;
 
-    /// Connects a guest to the target. It keeps running, and may later be paused for about `pause` while the rest of
-    /// its memory is sent.
+    /// Connects a guest to the target. The guest keeps running, and may later be paused for about `downtime` while the
+    /// rest of its memory is sent.
     async fn send(
         &self,
         id: InstanceId,
-        lines: MigrationStreams,
-        pause: Option<Duration>,
+        streams: MigrationStreams,
+        downtime: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error>;
 
     /// Lets a guest continue on the source, at any stage of its migration. Does nothing to a guest that was not
     /// migrating.
     async fn abort_migration(&self, id: InstanceId) -> Result<(), Error>;
 
-    /// Like [`abort_migration`](Migratable::stay), for a guest that was paused before its migration, and remains so.
+    /// Like `abort_migration`, for a guest that was paused before its migration. The guest stays paused.
     async fn abort_migration_paused(&self, id: InstanceId) -> Result<(), Error>;
 }
 
-/// An outgoing guest. After an error, or if this is dropped, [`Migratable::abort_migration`] lets it continue here.
+/// An outgoing migration. After an error, or if this is dropped, [`Migratable::abort_migration`] lets the guest
+/// continue here.
 #[async_trait]
 pub trait Sending: Send + Sync + Debug {
     /// Copies the disk changes since the last copy, at most `rate` bytes per second. The guest may run. Blocks that it
@@ -148,8 +151,8 @@ pub trait Sending: Send + Sync + Debug {
     /// meanwhile. `report` is called with the bytes of memory sent and remaining.
     ///
     /// # Errors
-    /// For example, the guest dirties memory so fast that the downtime would exceed the requested `pause`. If none was
-    /// requested, the engine raises the downtime limit instead.
+    /// For example, the guest dirties memory so fast that the requested `downtime` would be exceeded. If no downtime
+    /// was requested, the engine raises the downtime limit instead.
     async fn wait_until_paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error>;
 
     /// Sends the remaining state of a paused guest whose disk changes have all been copied. The guest stays paused.

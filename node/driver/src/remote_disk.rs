@@ -1,4 +1,4 @@
-//! Root disks that QEMU opens with its own client for the storage.
+//! Root disks that QEMU opens with its own client for shared storage, such as Ceph RBD.
 //!
 //! The pool must record each client before the client can write, or it could not fence the client later.
 
@@ -12,7 +12,7 @@ use basalt_runtime::{BoxError, fs};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The description that a pool attaches in place of the disk.
+/// The description of such a disk, which a pool provides as a file in place of the disk itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteDisk {
     /// In bytes.
@@ -22,7 +22,7 @@ pub struct RemoteDisk {
 }
 
 impl RemoteDisk {
-    /// Name of the file, which is outside of the volume's content.
+    /// The name of the file with the description. The file is outside the volume's content.
     pub const FILE: &str = "remote.json";
 
     /// Reads the description of a root disk. `None` for any other disk.
@@ -37,6 +37,7 @@ pub trait DiskClients: Send + Sync + Debug {
     /// Fences the clients of earlier guests on this host. Returns the clients that have the disk open.
     async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError>;
 
-    /// Records the client that has opened the disk since `before_open`. After an error, that client must not write.
-    async fn after_open(&self, volume: VolumeId, before: &[String]) -> Result<(), BoxError>;
+    /// Records the client that has opened the disk since `before_open` returned `earlier_clients`. After an error, the
+    /// new client must not write.
+    async fn after_open(&self, volume: VolumeId, earlier_clients: &[String]) -> Result<(), BoxError>;
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   save --> paused, memory on its volume --+--> resume   the guest continues, and the memory is deleted
-//!                                           '--> stop     it is used by the next start, wherever the volume is then
+//!                                           '--> stop     the next start uses the memory, on whichever host
 //! ```
 //! **Invariants.** A running guest has no saved memory, which would no longer match its disks. So saved memory is never
 //! used twice, and a file that exists is complete.
@@ -18,8 +18,8 @@ use crate::Error;
 /// Saves the memory of guests.
 #[async_trait]
 pub trait Stateful: Send + Sync {
-    /// Saves the memory of a running guest, under this name, in the directory of its engine on its volume. The guest stays
-    /// paused, and its disks match the memory until it is resumed. It may take at most `limit` bytes.
+    /// Saves the memory of a running guest, under this name, in its engine's directory on its volume. The guest stays
+    /// paused, and its disks match the memory until it is resumed. The saved memory may take at most `limit` bytes.
     ///
     /// # Errors
     /// The guest keeps running, and no saved memory is left. [`Error::Unsupported`] if its memory cannot be saved,

@@ -31,7 +31,7 @@ where
     D: InstanceDriver + ?Sized,
     M: FnMut() -> GuestSpec,
 {
-    unknown(driver, make_guest().id).await;
+    unknown_guest(driver, make_guest().id).await;
     life_cycle(driver, make_guest()).await;
     epochs(driver, make_guest()).await;
     pausing(driver, make_guest()).await;
@@ -74,8 +74,8 @@ pub fn container(spec: &mut GuestSpec) -> &mut Container {
     }
 }
 
-/// A disk that needs `ability` of its engine; `None` if the ability is about something else. Drivers compare what they
-/// do with it to [`Engine::abilities`].
+/// A disk that requires `ability` of its engine; `None` if the ability is not about disks. A driver's tests compare
+/// what the driver does with this disk to [`Engine::abilities`].
 ///
 /// [`Engine::abilities`]: basalt_model::instance::Engine::abilities
 pub fn disk_that_needs(ability: Ability, image: &Path) -> Option<Disk> {
@@ -112,7 +112,7 @@ pub async fn status<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) -> G
     driver.inspect(id).await.expect("inspect").expect("a prepared guest is found")
 }
 
-async fn unknown<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) {
+async fn unknown_guest<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) {
     assert_eq!(driver.inspect(id).await.expect("inspect"), None);
     assert!(matches!(driver.pause(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
     assert!(matches!(driver.usage(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
@@ -124,36 +124,42 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     let id = guest.id;
     driver.prepare(&guest).await.expect("prepare");
     driver.prepare(&guest).await.expect("prepare again");
-    let prepared = status(driver, id).await;
-    assert_eq!((prepared.state, prepared.start, prepared.pid), (State::Stopped, 0, None));
-    assert_eq!((prepared.epoch, prepared.generation), (guest.epoch, guest.generation));
+    let prepared_status = status(driver, id).await;
+    assert_eq!((prepared_status.state, prepared_status.start, prepared_status.pid), (State::Stopped, 0, None));
+    assert_eq!((prepared_status.epoch, prepared_status.generation), (guest.epoch, guest.generation));
 
     guest.start = 1;
     driver.start(&guest).await.expect("start");
-    let running = status(driver, id).await;
-    assert_eq!((running.state, running.start, running.started_in_this_boot), (State::Running, 1, true));
-    let pid = running.pid.expect("a running guest has a pid");
-    assert!(running.started_at.is_some());
+    let running_status = status(driver, id).await;
+    assert_eq!(
+        (running_status.state, running_status.start, running_status.started_in_this_boot),
+        (State::Running, 1, true)
+    );
+    let pid = running_status.pid.expect("a running guest has a pid");
+    assert!(running_status.started_at.is_some());
     driver.start(&guest).await.expect("start again");
     assert_eq!(status(driver, id).await.pid, Some(pid), "the second start did nothing");
-    assert!(driver.list().await.expect("list").contains(&running), "list and inspect agree");
+    assert!(driver.list().await.expect("list").contains(&running_status), "list and inspect agree");
     let usage = driver.usage(id).await.expect("usage");
     assert!(usage.processes > 0 && usage.memory_total > 0, "{usage:?}");
 
     guest.generation = Generation(guest.generation.0 + 1);
     driver.prepare(&guest).await.expect("prepare while running");
-    let again = status(driver, id).await;
-    assert_eq!((again.state, again.pid, again.generation), (State::Running, Some(pid), guest.generation));
+    let updated_status = status(driver, id).await;
+    assert_eq!(
+        (updated_status.state, updated_status.pid, updated_status.generation),
+        (State::Running, Some(pid), guest.generation)
+    );
 
     driver.stop(id, CLEAN).await.expect("clean stop");
-    let stopped = status(driver, id).await;
-    assert_eq!((stopped.state, stopped.start, stopped.pid), (State::Stopped, 1, None));
+    let stopped_status = status(driver, id).await;
+    assert_eq!((stopped_status.state, stopped_status.start, stopped_status.pid), (State::Stopped, 1, None));
     driver.stop(id, CLEAN).await.expect("stopping a stopped guest succeeds");
 
     guest.start = 2;
     driver.start(&guest).await.expect("second start");
-    let second = status(driver, id).await;
-    assert_eq!((second.state, second.start), (State::Running, 2));
+    let restarted_status = status(driver, id).await;
+    assert_eq!((restarted_status.state, restarted_status.start), (State::Running, 2));
     driver.stop(id, FORCE).await.expect("forced stop");
     assert_eq!(status(driver, id).await.state, State::Stopped);
     driver.destroy(id).await.expect("destroy");
@@ -164,10 +170,10 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
 async fn epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     guest.epoch = Epoch(guest.epoch.0 + 1);
     driver.prepare(&guest).await.expect("prepare");
-    let mut old = guest.clone();
-    old.epoch = Epoch(guest.epoch.0 - 1);
-    assert!(matches!(driver.prepare(&old).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
-    assert!(matches!(driver.start(&old).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
+    let mut stale_spec = guest.clone();
+    stale_spec.epoch = Epoch(guest.epoch.0 - 1);
+    assert!(matches!(driver.prepare(&stale_spec).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
+    assert!(matches!(driver.start(&stale_spec).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
     assert_eq!(status(driver, guest.id).await.state, State::Stopped);
     guest.epoch = guest.epoch.next();
     driver.prepare(&guest).await.expect("a newer owner takes over");
@@ -210,23 +216,24 @@ pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpe
     let id = guest.id;
     let name = Uuid::new_v4();
     let directory = guest.vm().expect("it is a virtual machine").state_directory.clone();
-    let memory = driver.stateful().expect("its memory can be saved");
-    let state =
-        async || (status(driver, id).await.state, memory.saved_memory_name(&directory).await.expect("look for memory"));
-    assert_eq!(state().await, (State::Running, None));
-    assert!(matches!(memory.save(id, name, Some(1)).await, Err(Error::OverLimit(_))), "there is no room");
-    assert_eq!(state().await, (State::Running, None), "it runs on");
-    memory.save(id, name, None).await.expect("save");
-    assert_eq!(state().await, (State::Frozen, Some(name)));
+    let stateful = driver.stateful().expect("its memory can be saved");
+    let state_and_saved_memory = async || {
+        (status(driver, id).await.state, stateful.saved_memory_name(&directory).await.expect("look for memory"))
+    };
+    assert_eq!(state_and_saved_memory().await, (State::Running, None));
+    assert!(matches!(stateful.save(id, name, Some(1)).await, Err(Error::OverLimit(_))), "there is no room");
+    assert_eq!(state_and_saved_memory().await, (State::Running, None), "it runs on");
+    stateful.save(id, name, None).await.expect("save");
+    assert_eq!(state_and_saved_memory().await, (State::Frozen, Some(name)));
     driver.resume(id).await.expect("resume");
-    assert_eq!(state().await, (State::Running, None), "it would no longer match the disk");
+    assert_eq!(state_and_saved_memory().await, (State::Running, None), "it would no longer match the disk");
 
-    memory.save(id, name, None).await.expect("save again");
+    stateful.save(id, name, None).await.expect("save again");
     driver.stop(id, FORCE).await.expect("stop");
-    assert_eq!(state().await, (State::Stopped, Some(name)));
+    assert_eq!(state_and_saved_memory().await, (State::Stopped, Some(name)));
     guest.start += 1;
     driver.start(guest).await.expect("start with it");
-    assert_eq!(state().await, (State::Running, None), "it is used once");
+    assert_eq!(state_and_saved_memory().await, (State::Running, None), "it is used once");
 }
 
 async fn destroy_running<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
@@ -235,7 +242,7 @@ async fn destroy_running<D: InstanceDriver + ?Sized>(driver: &D, mut guest: Gues
     driver.start(&guest).await.expect("start");
     driver.destroy(guest.id).await.expect("destroy kills first");
     assert_eq!(driver.inspect(guest.id).await.expect("inspect"), None);
-    assert!(!driver.list().await.expect("list").iter().any(|found| found.id == guest.id));
+    assert!(!driver.list().await.expect("list").iter().any(|listed_status| listed_status.id == guest.id));
 }
 
 /// Checks that a guest outlives its driver. `make_driver` returns a new driver on the same host each time.
@@ -246,26 +253,26 @@ where
     Fut: Future<Output = D>,
 {
     guest.start = 7;
-    let first = make_driver().await;
-    first.prepare(&guest).await.expect("prepare");
-    first.start(&guest).await.expect("start");
-    let before = status(&first, guest.id).await;
-    drop(first);
-    let second = make_driver().await;
-    assert_eq!(status(&second, guest.id).await, before, "found unchanged");
-    second.start(&guest).await.expect("start of an adopted guest");
-    assert_eq!(status(&second, guest.id).await, before, "and not started again");
-    second.pause(guest.id).await.expect("pause");
-    drop(second);
-    let third = make_driver().await;
-    assert_eq!(status(&third, guest.id).await.state, State::Frozen);
-    third.resume(guest.id).await.expect("resume");
-    third.stop(guest.id, CLEAN).await.expect("clean stop");
-    drop(third);
-    let last = make_driver().await;
-    let stopped = status(&last, guest.id).await;
-    assert_eq!((stopped.state, stopped.start, stopped.pid), (State::Stopped, 7, None));
-    last.destroy(guest.id).await.expect("destroy");
+    let first_driver = make_driver().await;
+    first_driver.prepare(&guest).await.expect("prepare");
+    first_driver.start(&guest).await.expect("start");
+    let original_status = status(&first_driver, guest.id).await;
+    drop(first_driver);
+    let second_driver = make_driver().await;
+    assert_eq!(status(&second_driver, guest.id).await, original_status, "found unchanged");
+    second_driver.start(&guest).await.expect("start of an adopted guest");
+    assert_eq!(status(&second_driver, guest.id).await, original_status, "and not started again");
+    second_driver.pause(guest.id).await.expect("pause");
+    drop(second_driver);
+    let third_driver = make_driver().await;
+    assert_eq!(status(&third_driver, guest.id).await.state, State::Frozen);
+    third_driver.resume(guest.id).await.expect("resume");
+    third_driver.stop(guest.id, CLEAN).await.expect("clean stop");
+    drop(third_driver);
+    let last_driver = make_driver().await;
+    let stopped_status = status(&last_driver, guest.id).await;
+    assert_eq!((stopped_status.state, stopped_status.start, stopped_status.pid), (State::Stopped, 7, None));
+    last_driver.destroy(guest.id).await.expect("destroy");
 }
 
 /// Checks that an event arrives, and the guest is found stopped, when `kill` ends the running guest behind the driver's
@@ -276,11 +283,11 @@ where
     K: FnOnce(GuestStatus) -> Fut,
     Fut: Future<Output = ()>,
 {
-    let before = status(driver, id).await;
-    assert_ne!(before.state, State::Stopped);
+    let running_status = status(driver, id).await;
+    assert_ne!(running_status.state, State::Stopped);
     while events.try_recv().is_ok() {}
-    kill(before).await;
-    let notified = async {
+    kill(running_status).await;
+    let wait_for_event = async {
         while let Some(event) = events.recv().await {
             if event.id == id && status(driver, id).await.state == State::Stopped {
                 return;
@@ -288,7 +295,7 @@ where
         }
         panic!("the driver closed its event stream");
     };
-    tokio::time::timeout(DEADLINE, notified).await.expect("an event reports that the guest exited");
+    tokio::time::timeout(DEADLINE, wait_for_event).await.expect("an event reports that the guest exited");
 }
 
 /// An exec request for `command` with a typical environment.
@@ -310,29 +317,30 @@ pub struct Output {
 pub async fn run(access: &dyn GuestAccess, id: InstanceId, request: ExecRequest, input: Vec<u8>) -> Output {
     let (io, mut process) = access.exec(id, request).await.expect("exec");
     let GuestIo::Pipes { stdin, stdout, stderr } = io else { panic!("pipes were asked for") };
-    let feed = std::thread::spawn(move || {
+    let input_thread = std::thread::spawn(move || {
         // A program that does not read its input is fine.
         let _ = File::from(stdin).write_all(&input);
     });
-    let read = |end| {
+    let spawn_reader = |pipe| {
         std::thread::spawn(move || {
-            let mut all = Vec::new();
-            File::from(end).read_to_end(&mut all).expect("read the output");
-            all
+            let mut bytes = Vec::new();
+            File::from(pipe).read_to_end(&mut bytes).expect("read the output");
+            bytes
         })
     };
-    let out = read(stdout);
-    let err = read(stderr);
+    let stdout_thread = spawn_reader(stdout);
+    let stderr_thread = spawn_reader(stderr);
     let code = tokio::time::timeout(DEADLINE * 4, process.wait()).await.expect("it ends").expect("wait");
-    let join = move || (feed.join(), out.join().expect("reader"), err.join().expect("reader"));
-    let (_, stdout, stderr) = tokio::task::spawn_blocking(join).await.expect("join");
+    let join_threads =
+        move || (input_thread.join(), stdout_thread.join().expect("reader"), stderr_thread.join().expect("reader"));
+    let (_, stdout, stderr) = tokio::task::spawn_blocking(join_threads).await.expect("join");
     Output { code, stdout, stderr }
 }
 
 async fn exec_stopped<D: InstanceDriver + ?Sized>(driver: &D, access: &dyn GuestAccess, guest: &GuestSpec) {
     driver.prepare(guest).await.expect("prepare");
-    let refused = access.exec(guest.id, request(&["true"])).await;
-    assert!(matches!(refused, Err(Error::NotRunning { .. })), "{refused:?}");
+    let result = access.exec(guest.id, request(&["true"])).await;
+    assert!(matches!(result, Err(Error::NotRunning { .. })), "{result:?}");
 }
 
 async fn exec_pipes(access: &dyn GuestAccess, id: InstanceId) {
@@ -366,32 +374,33 @@ async fn exec_signals(access: &dyn GuestAccess, id: InstanceId) {
     let (io, process) = access.exec(id, request(&["sleep", "1000"])).await.expect("exec");
     drop(process);
     let GuestIo::Pipes { stdout, .. } = io else { panic!("pipes were asked for") };
-    let end = tokio::task::spawn_blocking(move || File::from(stdout).read(&mut [0; 1]));
-    let read = tokio::time::timeout(DEADLINE, end).await.expect("stdout is closed").expect("join").expect("read");
-    assert_eq!(read, 0);
+    let read_task = tokio::task::spawn_blocking(move || File::from(stdout).read(&mut [0; 1]));
+    let bytes_read =
+        tokio::time::timeout(DEADLINE, read_task).await.expect("stdout is closed").expect("join").expect("read");
+    assert_eq!(bytes_read, 0);
 }
 
 async fn exec_terminal(access: &dyn GuestAccess, id: InstanceId) {
-    let mut asked = request(&["cat"]);
-    asked.terminal = Some((100, 30));
-    let (io, mut process) = access.exec(id, asked).await.expect("exec");
+    let mut exec_request = request(&["cat"]);
+    exec_request.terminal = Some((100, 30));
+    let (io, mut process) = access.exec(id, exec_request).await.expect("exec");
     let GuestIo::Terminal(master) = io else { panic!("a terminal was asked for") };
     process.resize(120, 40).expect("resize");
-    let talk = move || {
+    let exchange_text = move || {
         let mut master = File::from(master);
         master.write_all(b"hello\n").expect("write");
-        let mut seen = Vec::new();
+        let mut output = Vec::new();
         // Once from the terminal's echo, once from cat.
-        while seen.windows(5).filter(|window| window == b"hello").count() < 2 {
+        while output.windows(5).filter(|window| window == b"hello").count() < 2 {
             let mut buffer = [0; 256];
             let n = master.read(&mut buffer).expect("read");
-            seen.extend_from_slice(&buffer[..n]);
+            output.extend_from_slice(&buffer[..n]);
         }
         // End of input.
         master.write_all(&[4]).expect("write");
         master
     };
-    let talk = tokio::task::spawn_blocking(talk);
-    let _master = tokio::time::timeout(DEADLINE, talk).await.expect("the terminal answers").expect("join");
+    let exchange_task = tokio::task::spawn_blocking(exchange_text);
+    let _master = tokio::time::timeout(DEADLINE, exchange_task).await.expect("the terminal answers").expect("join");
     assert_eq!(tokio::time::timeout(DEADLINE, process.wait()).await.expect("it ends").expect("wait"), 0);
 }

@@ -1,8 +1,8 @@
 //! The AppArmor profile of a container.
 //!
-//! LXC can generate a profile for each container, which it compiles at every start. Ordinary containers share one
-//! instead, which the agent loads. It allows nothing that the generated one denies them: that does not separate
-//! unprivileged containers by their labels either.
+//! LXC can generate a profile for each container, which it compiles at every start. Ordinary containers instead share
+//! one profile, which the agent loads. The shared profile allows nothing that the generated profile would deny them:
+//! the generated profile does not separate unprivileged containers by their labels either.
 
 use std::path::PathBuf;
 
@@ -85,16 +85,17 @@ impl Loader {
     /// Makes sure that the kernel enforces the profile, which an administrator may have unloaded.
     pub(crate) async fn ensure_loaded(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
         let mut is_current = self.is_current.lock().await;
-        let enforced = format!("{SHARED_PROFILE_NAME} (enforce)");
+        let enforced_line = format!("{SHARED_PROFILE_NAME} (enforce)");
         if *is_current
-            && fs::read_to_string(&self.loaded_profiles_path).is_ok_and(|all| all.lines().any(|line| line == enforced))
+            && fs::read_to_string(&self.loaded_profiles_path)
+                .is_ok_and(|profiles| profiles.lines().any(|line| line == enforced_line))
         {
             return Ok(());
         }
         if let Err(error) = runner.run(load_profile_command()).await {
-            let why = error.stderr().lines().last().map_or_else(|| error.to_string(), str::to_owned);
+            let reason = error.stderr().lines().last().map_or_else(|| error.to_string(), str::to_owned);
             return Err(Error::Host(format!(
-                "cannot load the AppArmor profile {SHARED_PROFILE_NAME}: {why}; check that securityfs is mounted at \
+                "cannot load the AppArmor profile {SHARED_PROFILE_NAME}: {reason}; check that securityfs is mounted at \
                  /sys/kernel/security, and that the packages apparmor and liblxc-common are intact (dpkg --verify)"
             )));
         }

@@ -61,13 +61,14 @@ const DROPPED_CAPABILITIES: &str = "mac_admin mac_override sys_time sys_module s
 /// Comment line that precedes the lines of `raw.lxc`.
 pub(crate) const RAW_LXC_MARKER: &str = "# raw.lxc";
 
-/// Before the lines for a device, a comment with this key has the device's name.
+/// The key of the comment line that precedes the lines for a device. Its value is the device's name.
 pub(crate) const DEVICE_NAME_KEY: &str = "# device";
 
 /// Beginning of the line for a proxy, which is a comment to LXC. The name of the device follows.
 pub(crate) const PROXY_KEY_PREFIX: &str = "# proxy.";
 
-/// Devices that a privileged container may use. An unprivileged one cannot create any; these are mounted into its /dev.
+/// The device cgroup rules of a privileged container. An unprivileged container cannot create devices; these are
+/// mounted into its /dev instead.
 const DEFAULT_DEVICE_RULES: [&str; 13] = [
     "c *:* m",
     "b *:* m",
@@ -111,49 +112,49 @@ pub(crate) enum Section {
 
 /// Renders the whole file.
 pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostFacts) -> Result<Config, Error> {
-    let mut out = Config::default();
+    let mut config = Config::default();
     let container = guest.container()?;
-    out.add(Section::StartOnly, |out| {
+    config.add(Section::StartOnly, |config| {
         check_confinement(guest, container, host)?;
-        add_base_settings(out, guest, container, context)?;
-        add_isolation(out, container, context, host)?;
-        add_cgroups_and_kernel_limits(out, guest, context)
+        add_base_settings(config, guest, container, context)?;
+        add_isolation(config, container, context, host)?;
+        add_cgroups_and_kernel_limits(config, guest, context)
     });
     if container.privileged {
-        out.add(Section::StartOnly, |out| add_default_device_rules(out, host));
+        config.add(Section::StartOnly, |config| add_default_device_rules(config, host));
     }
     let limits = start_settings(&guest.limits, &host.cgroup_layout).unwrap_or_else(|error| {
-        out.refused.push((Section::Limits, Error::Host(error.to_string())));
+        config.refused.push((Section::Limits, Error::Host(error.to_string())));
         Vec::new()
     });
     for limit in limits.iter().filter(|limit| !limit.is_weight()) {
         let key = format!("{}.{}", cgroup_key_prefix(limit.version), limit.file);
-        out.add(Section::Limits, |out| limit.value.lines().try_for_each(|line| out.set(&key, line)));
+        config.add(Section::Limits, |config| limit.value.lines().try_for_each(|line| config.set(&key, line)));
     }
-    add_devices(&mut out, guest, container, context, host);
-    out.add(Section::Limits, |out| add_weights_hook(out, &limits, guest.id, context, host));
-    out.add(Section::StartOnly, |out| add_environment(out, container));
-    if let Some(raw) = &container.raw_lxc {
+    add_devices(&mut config, guest, container, context, host);
+    config.add(Section::Limits, |config| add_weights_hook(config, &limits, guest.id, context, host));
+    config.add(Section::StartOnly, |config| add_environment(config, container));
+    if let Some(raw_lxc) = &container.raw_lxc {
         // Last, so that it overrides the rest. Set by the administrator, and checked by LXC itself.
-        out.text.push_str(&format!("{RAW_LXC_MARKER}\n{}\n", raw.trim_end()));
+        config.text.push_str(&format!("{RAW_LXC_MARKER}\n{}\n", raw_lxc.trim_end()));
     }
-    Ok(out)
+    Ok(config)
 }
 
 /// Refuses a container that the host cannot confine as its configuration says.
 fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
-    let rules = &container.low_level;
-    let unfiltered = Syscalls::Deny { default: false, more: String::new() };
-    let why = if !host.has_seccomp && (rules.syscalls != unfiltered || rules.deny_compat) {
+    let low_level = &container.low_level;
+    let no_filter = Syscalls::Deny { default: false, more: String::new() };
+    let reason = if !host.has_seccomp && (low_level.syscalls != no_filter || low_level.deny_compat) {
         format!(
             "this host cannot filter system calls: use a kernel with seccomp filters, or remove the syscall rules and \
              set {SECURITY_SYSCALLS_DENY_DEFAULT}=false"
         )
-    } else if rules.apparmor.is_some() && !host.has_apparmor() {
+    } else if low_level.apparmor.is_some() && !host.has_apparmor() {
         format!(
             "{RAW_APPARMOR}: this host has no AppArmor: enable it and install the package apparmor, or unset the key"
         )
-    } else if guest.architecture == "i686" && seccomp::blocks_vsock_without_apparmor(rules, host.has_apparmor()) {
+    } else if guest.architecture == "i686" && seccomp::blocks_vsock_without_apparmor(low_level, host.has_apparmor()) {
         format!(
             "without AppArmor, this host cannot keep a 32-bit container from its VMs: enable it and install the package \
              apparmor, or set {SECURITY_SYSCALLS_DENY_DEFAULT}=false for a container that you trust"
@@ -161,36 +162,36 @@ fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts)
     } else {
         return Ok(());
     };
-    Err(Error::Unsupported(why))
+    Err(Error::Unsupported(reason))
 }
 
 fn add_base_settings(
-    out: &mut Config,
+    config: &mut Config,
     guest: &GuestSpec,
     container: &Container,
     context: &GuestContext<'_>,
 ) -> Result<(), Error> {
-    let file = |name: &str| context.directory.join(name).to_string_lossy().into_owned();
-    out.text.push_str("# Written by Basalt before each start.\n");
-    out.set("lxc.uts.name", &guest.hostname)?;
-    out.set("lxc.arch", &guest.architecture)?;
-    out.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
+    let runtime_file = |name: &str| context.directory.join(name).to_string_lossy().into_owned();
+    config.text.push_str("# Written by Basalt before each start.\n");
+    config.set("lxc.uts.name", &guest.hostname)?;
+    config.set("lxc.arch", &guest.architecture)?;
+    config.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
     if container.id_map.is_some() && container.root.shifted.is_none() {
-        out.set("lxc.rootfs.options", IDMAP_OPTION)?;
+        config.set("lxc.rootfs.options", IDMAP_OPTION)?;
     }
-    out.set("lxc.signal.halt", context.init.halt_signal())?;
-    out.set("lxc.hook.post-stop", reboot::POST_STOP_HOOK)?;
-    out.set("lxc.autodev", "1")?;
-    out.set("lxc.tty.max", "0")?;
-    out.set("lxc.pty.max", "1024")?;
-    out.set("lxc.console.buffer.size", "128kB")?;
-    out.set("lxc.console.logfile", &file("console.log"))?;
-    out.set("lxc.console.size", "128kB")?;
-    out.set("lxc.console.rotate", "1")
+    config.set("lxc.signal.halt", context.init.halt_signal())?;
+    config.set("lxc.hook.post-stop", reboot::POST_STOP_HOOK)?;
+    config.set("lxc.autodev", "1")?;
+    config.set("lxc.tty.max", "0")?;
+    config.set("lxc.pty.max", "1024")?;
+    config.set("lxc.console.buffer.size", "128kB")?;
+    config.set("lxc.console.logfile", &runtime_file("console.log"))?;
+    config.set("lxc.console.size", "128kB")?;
+    config.set("lxc.console.rotate", "1")
 }
 
 fn add_isolation(
-    out: &mut Config,
+    config: &mut Config,
     container: &Container,
     context: &GuestContext<'_>,
     host: &HostFacts,
@@ -198,7 +199,7 @@ fn add_isolation(
     match container.id_map {
         Some(map) => {
             for line in id_map_values(map, &container.low_level.host_ids) {
-                out.set("lxc.idmap", &line)?;
+                config.set("lxc.idmap", &line)?;
             }
         }
         None if container.privileged => {}
@@ -206,46 +207,50 @@ fn add_isolation(
     }
     // In a privileged container, /proc and /sys control the host's kernel, so they are only partly writable.
     let kernel_fs_mode = if container.privileged { "mixed" } else { "rw" };
-    out.set("lxc.mount.auto", &format!("proc:{kernel_fs_mode} sys:{kernel_fs_mode} cgroup:mixed"))?;
+    config.set("lxc.mount.auto", &format!("proc:{kernel_fs_mode} sys:{kernel_fs_mode} cgroup:mixed"))?;
     let lxcfs_files = lxcfs::files_to_mount(&host.lxcfs_directory);
     if container.nesting || (!container.privileged && !lxcfs_files.is_empty()) {
         // An unprivileged container may mount proc or sysfs only if it already sees an uncovered instance of it.
-        out.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")?;
-        out.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")?;
+        config.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")?;
+        config.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")?;
     }
     for file in lxcfs_files {
         // Optional: lxcfs may end before the guest starts.
-        out.set("lxc.mount.entry", &mount(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
+        config.set("lxc.mount.entry", &mount(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
     }
-    out.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
+    config.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
     if host.has_seccomp {
-        out.set("lxc.seccomp.profile", &context.directory.join("seccomp").to_string_lossy())?;
-        // Without it, LXC silently skips the profile if it has inherited a filter, such as that of the agent's unit. The
-        // key allows the guest nothing: filters add up.
-        out.set("lxc.seccomp.allow_nesting", "1")?;
+        config.set("lxc.seccomp.profile", &context.directory.join("seccomp").to_string_lossy())?;
+        // Without this key, LXC silently skips the profile if it has inherited a filter, such as that of the agent's
+        // systemd unit. The key allows the guest nothing more, because seccomp filters accumulate.
+        config.set("lxc.seccomp.allow_nesting", "1")?;
     }
-    host.apparmor.settings(container).into_iter().try_for_each(|(key, value)| out.set(key, value))
+    host.apparmor.settings(container).into_iter().try_for_each(|(key, value)| config.set(key, value))
 }
 
-fn add_cgroups_and_kernel_limits(out: &mut Config, guest: &GuestSpec, context: &GuestContext<'_>) -> Result<(), Error> {
+fn add_cgroups_and_kernel_limits(
+    config: &mut Config,
+    guest: &GuestSpec,
+    context: &GuestContext<'_>,
+) -> Result<(), Error> {
     let group = format!("{}/{}", context.cgroup_prefix, guest.id);
-    out.set("lxc.cgroup.dir.monitor", &format!("{group}/monitor"))?;
-    out.set("lxc.cgroup.dir.container", &format!("{group}/payload"))?;
-    out.set("lxc.cgroup.dir.monitor.pivot", &format!("{group}/pivot"))?;
+    config.set("lxc.cgroup.dir.monitor", &format!("{group}/monitor"))?;
+    config.set("lxc.cgroup.dir.container", &format!("{group}/payload"))?;
+    config.set("lxc.cgroup.dir.monitor.pivot", &format!("{group}/pivot"))?;
     for (name, value) in &guest.limits.rlimits {
-        out.set(&format!("lxc.prlimit.{name}"), value)?;
+        config.set(&format!("lxc.prlimit.{name}"), value)?;
     }
     for (name, value) in &guest.limits.sysctls {
-        out.set(&format!("lxc.sysctl.{name}"), value)?;
+        config.set(&format!("lxc.sysctl.{name}"), value)?;
     }
     Ok(())
 }
 
 /// Adds the device cgroup rules that every privileged container has.
-fn add_default_device_rules(out: &mut Config, host: &HostFacts) -> Result<(), Error> {
-    let section = device_rule_key_prefix(host);
-    out.set(&format!("{section}.devices.deny"), "a")?;
-    DEFAULT_DEVICE_RULES.iter().try_for_each(|device| out.set(&format!("{section}.devices.allow"), device))
+fn add_default_device_rules(config: &mut Config, host: &HostFacts) -> Result<(), Error> {
+    let key_prefix = device_rule_key_prefix(host);
+    config.set(&format!("{key_prefix}.devices.deny"), "a")?;
+    DEFAULT_DEVICE_RULES.iter().try_for_each(|device| config.set(&format!("{key_prefix}.devices.allow"), device))
 }
 
 /// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
@@ -255,59 +260,61 @@ fn device_rule_key_prefix(host: &HostFacts) -> &'static str {
 
 /// Adds the guest's devices other than its root disk. A device that fails does not affect the others.
 fn add_devices(
-    out: &mut Config,
+    config: &mut Config,
     guest: &GuestSpec,
     container: &Container,
     context: &GuestContext<'_>,
     host: &HostFacts,
 ) {
     if guest.nics.is_empty() {
-        out.add(Section::StartOnly, |out| out.set("lxc.net.0.type", "empty"));
+        config.add(Section::StartOnly, |config| config.set("lxc.net.0.type", "empty"));
     }
     for (n, nic) in guest.nics.iter().enumerate() {
-        out.add_device(&nic.device, |out| network(out, n, nic, context));
+        config.add_device(&nic.device, |config| network(config, n, nic, context));
     }
     for device in &host.devices {
         let entry = mount(device, &device.to_string_lossy(), "bind,create=file,optional");
-        out.add(Section::StartOnly, |out| out.set("lxc.mount.entry", &entry));
+        config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     for mount_point in API_MOUNT_POINTS {
         // Optional: a missing API directory must not keep the container from starting.
         let entry = mount(&context.directory.join(API_DIRECTORY), mount_point, "bind,ro,create=dir,optional");
-        out.add(Section::StartOnly, |out| out.set("lxc.mount.entry", &entry));
+        config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();
     let root = &container.root.path;
     // Mount parents first: otherwise a disk could hide another one below its path.
     disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::resolve_in_root(root, Path::new(path))));
     for disk in disks {
-        out.add_device(&disk.device, |out| out.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?));
+        config.add_device(&disk.device, |config| {
+            config.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?)
+        });
     }
     for file in &guest.device_files {
-        out.add_device(&file.device, |out| {
+        config.add_device(&file.device, |config| {
             let source = device_file::host_path(context.directory, container, file)?;
-            out.set("lxc.mount.entry", &file_entry(guest, &source, file)?)
+            config.set("lxc.mount.entry", &file_entry(guest, &source, file)?)
         });
         if container.privileged {
             let key = format!("{}.devices.allow", device_rule_key_prefix(host));
-            out.add_device(&file.device, |out| out.set(&key, &device_file::cgroup_rule(file)));
+            config.add_device(&file.device, |config| config.set(&key, &device_file::cgroup_rule(file)));
         }
     }
     for proxy in &guest.proxies {
-        out.add(Section::Device(proxy.device.clone()), |out| {
+        config.add(Section::Device(proxy.device.clone()), |config| {
             let Proxy { device, settings } = Proxy::new(proxy)?;
-            out.set(&format!("{PROXY_KEY_PREFIX}{device}"), &settings)
+            config.set(&format!("{PROXY_KEY_PREFIX}{device}"), &settings)
         });
     }
-    let missing =
-        guest.missing_devices.iter().map(|(name, why)| (Section::Device(name.clone()), Error::Host(why.clone())));
-    out.refused.extend(missing);
+    let missing_devices =
+        guest.missing_devices.iter().map(|(name, reason)| (Section::Device(name.clone()), Error::Host(reason.clone())));
+    config.refused.extend(missing_devices);
 }
 
-/// Adds a start hook that sets the weights on the instance's group, which LXC does not configure. It must follow the
-/// interfaces, because a hook before an interface is parsed as part of that interface.
+/// Adds a start hook that sets the cgroup weights on the instance's group, which LXC does not configure. The hook must
+/// follow the interfaces in the file, because a hook before an interface is parsed as part of that interface.
 fn add_weights_hook(
-    out: &mut Config,
+    config: &mut Config,
     limits: &[Setting],
     id: InstanceId,
     context: &GuestContext<'_>,
@@ -325,17 +332,17 @@ fn add_weights_hook(
     match commands.is_empty() {
         true => Ok(()),
         // `#` hides the arguments that LXC appends.
-        false => out.set("lxc.hook.start-host", &format!("/bin/sh -ec '{}' #", commands.join("; "))),
+        false => config.set("lxc.hook.start-host", &format!("/bin/sh -ec '{}' #", commands.join("; "))),
     }
 }
 
-fn add_environment(out: &mut Config, container: &Container) -> Result<(), Error> {
+fn add_environment(config: &mut Config, container: &Container) -> Result<(), Error> {
     for (key, value) in &container.environment {
         if key.is_empty() || key.contains('=') {
             return Err(Error::Unsupported(format!("environment.{key}: not a valid variable name")));
         }
         // In quotes, which LXC removes: it would cut blanks at the end otherwise.
-        out.set("lxc.environment", &format!("\"{key}={value}\""))?;
+        config.set("lxc.environment", &format!("\"{key}={value}\""))?;
     }
     Ok(())
 }
@@ -357,19 +364,19 @@ impl Config {
     }
 
     /// Adds lines, or none of them if one is refused.
-    fn add(&mut self, section: Section, lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
-        let before = self.text.len();
-        if let Err(error) = lines(self) {
-            self.text.truncate(before);
+    fn add(&mut self, section: Section, add_lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
+        let old_length = self.text.len();
+        if let Err(error) = add_lines(self) {
+            self.text.truncate(old_length);
             self.refused.push((section, error));
         }
     }
 
     /// Like [`Self::add`], preceded by a comment with the device's name.
-    fn add_device(&mut self, name: &str, lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
-        self.add(Section::Device(name.to_owned()), |out| {
-            out.set(DEVICE_NAME_KEY, name)?;
-            lines(out)
+    fn add_device(&mut self, name: &str, add_lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
+        self.add(Section::Device(name.to_owned()), |config| {
+            config.set(DEVICE_NAME_KEY, name)?;
+            add_lines(config)
         });
     }
 

@@ -17,7 +17,7 @@ pub fn interface_exists(name: &str) -> bool {
 
 fn get_link_reply_type(name: &str) -> io::Result<u16> {
     let mut link = LinkMessage::default();
-    // As for LXC, the address label `eth0:1` names `eth0`.
+    // As in LXC, the address label `eth0:1` names the interface `eth0`.
     link.attributes.push(LinkAttribute::IfName(name.split_once(':').map_or(name, |(link, _)| link).into()));
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
     request.header.flags = NLM_F_REQUEST;
@@ -25,7 +25,8 @@ fn get_link_reply_type(name: &str) -> io::Result<u16> {
     request.emit(&mut bytes).map_err(io::Error::other)?;
     let socket = Socket::new(nix::libc::NETLINK_ROUTE)?;
     socket.send(&bytes, 0)?;
-    // The length and the type in `nlmsghdr`. The kernel has replied by now, and discards the rest.
+    // Only the length and the type in `nlmsghdr` are read. The kernel has already replied, and discards the rest of the
+    // reply.
     let mut header = [0; 6];
     socket.recv(&mut header, 0)?;
     Ok(u16::from_ne_bytes([header[4], header[5]]))

@@ -15,15 +15,16 @@ use tokio::io::unix::AsyncFd;
 pub struct Process {
     pub pid: u32,
     /// Clock ticks from boot to its start: field 22 of `/proc/PID/stat`.
-    since: u64,
+    #[serde(rename = "since")]
+    start_ticks: u64,
 }
 
 impl Process {
     /// The process that has `pid` now; `None` if there is none, or only a zombie.
     pub fn find(pid: u32) -> Option<Self> {
         let stat = read(pid, "stat").ok()?;
-        let (state, since) = parse_stat(&stat)?;
-        (state != 'Z' && state != 'X').then_some(Process { pid, since })
+        let (state, start_ticks) = parse_stat(&stat)?;
+        (state != 'Z' && state != 'X').then_some(Process { pid, start_ticks })
     }
 
     pub fn is_alive(self) -> bool {
@@ -33,10 +34,10 @@ impl Process {
     /// Whether the process is in interruptible sleep (state `S`).
     pub fn is_sleeping(self) -> bool {
         let stat = read(self.pid, "stat").unwrap_or_default();
-        parse_stat(&stat) == Some(('S', self.since))
+        parse_stat(&stat) == Some(('S', self.start_ticks))
     }
 
-    /// Whether it still runs the program of its parent, as it has not called `execve` since it was forked.
+    /// Whether the process still runs the program of its parent, as it has not called `execve` since it was forked.
     pub fn is_before_exec(self) -> bool {
         const PF_FORKNOEXEC: u32 = 0x40;
         let stat = read(self.pid, "stat").unwrap_or_default();
@@ -69,12 +70,12 @@ impl Process {
     /// Waits for at most `limit`. Returns whether the process has ended.
     pub async fn wait_for_exit_within(self, limit: Duration) -> io::Result<bool> {
         match tokio::time::timeout(limit, self.wait_for_exit()).await {
-            Ok(ended) => ended.map(|()| true),
+            Ok(result) => result.map(|()| true),
             Err(_) => Ok(false),
         }
     }
 
-    /// Asks the process to end, and returns whether it has within the limit.
+    /// Sends SIGTERM, and returns whether the process has ended within `limit`.
     pub async fn terminate(self, limit: Duration) -> io::Result<bool> {
         self.open()?.map_or(Ok(()), |handle| handle.signal(Signal::TERM))?;
         self.wait_for_exit_within(limit).await
@@ -108,18 +109,19 @@ impl Process {
     /// Signals that the process handles, or blocks in order to read them: bit n-1 stands for signal n.
     pub fn handled_signals(self) -> u64 {
         let status = read(self.pid, "status").unwrap_or_default();
-        ["SigCgt:", "SigBlk:"].iter().fold(0, |all, key| all | signal_mask(&status, key))
+        ["SigCgt:", "SigBlk:"].iter().fold(0, |mask, key| mask | signal_mask(&status, key))
     }
 
-    /// Number of nested pid namespaces that the process is in, counted from ours: more than one inside a container.
+    /// The number of nested pid namespaces that the process is in, counted from the caller's: more than one inside a
+    /// container.
     pub fn pid_namespace_depth(self) -> usize {
         namespace_depth(self.pid)
     }
 
     /// Whether a child in a nested pid namespace is a zombie.
     pub fn has_zombie_inside(self) -> bool {
-        let outside = namespace_depth(self.pid);
-        self.children().into_iter().any(|pid| Process::find(pid).is_none() && namespace_depth(pid) > outside)
+        let parent_depth = namespace_depth(self.pid);
+        self.children().into_iter().any(|pid| Process::find(pid).is_none() && namespace_depth(pid) > parent_depth)
     }
 
     /// The parent process.
@@ -170,6 +172,7 @@ fn stat_fields(stat: &str) -> Option<std::str::SplitWhitespace<'_>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace())
 }
 
+/// Returns the state letter and the start time in clock ticks.
 fn parse_stat(stat: &str) -> Option<(char, u64)> {
     let mut fields = stat_fields(stat)?;
     let state = fields.next()?.chars().next()?;

@@ -1,15 +1,16 @@
-//! The driver's records of an instance, in its runtime directory.
+//! The driver's records of an instance, in its runtime directory. A monitor is the engine's process that supervises a
+//! guest.
 //!
 //! ```text
-//!   runtime.json   Stamp: epoch and generation    replaced and synced by prepare: must survive a host crash, as it fences
-//!   run.json       Run: the last start             not synced: a guest without it has not run since the host booted
-//!   starting.json  Run: a start in progress        exists from before the engine starts until run.json has the result
-//!   reboot.json    Run: a copy of one of these, left by a guest that reboots itself; becomes starting.json when it is read,
-//!                  so that the end of an earlier start cannot delete it
+//!   runtime.json   Stamp: epoch and generation    replaced and synced by prepare: the epoch must survive a host crash
+//!   run.json       Run: the last start            not synced: a guest without it has not run since the host booted
+//!   starting.json  Run: a start in progress       exists from before the engine starts until run.json has the result
+//!   reboot.json    Run: a copy of run.json or starting.json, left by a guest that reboots itself. It is renamed to
+//!                  starting.json only when it is read, so that the end of an earlier start cannot delete it
 //! ```
-//! After a crash in between, a later driver finds `starting.json` and knows that it must search for the guest. Neither run
-//! file is renamed over an old one: ext4 would answer that by flushing the data to disk, which costs a start more than
-//! everything else here.
+//! After a crash during a start, a later driver finds `starting.json` and knows that it must search for the guest.
+//! Neither `run.json` nor `starting.json` is renamed over an old file: ext4 would then flush the data to disk, which
+//! would delay a start more than everything else here.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -29,7 +30,7 @@ pub struct Stamp {
     pub id: InstanceId,
     pub epoch: Epoch,
     pub generation: Generation,
-    /// Host ends of its network interfaces: the guest is gone only when these are.
+    /// The host ends of the guest's network interfaces. The guest counts as gone only when these interfaces are gone.
     pub host_names: Vec<String>,
 }
 
@@ -43,30 +44,35 @@ pub struct Run {
 }
 
 impl Run {
-    /// Converts the content of `starting.json` to a start in progress. After a reboot, it is a copy of the previous
-    /// start.
+    /// Converts the content of `starting.json` to a start in progress. After the guest has rebooted itself, the file is
+    /// a copy of the previous start's record.
     fn into_start_in_progress(self) -> Self {
-        let Run { last: Some(last), starting: None } = self else { return self };
-        let starting = Some(Starting { start: last.start, boot: last.boot.clone() });
-        Run { last: Some(Started { monitor: None, init: None, ..last }), starting }
+        let Run { last: Some(last_start), starting: None } = self else { return self };
+        let starting = Some(Starting { start: last_start.start, boot: last_start.boot.clone() });
+        Run { last: Some(Started { monitor: None, init: None, ..last_start }), starting }
     }
 }
 
 /// A successful start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
+    /// The number of the start.
     pub start: u64,
+    /// The host's boot id.
     pub boot: String,
-    /// `None`, like `init`, if it had already ended when the start returned.
+    /// The monitor process. `None`, like `init`, if it had already ended when the start returned.
     pub monitor: Option<Process>,
     pub init: Option<Process>,
+    /// The time of the start.
     pub at: Timestamp,
 }
 
 /// A start in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starting {
+    /// The number of the start.
     pub start: u64,
+    /// The host's boot id.
     pub boot: String,
 }
 
@@ -98,21 +104,21 @@ impl Directory {
 
     /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
     pub fn read_run(&self) -> io::Result<Option<Run>> {
-        let reboot = self.file("reboot.json");
+        let reboot_file = self.file("reboot.json");
         // This runs at every inspection, and even a failing rename costs more than the existence check.
-        if fs::exists(&reboot) {
-            ignore_missing(fs::rename(reboot, self.file("starting.json")))?;
+        if fs::exists(&reboot_file) {
+            ignore_missing(fs::rename(reboot_file, self.file("starting.json")))?;
         }
-        let read = read(&self.file("starting.json")).and_then(|starting| match starting {
+        let result = read(&self.file("starting.json")).and_then(|starting| match starting {
             Some(run) => Ok(Some(Run::into_start_in_progress(run))),
             None => read(&self.file("run.json")),
         });
-        match read {
+        match result {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::warn!(directory = %self.0.display(), %error, "corrupt run record; searching for the guest");
                 Ok(None)
             }
-            other => other.map(|run| Some(run.unwrap_or_default())),
+            result => result.map(|run| Some(run.unwrap_or_default())),
         }
     }
 
@@ -123,25 +129,26 @@ impl Directory {
     }
 
     /// Records that a start begins.
-    pub fn write_starting(&self, last: Option<Started>, starting: Starting) -> io::Result<()> {
+    pub fn write_starting(&self, last_start: Option<Started>, starting: Starting) -> io::Result<()> {
         let path = self.file("starting.json");
         ignore_missing(fs::remove_file(&path))?;
-        fs::write(path, serde_json::to_vec(&Run { last, starting: Some(starting) })?)
+        fs::write(path, serde_json::to_vec(&Run { last: last_start, starting: Some(starting) })?)
     }
 
-    /// Records the result of a start, or what was found instead.
-    pub fn write_run(&self, last: Option<Started>) -> io::Result<()> {
+    /// Records the result of a start, or the start that an inspection has found.
+    pub fn write_run(&self, last_start: Option<Started>) -> io::Result<()> {
         block_in_place(|| {
             // A start and an inspection of the same instance may both write this at once, so each uses a file of its own.
-            let next = self.file(&format!("run.{:?}.next", std::thread::current().id()));
+            let temporary_path = self.file(&format!("run.{:?}.next", std::thread::current().id()));
             let path = self.file("run.json");
-            ignore_missing(std::fs::remove_file(&next))?;
-            std::fs::write(&next, serde_json::to_vec(&Run { last, starting: None })?)?;
-            // A guest that reboots itself may copy the file at any moment, even after this program was killed here.
-            match renameat_with(CWD, &next, CWD, &path, RenameFlags::EXCHANGE) {
-                Ok(()) => ignore_missing(std::fs::remove_file(next))?,
+            ignore_missing(std::fs::remove_file(&temporary_path))?;
+            std::fs::write(&temporary_path, serde_json::to_vec(&Run { last: last_start, starting: None })?)?;
+            // The files are exchanged atomically, because a guest that reboots itself may copy `run.json` at any
+            // moment, even after the agent was killed here.
+            match renameat_with(CWD, &temporary_path, CWD, &path, RenameFlags::EXCHANGE) {
+                Ok(()) => ignore_missing(std::fs::remove_file(temporary_path))?,
                 // The first record, or a file system that cannot exchange files.
-                Err(_) => std::fs::rename(next, path)?,
+                Err(_) => std::fs::rename(temporary_path, path)?,
             }
             ignore_missing(std::fs::remove_file(self.file("starting.json")))
         })
@@ -151,8 +158,8 @@ impl Directory {
     pub fn write_if_changed(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.file(name);
         match fs::read(&path) {
-            // Release 0.1.0 has left these files readable for all.
-            Ok(old) if old == text.as_bytes() && fs::metadata(&path)?.mode() & 0o077 == 0 => Ok(()),
+            // The mode is checked too, because release 0.1.0 wrote these files readable by all.
+            Ok(old_content) if old_content == text.as_bytes() && fs::metadata(&path)?.mode() & 0o077 == 0 => Ok(()),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             // Mode 0600: every user can traverse the directory, and a container's config includes its environment.
             Ok(_) | Err(_) => fs::replace_file_without_sync(&path, text.as_bytes(), 0o600),
@@ -163,7 +170,7 @@ impl Directory {
     pub fn remove(&self) -> io::Result<()> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            other => other?,
+            result => result?,
         };
         for entry in entries {
             let entry = entry?;

@@ -57,12 +57,12 @@ impl Sockets {
     }
 
     /// Listens at `path`, in place of a socket that an earlier process has left there. Does nothing if this process
-    /// already listens. Only the owner, a user and group of the host, can connect.
+    /// already listens. Only `owner`, a host uid and gid, can connect.
     ///
     /// `directory` is the guest's runtime directory, where no one else can change anything.
     pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
         let mut listeners = self.listeners.lock();
-        let socket_exists = fs::symlink_metadata(path).is_ok_and(|found| [found.uid(), found.gid()] == owner);
+        let socket_exists = fs::symlink_metadata(path).is_ok_and(|metadata| [metadata.uid(), metadata.gid()] == owner);
         if socket_exists && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
             return Ok(());
         }
@@ -80,8 +80,8 @@ impl Sockets {
 fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<UnixListener> {
     block_in_place(|| {
         // Bind through the directory's descriptor, because socket addresses are limited to 108 bytes.
-        let opened = File::open(directory)?;
-        let temporary_path = PathBuf::from(format!("/proc/self/fd/{}/{TEMPORARY_NAME}", opened.as_raw_fd()));
+        let directory_handle = File::open(directory)?;
+        let temporary_path = PathBuf::from(format!("/proc/self/fd/{}/{TEMPORARY_NAME}", directory_handle.as_raw_fd()));
         ignore_missing(std::fs::remove_file(&temporary_path))?;
         let listener = Listener::bind(&temporary_path)?;
         listener.set_nonblocking(true)?;
@@ -94,10 +94,10 @@ fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<Un
 
 async fn accept(listener: UnixListener, id: InstanceId, calls: mpsc::Sender<Call>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_GUEST));
-    while let Ok(place) = Arc::clone(&permits).acquire_owned().await {
+    while let Ok(connection_permit) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                if calls.send(Call { id, stream, connection_permit: place }).await.is_err() {
+                if calls.send(Call { id, stream, connection_permit }).await.is_err() {
                     return;
                 }
             }

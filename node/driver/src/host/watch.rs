@@ -1,7 +1,8 @@
-//! Waits for guests to end: one task per guest, on a pidfd of its monitor.
+//! Waits for guests to end: one task per guest, on a pidfd of its monitor (the engine's process that supervises the
+//! guest).
 //!
-//! The monitor exits after its guest and its cleanup. That includes a reboot, after which a new monitor starts. If the
-//! monitor was killed, the guest's init may survive, so the task waits for it too.
+//! The monitor exits after its guest has ended and been cleaned up. It also exits when the guest reboots, after which a
+//! new monitor starts. If the monitor was killed, the guest's init may survive, so the task waits for the init too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,25 +30,25 @@ pub struct Watcher {
     supervisor: Supervisor,
     events: mpsc::Sender<Event>,
     /// Processes that are already watched.
-    watched: Arc<Mutex<BTreeMap<InstanceId, Process>>>,
+    watched_processes: Arc<Mutex<BTreeMap<InstanceId, Process>>>,
 }
 
 impl Watcher {
     pub fn new(supervisor: Supervisor, events: mpsc::Sender<Event>) -> Self {
-        Watcher { supervisor, events, watched: Arc::default() }
+        Watcher { supervisor, events, watched_processes: Arc::default() }
     }
 
     /// Sends an event when the guest has ended. Watching the same process again does nothing.
     pub fn watch(&self, target: WatchTarget) {
         let WatchTarget { id, process, init } = target;
-        if self.watched.lock().insert(id, process) == Some(process) {
+        if self.watched_processes.lock().insert(id, process) == Some(process) {
             return;
         }
         let events = self.events.clone();
-        let watched = Arc::clone(&self.watched);
+        let watched_processes = Arc::clone(&self.watched_processes);
         let shutdown = self.supervisor.shutdown().token();
         self.supervisor.spawn("guest watch", OnPanic::Log, async move {
-            let ended = async {
+            let wait_for_exits = async {
                 process.wait_for_exit().await?;
                 match init {
                     Some(init) => init.wait_for_exit().await,
@@ -55,14 +56,14 @@ impl Watcher {
                 }
             };
             // Both arms are cancel-safe.
-            let ended: std::io::Result<()> = tokio::select! {
+            let result: std::io::Result<()> = tokio::select! {
                 () = shutdown.cancelled() => return,
-                ended = ended => ended,
+                result = wait_for_exits => result,
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::error!(instance = %id, %error, "cannot wait for the guest to exit");
             }
-            forget(&watched, id, process);
+            forget(&watched_processes, id, process);
             // Without a receiver, no one needs the event.
             let _ = events.send(Event { id }).await;
         });
@@ -70,9 +71,9 @@ impl Watcher {
 }
 
 /// Stops tracking the process, unless another one has taken its place.
-fn forget(watched: &Mutex<BTreeMap<InstanceId, Process>>, id: InstanceId, process: Process) {
-    let mut watched = watched.lock();
-    if watched.get(&id) == Some(&process) {
-        watched.remove(&id);
+fn forget(watched_processes: &Mutex<BTreeMap<InstanceId, Process>>, id: InstanceId, process: Process) {
+    let mut watched_processes = watched_processes.lock();
+    if watched_processes.get(&id) == Some(&process) {
+        watched_processes.remove(&id);
     }
 }

@@ -3,15 +3,15 @@
 use basalt_driver::IdMap;
 use basalt_model::id_map::{HostIds, IdKind};
 
-/// Values of `lxc.idmap`: the container's own range, except where it has host ids. Sorted by guest id, so that the
-/// first line shows where its root is mapped.
+/// The values of `lxc.idmap`: the container's own range, except where `raw.idmap` maps host ids into it. Sorted by
+/// guest id, so that the first line shows where the container's root is mapped.
 pub(super) fn id_map_values(container_range: IdMap, host_ids: &[HostIds]) -> Vec<String> {
-    let lines = |(kind, letter): (IdKind, char)| {
+    let values_for_kind = |(kind, letter): (IdKind, char)| {
         let host_ids = host_ids.iter().filter(|ids| ids.kind == kind).copied().collect();
         let ranges = split_around_host_ids(container_range, host_ids).into_iter();
         ranges.map(move |range| format!("{letter} {} {} {}", range.guest, range.host, range.count))
     };
-    [(IdKind::User, 'u'), (IdKind::Group, 'g')].into_iter().flat_map(lines).collect()
+    [(IdKind::User, 'u'), (IdKind::Group, 'g')].into_iter().flat_map(values_for_kind).collect()
 }
 
 struct Range {
@@ -22,28 +22,28 @@ struct Range {
 
 fn split_around_host_ids(container_range: IdMap, mut host_ids: Vec<HostIds>) -> Vec<Range> {
     host_ids.sort_by_key(|ids| ids.guest);
-    let mut mapped = Vec::new();
+    let mut ranges = Vec::new();
     let mut next_guest_id = 0;
     for ids in host_ids {
         let end = ids.guest.min(container_range.size);
         if next_guest_id < end {
-            mapped.push(Range {
+            ranges.push(Range {
                 guest: next_guest_id,
                 host: container_range.base + next_guest_id,
                 count: end - next_guest_id,
             });
         }
-        mapped.push(Range { guest: ids.guest, host: ids.host, count: ids.count });
+        ranges.push(Range { guest: ids.guest, host: ids.host, count: ids.count });
         next_guest_id = ids.guest + ids.count;
     }
     if next_guest_id < container_range.size {
-        mapped.push(Range {
+        ranges.push(Range {
             guest: next_guest_id,
             host: container_range.base + next_guest_id,
             count: container_range.size - next_guest_id,
         });
     }
-    mapped
+    ranges
 }
 
 #[cfg(test)]
