@@ -1,4 +1,4 @@
-//! All differences between LXD and Incus. Clients are distinguished by `User-Agent`.
+//! Handles all differences between the APIs of LXD and Incus. The client's `User-Agent` selects the dialect.
 
 use basalt_model::StateView;
 use http::header::USER_AGENT;
@@ -53,13 +53,14 @@ pub(crate) fn prefixed_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<
     ["x-incus-", "x-lxd-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}"))?.to_str().ok())
 }
 
-/// Like [`prefixed_header`], for the name of an object, which may be in any script. Empty if there is none.
+/// Like [`prefixed_header`], for the name of an object, which may contain non-ASCII characters. Returns an empty string
+/// if the header is missing.
 ///
 /// # Errors
 /// The name is not in UTF-8.
 pub(crate) fn prefixed_utf8_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Error> {
-    let found = ["x-incus-", "x-lxd-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}")));
-    let bytes = found.map_or(&[][..], HeaderValue::as_bytes);
+    let value = ["x-incus-", "x-lxd-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}")));
+    let bytes = value.map_or(&[][..], HeaderValue::as_bytes);
     std::str::from_utf8(bytes).map_err(|_| Error::invalid(name, "is not in UTF-8"))
 }
 
@@ -69,8 +70,8 @@ pub(crate) fn is_standalone_target(view: &StateView, parameter: &str, value: &st
     (parameter, value) == ("target", "none") && view.members.len() < 2
 }
 
-/// Supported API extensions, under the names used by LXD and Incus, and our own. Clients choose the features to offer from this
-/// list, so it contains only what works.
+/// Supported API extensions: those of LXD and Incus under their names, and Basalt's own. Clients choose the features to
+/// offer from this list, so it contains only what works.
 pub(crate) const EXTENSIONS: &[&str] = &[
     "access_management",
     "access_management_tls",

@@ -18,21 +18,24 @@ use crate::reply::Reply;
 use crate::rules::{Consistency, Rules};
 
 impl Api {
-    /// Forwards `request` from `who` to `node`. If it changes the cluster's state, waits until the change is visible here.
+    /// Forwards the `request` of `caller` to `node`. If the request changes the cluster's state, waits until this
+    /// member has applied the change.
     ///
     /// # Errors
     /// The member cannot be reached, or the request was already forwarded.
-    pub(crate) async fn forward(&self, who: &Identity, node: NodeId, mut request: Request) -> Reply {
+    pub(crate) async fn forward(&self, caller: &Identity, node: NodeId, mut request: Request) -> Reply {
         if may_change_state(&request) {
-            return self.forward_and_catch_up(who, node, request).await;
+            return self.forward_and_catch_up(caller, node, request).await;
         }
         request.headers_mut().remove(APPLIED_VERSION_HEADER);
-        self.proxy_to_member(who, node, request).await.map(|(response, _)| response)
+        self.proxy_to_member(caller, node, request).await.map(|(response, _)| response)
     }
 
-    pub(crate) async fn forward_and_catch_up(&self, who: &Identity, node: NodeId, mut request: Request) -> Reply {
+    /// Forwards a request and, if it succeeds, waits until this member has applied the state version that `node`
+    /// reports.
+    pub(crate) async fn forward_and_catch_up(&self, caller: &Identity, node: NodeId, mut request: Request) -> Reply {
         request.headers_mut().insert(APPLIED_VERSION_HEADER, HeaderValue::from_static("?"));
-        let (response, version) = self.proxy_to_member(who, node, request).await?;
+        let (response, version) = self.proxy_to_member(caller, node, request).await?;
         if let Some(version) = version
             && response.status().is_success()
         {
@@ -44,22 +47,23 @@ impl Api {
     /// Returns the response, and the version that `node` had applied if the request asks for it.
     async fn proxy_to_member(
         &self,
-        who: &Identity,
+        caller: &Identity,
         node: NodeId,
         mut request: Request,
     ) -> Result<(Response, Option<Version>), Error> {
         let client = request.extensions_mut().remove::<OnUpgrade>();
-        // Requests that this member makes itself have no rules, and short deadlines.
+        // Only requests from clients have `Rules`, which the router attaches. Requests that this member makes itself
+        // have short deadlines, so they do not make the other member wait for a version.
         if request.extensions().get::<Rules>().is_some() {
             request.headers_mut().insert(SENDER_VERSION_HEADER, HeaderValue::from(self.tasks.view().version.0));
         }
-        let mut response = self.send_to_member(who, node, request).await?;
+        let mut response = self.send_to_member(caller, node, request).await?;
         let version = applied::take_version(response.headers_mut());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client) = client
         {
             let server = hyper::upgrade::on(&mut response);
-            let login = who.local_login.clone();
+            let login = caller.local_login.clone();
             self.tasks.spawner.spawn("api proxied stream", async move {
                 match tokio::try_join!(client, server) {
                     Ok((client, server)) => {
@@ -79,7 +83,8 @@ impl Api {
     }
 }
 
-/// Whether a request may change the cluster's state. Requests without rules were made by this member.
+/// Whether a request may change the cluster's state. A request without the `Rules` of a route was made by this member
+/// itself.
 fn may_change_state(request: &Request) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let is_local = request.extensions().get::<Rules>().is_some_and(|rules| rules.consistency == Consistency::Local);

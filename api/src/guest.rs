@@ -1,5 +1,5 @@
-//! Requests from a guest to its host at `/dev/lxd/sock`: about itself, and for images. It can also report that it is
-//! ready.
+//! Serves the API that a guest reaches at `/dev/lxd/sock`. The guest can read its own configuration, download images,
+//! and report that it is ready.
 //!
 //! ```text
 //!   program in a container --------.                  .--> plain answers
@@ -170,15 +170,17 @@ impl Guest<'_> {
         if !keys::has_guest_images(&self.config) || self.instance.spec.kind != Kind::Container {
             return Err(Error::NotTrusted);
         }
-        let key = Fingerprint::new(fingerprint).ok().map(|own| self.view.image_key(&self.instance.project, &own));
+        let key = Fingerprint::new(fingerprint)
+            .ok()
+            .map(|fingerprint_value| self.view.image_key(&self.instance.project, &fingerprint_value));
         let image = key.and_then(|key| self.view.images.get(&key)).filter(|image| image.public || image.cached);
         let image = image.ok_or_else(|| Error::NotFound("Image".into()))?;
         export::download(self.api, image).await.map(GuestResponse::Stream)
     }
 
     /// Formats an answer as the programs or the agent in the guest expect it.
-    fn format_response(&self, answer: Result<GuestResponse, Error>) -> Response {
-        let answer = answer.map_err(|error| match error.status_code().is_server_error() {
+    fn format_response(&self, result: Result<GuestResponse, Error>) -> Response {
+        let result = result.map_err(|error| match error.status_code().is_server_error() {
             // The reason may reveal things that do not belong to the guest.
             true => {
                 tracing::warn!(instance = %self.instance.name, %error, "a guest request failed");
@@ -186,7 +188,7 @@ impl Guest<'_> {
             }
             false => error,
         });
-        match (answer, self.instance.spec.kind) {
+        match (result, self.instance.spec.kind) {
             (Ok(GuestResponse::Stream(response)), _) => response,
             (Ok(GuestResponse::Json(value)), Kind::Container) => reply::json(StatusCode::OK, &value),
             (Ok(GuestResponse::Text(text)), Kind::Container) => reply::raw("application/octet-stream", text),

@@ -2,7 +2,7 @@
 //!
 //! Only text that is complete in memory is compressed: JSON and metrics. Streams (exports, files, waits, events) pass
 //! unchanged, and so do responses that another member has already compressed. Responses on the unix socket are not
-//! compressed: bytes cost nothing there, but compression does.
+//! compressed, because the transfer there is cheaper than the compression.
 
 use std::io::Write as _;
 
@@ -55,26 +55,26 @@ pub(crate) async fn compress_response(response: Response) -> Response {
     }
     let (mut head, body) = response.into_parts();
     // No size limit: the body is already in memory.
-    let Ok(plain) = axum::body::to_bytes(body, usize::MAX).await else {
+    let Ok(plain_body) = axum::body::to_bytes(body, usize::MAX).await else {
         return Response::from_parts(head, Body::empty());
     };
     head.headers.append(VARY, HeaderValue::from_static("accept-encoding"));
-    let compressed = if plain.len() > BLOCKING_THRESHOLD {
-        let plain = plain.clone();
-        tokio::task::spawn_blocking(move || compress(&plain)).await.unwrap_or(None)
+    let compressed_body = if plain_body.len() > BLOCKING_THRESHOLD {
+        let plain_body = plain_body.clone();
+        tokio::task::spawn_blocking(move || compress(&plain_body)).await.unwrap_or(None)
     } else {
-        compress(&plain)
+        compress(&plain_body)
     };
-    let Some(compressed) = compressed else { return Response::from_parts(head, Body::from(plain)) };
+    let Some(compressed_body) = compressed_body else { return Response::from_parts(head, Body::from(plain_body)) };
     head.headers.remove(CONTENT_LENGTH);
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    Response::from_parts(head, Body::from(compressed))
+    Response::from_parts(head, Body::from(compressed_body))
 }
 
 /// Compresses at the fastest level. Lists of objects shrink to a tenth; better levels take several times as long.
-fn compress(plain: &Bytes) -> Option<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
-    encoder.write_all(plain).ok()?;
+fn compress(plain_body: &Bytes) -> Option<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(plain_body.len() / 4), Compression::fast());
+    encoder.write_all(plain_body).ok()?;
     encoder.finish().ok()
 }
 

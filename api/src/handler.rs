@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  async fn put(call: Call, network: String, name: String, body: Put) -> Outcome
-//!               |           '-- path parameters, in order  '-- JSON      '-- Done, Shown, Listed, or a response
+//!               |           '-- path parameters, in order  '-- JSON      '-- or an object, a list, or a response
 //!               '-- `basalt_service::Call`; `HttpCall` for a function of this crate
 //! ```
 //! A function that returns [`Error::Elsewhere`] has changed nothing, and the request is forwarded to that member.
@@ -30,11 +30,12 @@ use crate::volume_path::VolumePath;
 /// The parts of a request from which the arguments of a handler are parsed.
 pub(crate) struct Input {
     call: HttpCall,
-    /// Names and values of the path parameters that are left.
+    /// Names and values of the path parameters that no argument has consumed yet.
     path_parameters: VecDeque<(String, String)>,
     body: Bytes,
 }
 
+/// A type that a handler function can take as an argument.
 pub(crate) trait Argument: Sized {
     const IS_BODY: bool = false;
 
@@ -53,8 +54,8 @@ impl Argument for String {
 
 impl Argument for VolumeParams {
     fn parse(input: &mut Input) -> Result<Self, Error> {
-        let mut next = || input.path_parameters.pop_front().map(|(_, value)| value).unwrap_or_default();
-        Ok(VolumeParams { pool_name: next(), kind: next(), volume: next() })
+        let mut next_parameter = || input.path_parameters.pop_front().map(|(_, value)| value).unwrap_or_default();
+        Ok(VolumeParams { pool_name: next_parameter(), kind: next_parameter(), volume: next_parameter() })
     }
 }
 
@@ -74,6 +75,7 @@ impl Argument for Filter {
     }
 }
 
+/// Implements `Argument` for the listed types of `basalt_types`, which are parsed from the JSON body.
 macro_rules! bodies {
     ($($module:ident::{$($name:ident),*}),*) => {$($(
         impl Argument for basalt_types::$module::$name {
@@ -98,6 +100,8 @@ bodies! {
     volume::{Change, Put, SnapshotChange, SnapshotPost, SnapshotPut}, zone::{Record, RecordPut, Zone}
 }
 
+/// The result of a handler function, which can be turned into a response. `recursion` is the query parameter: with 0, a
+/// list has only URLs.
 pub(crate) trait Render {
     fn render(self, recursion: u8) -> Reply;
 }
@@ -114,15 +118,18 @@ impl Render for AcceptedChange {
     }
 }
 
+// An object, with its ETag if it has one.
 impl<T: Serialize> Render for (T, Option<String>) {
     fn render(self, _: u8) -> Reply {
-        match &self.1 {
-            Some(tag) => reply::sync_with_etag(self.0, tag),
-            None => reply::sync(self.0),
+        let (object, etag) = self;
+        match &etag {
+            Some(tag) => reply::sync_with_etag(object, tag),
+            None => reply::sync(object),
         }
     }
 }
 
+// A list of objects, each with its URL.
 impl<T: Serialize> Render for Vec<(String, T)> {
     fn render(self, recursion: u8) -> Reply {
         let (urls, objects): (Vec<String>, Vec<T>) = self.into_iter().unzip();
@@ -130,13 +137,14 @@ impl<T: Serialize> Render for Vec<(String, T)> {
     }
 }
 
-type Running = Result<BoxFuture<'static, Reply>, Error>;
+/// The future of a handler that has been called, or the error from parsing its arguments.
+type StartedHandler = Result<BoxFuture<'static, Reply>, Error>;
 
-/// A function with these types of `Arguments`.
+/// A handler function. `Arguments` is the tuple of its argument types.
 pub(crate) trait Handler<Arguments>: Send + Sync + 'static {
     const READS_BODY: bool;
 
-    fn run(&self, input: Input) -> Running;
+    fn run(&self, input: Input) -> StartedHandler;
 }
 
 macro_rules! handlers {
@@ -148,7 +156,7 @@ macro_rules! handlers {
         {
             const READS_BODY: bool = false $(|| $Type::IS_BODY)*;
 
-            fn run(&self, #[allow(unused_mut)] mut input: Input) -> Running {
+            fn run(&self, #[allow(unused_mut)] mut input: Input) -> StartedHandler {
                 $(let $name = $Type::parse(&mut input)?;)*
                 let recursion = input.call.recursion();
                 let result = self(input.call.into(), $($name),*);
@@ -163,7 +171,7 @@ handlers!(() (a A) (a A, b B) (a A, b B, d D));
 /// A type-erased handler. Axum generates several kilobytes of code for each type of handler that it is given.
 #[derive(Clone)]
 pub(crate) struct Erased {
-    run_handler: Arc<dyn Fn(Input) -> Running + Send + Sync>,
+    run_handler: Arc<dyn Fn(Input) -> StartedHandler + Send + Sync>,
     reads_body: bool,
 }
 
@@ -176,12 +184,12 @@ impl Erased {
         let (mut parts, body) = request.into_parts();
         let path = Path::<VecDeque<(String, String)>>::from_request_parts(&mut parts, &()).await;
         let call = HttpCall::from_request(api, Request::from_parts(parts, body)).await?;
-        let who = call.caller.clone();
+        let caller = call.caller.clone();
         let request = call.request.clone();
         let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
         let body = if self.reads_body { request.copy_body().await? } else { Bytes::new() };
         match (self.run_handler)(Input { call, path_parameters: path, body })?.await {
-            Err(Error::Elsewhere(node)) => api.forward(&who, node, request.take()?).await,
+            Err(Error::Elsewhere(node)) => api.forward(&caller, node, request.take()?).await,
             reply => reply,
         }
     }

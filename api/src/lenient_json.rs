@@ -1,4 +1,5 @@
-//! Lenient JSON parsing, compatible with Go's decoder. Stock servers use it and clients rely on it: field names match
+//! Lenient JSON parsing, compatible with Go's decoder. LXD and Incus use that decoder, and clients rely on it: field
+//! names match
 //! in any case (.NET clients write `Config`), unknown fields are ignored, and `null` is an empty value. Map keys are user
 //! data and stay unchanged.
 
@@ -15,10 +16,10 @@ pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, (String, Erro
     let error_path = RefCell::default();
     T::deserialize(LenientValue { value, path: None, error_path: &error_path }).map_err(|error| {
         let mut names = Vec::new();
-        let mut next: Option<Rc<PathSegment>> = error_path.take();
-        while let Some(segment) = next {
+        let mut next_segment: Option<Rc<PathSegment>> = error_path.take();
+        while let Some(segment) = next_segment {
             names.push(segment.name.clone());
-            next = segment.parent.clone();
+            next_segment = segment.parent.clone();
         }
         names.reverse();
         (names.join("."), error)
@@ -48,9 +49,9 @@ impl<'de> IntoDeserializer<'de, Error> for LenientValue<'_> {
 }
 
 impl LenientValue<'_> {
-    /// Replaces a `null` value with `empty`.
-    fn or_if_null(self, empty: impl Into<Value>) -> Self {
-        if self.value.is_null() { Self { value: empty.into(), ..self } } else { self }
+    /// Replaces a `null` value with `empty_value`.
+    fn or_if_null(self, empty_value: impl Into<Value>) -> Self {
+        if self.value.is_null() { Self { value: empty_value.into(), ..self } } else { self }
     }
 }
 
@@ -68,17 +69,18 @@ fn record_error_path<T>(
 
 /// Renames fields that differ from an expected name only in case. An exact match takes precedence.
 fn normalize_field_case(object: Value, fields: &[&str]) -> Value {
-    let Value::Object(mut all) = object else { return object };
-    let unknown: Vec<String> = all.keys().filter(|name| !fields.contains(&name.as_str())).cloned().collect();
-    for name in unknown {
-        let expected_name = fields.iter().find(|field| field.eq_ignore_ascii_case(&name) && !all.contains_key(**field));
+    let Value::Object(mut entries) = object else { return object };
+    let unknown_names: Vec<String> = entries.keys().filter(|name| !fields.contains(&name.as_str())).cloned().collect();
+    for name in unknown_names {
+        let expected_name =
+            fields.iter().find(|field| field.eq_ignore_ascii_case(&name) && !entries.contains_key(**field));
         if let Some(expected_name) = expected_name
-            && let Some(value) = all.remove(&name)
+            && let Some(value) = entries.remove(&name)
         {
-            all.insert((*expected_name).to_owned(), value);
+            entries.insert((*expected_name).to_owned(), value);
         }
     }
-    Value::Object(all)
+    Value::Object(entries)
 }
 
 macro_rules! null_is_empty {
@@ -93,17 +95,18 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let Self { value, path: place, error_path } = self;
-        let within = |name: &String| Some(Rc::new(PathSegment { name: name.clone(), parent: place.clone() }));
-        let read = match value {
-            Value::Array(all) => {
-                let items = all.into_iter().map(|value| LenientValue { value, path: place.clone(), error_path });
+        let Self { value, path: value_path, error_path } = self;
+        let child_path = |name: &String| Some(Rc::new(PathSegment { name: name.clone(), parent: value_path.clone() }));
+        let result = match value {
+            Value::Array(elements) => {
+                let items =
+                    elements.into_iter().map(|value| LenientValue { value, path: value_path.clone(), error_path });
                 visitor.visit_seq(SeqDeserializer::new(items))
             }
-            Value::Object(all) => {
-                let fields = all.into_iter().map(|(name, value)| {
-                    let place = within(&name);
-                    (name, LenientValue { value, path: place, error_path })
+            Value::Object(entries) => {
+                let fields = entries.into_iter().map(|(name, value)| {
+                    let value_path = child_path(&name);
+                    (name, LenientValue { value, path: value_path, error_path })
                 });
                 visitor.visit_map(MapDeserializer::new(fields))
             }
@@ -111,7 +114,7 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
                 scalar.deserialize_any(visitor)
             }
         };
-        record_error_path(read, place, error_path)
+        record_error_path(result, value_path, error_path)
     }
 
     null_is_empty! {
@@ -133,8 +136,8 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let all = self.or_if_null(Map::new());
-        LenientValue { value: normalize_field_case(all.value, fields), ..all }.deserialize_any(visitor)
+        let object = self.or_if_null(Map::new());
+        LenientValue { value: normalize_field_case(object.value, fields), ..object }.deserialize_any(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

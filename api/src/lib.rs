@@ -9,11 +9,11 @@
 //!
 //! **Purpose.** Parses requests, calls `basalt_service`, and renders its results. The wire types are in `basalt_types`.
 //!
-//! **Invariants.** Nothing here proposes a command. Only `error` maps errors to status codes, only `dialect` handles the
-//! differences between LXD and Incus, and only the route table decides who may do what. Lists are served from the local
-//! replica. Any member accepts any request: one that belongs to another member is forwarded through the port `Peers`, never
-//! redirected. A client that changes something finds the change on the same member right after the response, whichever
-//! member made it.
+//! **Invariants.** Nothing here proposes a command. Only `error` maps errors to status codes, only `dialect` handles
+//! the differences between LXD and Incus, and only the route table decides who may do what. Lists are served from the
+//! local replica. Any member accepts any request: one that belongs to another member is forwarded through the port
+//! `Peers`, never redirected. A client that changes something finds the change on the same member right after the
+//! response, whichever member made it.
 //!
 //! **Failure.** Without a quorum, lists are still served, marked `X-Basalt-Stale: true`, and changes are refused with
 //! 503. A panic in a handler becomes a 500.

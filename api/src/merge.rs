@@ -8,8 +8,8 @@
 //!  object without one          the leader's handlers, one at a time: read -> merge -> propose
 //! ```
 //!
-//! Most handlers use only `Call::expected_generation`. A client that sends `If-Match` wants to know about other
-//! changes, and gets an error when there was one.
+//! Most handlers only need to pass `Call::expected_generation` in their command. The request of a client that sends
+//! `If-Match` is not retried: that client gets an error if the object has changed.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -31,7 +31,8 @@ const MAX_ATTEMPTS: usize = 20;
 /// Name of the lock for changes to members.
 pub(crate) const MEMBERS_LOCK: &str = "members";
 
-/// Runs the handler of a request: repeatedly if other changes conflict, or on the leader.
+/// Runs the handler of a request as the route's consistency rule requires: once, with retries after conflicting
+/// changes, or serialized on the leader.
 ///
 /// # Errors
 /// Other changes take too long, or the leader cannot be reached.
@@ -51,7 +52,7 @@ async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
     let (head, body) = request.into_parts();
     let body = bytes::Bytes::from(read_bytes(body, MAX_JSON_BYTES).await?);
     // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
-    let is_forwarded = head.extensions.get::<Identity>().is_some_and(|who| who.is_from_member);
+    let is_forwarded = head.extensions.get::<Identity>().is_some_and(|caller| caller.is_from_member);
     let _lock = api.locks.acquire(format!("{path} {is_forwarded}")).await?;
     let has_etag = head.headers.contains_key(IF_MATCH);
     let mut use_confirmed_state = false;
@@ -85,10 +86,10 @@ pub(crate) async fn run_serialized_on_leader<F>(
 where
     F: Future<Output = Reply>,
 {
-    let who = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
-    let standing = api.tasks.cluster.raft_status();
-    if let Some(leader) = standing.leader.filter(|leader| *leader != standing.me && !who.is_from_member) {
-        return api.forward(&who, leader, request).await;
+    let caller = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
+    let raft_status = api.tasks.cluster.raft_status();
+    if let Some(leader) = raft_status.leader.filter(|leader| *leader != raft_status.me && !caller.is_from_member) {
+        return api.forward(&caller, leader, request).await;
     }
     let _lock = api.locks.acquire(collection.to_owned()).await?;
     next(request).await

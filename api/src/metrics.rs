@@ -1,4 +1,5 @@
-//! Metrics page: instances under the names of LXD or Incus, registered metrics under Basalt's own.
+//! The Prometheus metrics page. Metrics of instances can have the names that LXD or Incus use; metrics from the
+//! registry always have Basalt's names.
 
 pub(crate) mod protection;
 mod text;
@@ -27,17 +28,17 @@ impl ApiMetrics {
             "Time from receiving a request to sending the response headers.",
         )
         .buckets(vec![0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0]);
-        let requests = HistogramVec::new(options, &["class", "method"])
-            .and_then(|requests| registry.register(Box::new(requests.clone())).map(|()| requests))
+        let histogram = HistogramVec::new(options, &["class", "method"])
+            .and_then(|histogram| registry.register(Box::new(histogram.clone())).map(|()| histogram))
             .inspect_err(|error| tracing::error!(%error, "API metrics are not available"))
             .ok();
-        ApiMetrics { request_durations: requests }
+        ApiMetrics { request_durations: histogram }
     }
 
     pub(crate) fn record_response(&self, method: &Method, status: StatusCode, duration: Duration) {
-        // Closed sets of labels: callers must not be able to create series.
+        // Each label has a fixed set of values, so that callers cannot create new time series.
         let method = match method.as_str() {
-            known @ ("GET" | "HEAD" | "PUT" | "POST" | "PATCH" | "DELETE") => known,
+            standard_method @ ("GET" | "HEAD" | "PUT" | "POST" | "PATCH" | "DELETE") => standard_method,
             _ => "other",
         };
         let class = match status.as_u16() / 100 {
@@ -46,8 +47,8 @@ impl ApiMetrics {
             5 => "5xx",
             _ => "other",
         };
-        if let Some(requests) = &self.request_durations {
-            requests.with_label_values(&[class, method]).observe(duration.as_secs_f64());
+        if let Some(histogram) = &self.request_durations {
+            histogram.with_label_values(&[class, method]).observe(duration.as_secs_f64());
         }
     }
 }

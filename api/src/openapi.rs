@@ -21,12 +21,15 @@ mod tests {
     #[test]
     fn the_checked_in_document_is_what_the_code_says() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("openapi.json");
-        let mut made = serde_json::to_string_pretty(&document::document()).unwrap();
-        made.push('\n');
+        let mut generated_text = serde_json::to_string_pretty(&document::document()).unwrap();
+        generated_text.push('\n');
         if std::env::var_os("WRITE_GOLDEN").is_some() {
-            std::fs::write(path, made).unwrap();
+            std::fs::write(path, generated_text).unwrap();
         } else {
-            assert!(made == DOCUMENT, "api/openapi.json is out of date: run with WRITE_GOLDEN=1 and review the diff");
+            assert!(
+                generated_text == DOCUMENT,
+                "api/openapi.json is out of date: run with WRITE_GOLDEN=1 and review the diff"
+            );
         }
     }
 
@@ -35,19 +38,19 @@ mod tests {
         let document = document::document();
         let names = document["components"]["schemas"].as_object().unwrap().keys();
         // A name ending in a digit was generated, because two types have the same name.
-        let numbered: Vec<_> = names.filter(|n| n.ends_with(|c: char| c.is_ascii_digit())).collect();
-        assert!(numbered.is_empty(), "give these a #[schemars(rename)]: {numbered:?}");
+        let numbered_names: Vec<_> = names.filter(|n| n.ends_with(|c: char| c.is_ascii_digit())).collect();
+        assert!(numbered_names.is_empty(), "give these a #[schemars(rename)]: {numbered_names:?}");
     }
 
     #[test]
     fn every_reference_leads_somewhere() {
-        fn walk(value: &serde_json::Value, found: &mut Vec<String>) {
+        fn walk(value: &serde_json::Value, references: &mut Vec<String>) {
             match value {
                 serde_json::Value::Object(fields) => {
-                    found.extend(fields.get("$ref").and_then(|r| r.as_str()).map(str::to_owned));
-                    fields.values().for_each(|v| walk(v, found));
+                    references.extend(fields.get("$ref").and_then(|r| r.as_str()).map(str::to_owned));
+                    fields.values().for_each(|v| walk(v, references));
                 }
-                serde_json::Value::Array(items) => items.iter().for_each(|v| walk(v, found)),
+                serde_json::Value::Array(items) => items.iter().for_each(|v| walk(v, references)),
                 _ => {}
             }
         }

@@ -42,30 +42,33 @@ impl VisibleState {
     /// Returns `None` if the guest API is disabled for the instance.
     pub fn of_instance(view: &StateView, instance: &Instance) -> Option<Self> {
         let config = view.expanded_config(&instance.project, &instance.spec);
-        let seen = || VisibleState { config: cloud_init::for_guest(&config), devices: visible_devices(view, instance) };
-        keys::has_guest_api(&config).then(seen)
+        let build_state =
+            || VisibleState { config: cloud_init::for_guest(&config), devices: visible_devices(view, instance) };
+        keys::has_guest_api(&config).then(build_state)
     }
 
-    /// Returns the events from this state to the next one.
-    pub fn events_until(&self, next: &VisibleState) -> Vec<Value> {
-        let text = |config: &Config, key: &String| config.get(key).cloned().unwrap_or_default();
-        let all = self.config.keys().chain(next.config.keys().filter(|key| !self.config.contains_key(*key)));
-        let all = all.map(|key| (key, text(&self.config, key), text(&next.config, key)));
-        let config = all.filter(|(_, old, new)| old != new).map(|(key, old, new)| {
-            let metadata = json!({ "key": key, "old_value": old, "value": new });
-            build_event("config", metadata)
-        });
-        let removed = self.devices.iter().filter(|(name, _)| !next.devices.contains_key(*name));
-        let removed = removed.map(|(name, device)| (name, "removed", device));
-        let new = next.devices.iter().filter_map(|(name, device)| match self.devices.get(name) {
+    /// Returns the events that describe the changes from this state to `next_state`.
+    pub fn events_until(&self, next_state: &VisibleState) -> Vec<Value> {
+        let value_of = |config: &Config, key: &String| config.get(key).cloned().unwrap_or_default();
+        let all_keys = self.config.keys().chain(next_state.config.keys().filter(|key| !self.config.contains_key(*key)));
+        let value_pairs = all_keys.map(|key| (key, value_of(&self.config, key), value_of(&next_state.config, key)));
+        let config_events = value_pairs.filter(|(_, old_value, new_value)| old_value != new_value).map(
+            |(key, old_value, new_value)| {
+                let metadata = json!({ "key": key, "old_value": old_value, "value": new_value });
+                build_event("config", metadata)
+            },
+        );
+        let removed_devices = self.devices.iter().filter(|(name, _)| !next_state.devices.contains_key(*name));
+        let removed_devices = removed_devices.map(|(name, device)| (name, "removed", device));
+        let changed_devices = next_state.devices.iter().filter_map(|(name, device)| match self.devices.get(name) {
             None => Some((name, "added", device)),
-            Some(old) => (old != device).then_some((name, "updated", device)),
+            Some(old_device) => (old_device != device).then_some((name, "updated", device)),
         });
-        let devices = removed.chain(new).map(|(name, action, device)| {
+        let device_events = removed_devices.chain(changed_devices).map(|(name, action, device)| {
             let metadata = json!({ "name": name, "action": action, "config": device });
             build_event("device", metadata)
         });
-        config.chain(devices).collect()
+        config_events.chain(device_events).collect()
     }
 }
 
@@ -77,8 +80,8 @@ fn build_event(kind: &str, metadata: Value) -> Value {
 pub(super) fn visible_devices(view: &StateView, instance: &Instance) -> Devices {
     let mut devices = view.expanded_devices(&instance.project, &instance.spec);
     for name in view.interfaces(&instance.project, &instance.spec) {
-        let generated = instance.spec.config.get(&keys::hwaddr_key(&name));
-        if let (Some(device), Some(mac)) = (devices.get_mut(&name), generated) {
+        let generated_mac = instance.spec.config.get(&keys::hwaddr_key(&name));
+        if let (Some(device), Some(mac)) = (devices.get_mut(&name), generated_mac) {
             device.entry(nic::HWADDR.name().to_owned()).or_insert_with(|| mac.clone());
         }
     }
@@ -97,8 +100,8 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
         Query::<Subscription>::try_from_uri(request.uri()).map_err(|e| Error::invalid("type", e.body_text()))?;
     let kinds = subscription.r#type.filter(|kinds| !kinds.is_empty()).unwrap_or_else(|| "config,device".to_owned());
     let kinds: Vec<String> = kinds.split(',').map(|kind| kind.trim().to_owned()).collect();
-    if let Some(other) = kinds.iter().find(|kind| !["config", "device"].contains(&kind.as_str())) {
-        return Err(Error::invalid("type", format!("{other:?} is not config or device")));
+    if let Some(unknown_kind) = kinds.iter().find(|kind| !["config", "device"].contains(&kind.as_str())) {
+        return Err(Error::invalid("type", format!("{unknown_kind:?} is not config or device")));
     }
     let listener = Listener {
         api: Arc::clone(guest.api),
@@ -149,8 +152,9 @@ impl Listener {
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
             let id = self.id;
             let latest_view = self.api.latest_view();
-            let visible_state = |view: &StateView| VisibleState::of_instance(view, view.instances.get(&id)?);
-            let changes = visible_state(&self.reported_view)?.events_until(&visible_state(&latest_view)?).into_iter();
+            let visible_state_in = |view: &StateView| VisibleState::of_instance(view, view.instances.get(&id)?);
+            let changes =
+                visible_state_in(&self.reported_view)?.events_until(&visible_state_in(&latest_view)?).into_iter();
             self.queued_events.extend(changes.filter(|event| self.kinds.iter().any(|kind| event["type"] == **kind)));
             self.reported_view = latest_view;
         }
@@ -165,7 +169,7 @@ impl Listener {
                     None => Message::Close(None),
                 },
                 _ = ping.tick() => Message::Ping(Bytes::new()),
-                received = socket.recv() => match received {
+                incoming_message = socket.recv() => match incoming_message {
                     Some(Ok(_)) => continue,
                     Some(Err(_)) | None => return,
                 },

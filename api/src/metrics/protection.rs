@@ -1,5 +1,5 @@
-//! Metrics for the run state of this member's instances, and for the protection verdicts of instances and backup
-//! targets.
+//! Metrics for the run state of this member's instances, and for the verdicts (health assessments) on their failover,
+//! standby copies and backups, and on backup targets.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ impl StandbyCopyCache {
 pub(crate) fn render_instance_verdicts(call: &Call, cache: &StandbyCopyCache, instances: &[&Instance]) -> String {
     let has_copies = instances.iter().any(|instance| call.view.standbys.contains_key(&instance.id));
     let copies = if has_copies { cache.get_and_refresh(call) } else { None };
-    let standing = call.tasks.cluster.raft_status();
-    let mut assessor = ProtectionAssessor::new(&call.view, &standing, copies.as_deref(), clock::now());
+    let raft_status = call.tasks.cluster.raft_status();
+    let mut assessor = ProtectionAssessor::new(&call.view, &raft_status, copies.as_deref(), clock::now());
     let mut samples = Vec::new();
     for instance in instances {
         let protection = assessor.assess(instance);
@@ -63,13 +63,14 @@ fn instance_labels(instance: &Instance) -> String {
 
 /// Renders the verdicts on all backup targets.
 pub(crate) fn render_target_verdicts(call: &Call) -> String {
-    let standing = call.tasks.cluster.raft_status();
+    let raft_status = call.tasks.cluster.raft_status();
     let samples = call.view.backup_targets.values().map(|target| {
-        (format!("target={:?}", target.name.as_str()), backup::assess_target(&call.view, &standing, target).level)
+        (format!("target={:?}", target.name.as_str()), backup::assess_target(&call.view, &raft_status, target).level)
     });
     render_verdict_family("basalt_backup_target_verdict", "Verdict on a backup target", &samples.collect::<Vec<_>>())
 }
 
+/// Renders one gauge. Each sample is its formatted labels and its verdict level.
 fn render_verdict_family(name: &str, help: &str, samples: &[(String, Level)]) -> String {
     let mut text = String::new();
     for (labels, level) in samples {

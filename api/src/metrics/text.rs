@@ -25,11 +25,12 @@ pub(crate) struct DaemonSample {
     pub(crate) warnings: usize,
 }
 
-/// One metric with its samples: formatted, sorted labels and a value.
+/// A Prometheus metric family.
 struct Family {
     name: &'static str,
     kind: &'static str,
     help: &'static str,
+    /// The formatted labels and the value of each sample.
     samples: Vec<(String, f64)>,
 }
 
@@ -44,8 +45,8 @@ pub(crate) enum NamingScheme {
 
 impl NamingScheme {
     /// Parses `?format=`.
-    pub(crate) fn parse(word: &str) -> Option<Self> {
-        match word {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        match text {
             "lxd" => Some(NamingScheme::Lxd),
             "incus" => Some(NamingScheme::Incus),
             "basalt" => Some(NamingScheme::Basalt),
@@ -58,16 +59,16 @@ impl NamingScheme {
         match self {
             NamingScheme::Lxd => format!("lxd_{name}"),
             NamingScheme::Incus => format!("incus_{name}"),
-            NamingScheme::Basalt => match BASALT_NAMES.iter().find(|(theirs, _)| *theirs == name) {
-                Some((_, ours)) => format!("basalt_{ours}"),
+            NamingScheme::Basalt => match BASALT_NAMES.iter().find(|(lxd_name, _)| *lxd_name == name) {
+                Some((_, basalt_name)) => format!("basalt_{basalt_name}"),
                 None => format!("basalt_instance_{}", name.to_ascii_lowercase()),
             },
         }
     }
 }
 
-/// Names that need more than lower case and the prefix `basalt_instance_`: gauges ending in `_total`, and names that
-/// are not in snake case.
+/// Metrics whose Basalt name is not just the LXD name in lower case with the prefix `basalt_instance_`: gauges ending
+/// in `_total`, and names that are not in snake case. Each entry is the LXD name and the Basalt name, without prefixes.
 const BASALT_NAMES: &[(&str, &str)] = &[
     ("cpu_effective_total", "instance_cpus"),
     ("memory_MemTotal_bytes", "instance_memory_limit_bytes"),
@@ -82,9 +83,9 @@ const BASALT_NAMES: &[(&str, &str)] = &[
     ("warnings_total", "warnings"),
 ];
 
-/// Renders the page. Labels are sorted by name and the page ends in `# EOF`, as on stock servers.
+/// Renders the page. Labels are sorted by name and the page ends in `# EOF`, as in LXD and Incus.
 pub(crate) fn render_page(
-    names: NamingScheme,
+    naming_scheme: NamingScheme,
     instances: &[InstanceSample],
     daemon: Option<DaemonSample>,
     registry: Option<&Registry>,
@@ -95,7 +96,7 @@ pub(crate) fn render_page(
             continue;
         }
         let Family { name, kind, help, samples } = family;
-        let name = names.full_name(name);
+        let name = naming_scheme.full_name(name);
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for (labels, value) in samples {
             let _ = if labels.is_empty() {
@@ -121,15 +122,20 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
         family("cpu_effective_total", "gauge", "The total number of effective CPUs.", effective_cpu_samples(instances)),
         cpu_seconds_family(instances),
     ];
-    for (name, help, parts) in MEMORY_METRICS {
-        let sum = |live: &LiveState| parts.iter().filter_map(|part| live.memory_parts.get(*part)).sum::<u64>();
-        let measured_instances =
-            instances.iter().filter(|instance| parts.iter().all(|part| instance.live.memory_parts.contains_key(*part)));
+    for (name, help, counter_names) in MEMORY_METRICS {
+        let sum_counters = |live_state: &LiveState| {
+            counter_names.iter().filter_map(|counter_name| live_state.memory_parts.get(*counter_name)).sum::<u64>()
+        };
+        let measured_instances = instances.iter().filter(|instance| {
+            counter_names.iter().all(|counter_name| instance.live.memory_parts.contains_key(*counter_name))
+        });
         families.push(family(
             name,
             "gauge",
             help,
-            measured_instances.map(|instance| (format_labels(instance, &[]), sum(&instance.live) as f64)).collect(),
+            measured_instances
+                .map(|instance| (format_labels(instance, &[]), sum_counters(&instance.live) as f64))
+                .collect(),
         ));
     }
     for (name, kind, help, value) in INSTANCE_METRICS {
@@ -140,24 +146,24 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             instances.iter().map(|instance| (format_labels(instance, &[]), value(&instance.live))).collect(),
         ));
     }
-    for (name, help, size) in FILE_SYSTEM_METRICS {
+    for (name, help, read_size) in FILE_SYSTEM_METRICS {
         let samples_of = |instance: &'_ InstanceSample| {
-            let sample = |f: &LiveFileSystem| {
+            let to_sample = |f: &LiveFileSystem| {
                 (
                     format_labels(instance, &[("device", &f.device), ("fstype", &f.kind), ("mountpoint", &f.path)]),
                     size(f) as f64,
                 )
             };
-            file_systems(&instance.live).iter().map(sample).collect::<Vec<_>>()
+            file_systems(&instance.live).iter().map(to_sample).collect::<Vec<_>>()
         };
         families.push(family(name, "gauge", help, instances.iter().flat_map(samples_of).collect()));
     }
     for (name, help, value) in DISK_METRICS {
         let samples_of = |instance: &'_ InstanceSample| {
-            let one = |(device, used): (&String, &basalt_port::LiveDisk)| {
-                (format_labels(instance, &[("device", device)]), value(used))
+            let disk_to_sample = |(device, disk_counters): (&String, &basalt_port::LiveDisk)| {
+                (format_labels(instance, &[("device", device)]), value(disk_counters))
             };
-            instance.live.disks.iter().map(one).collect::<Vec<_>>()
+            instance.live.disks.iter().map(disk_to_sample).collect::<Vec<_>>()
         };
         families.push(family(name, "counter", help, instances.iter().flat_map(samples_of).collect()));
     }
@@ -198,6 +204,7 @@ fn unlabeled_sample(value: f64) -> Vec<(String, f64)> {
     vec![(String::new(), value)]
 }
 
+/// Name, Prometheus type, help text, and the function that reads the value.
 type InstanceMetric = (&'static str, &'static str, &'static str, fn(&LiveState) -> f64);
 
 /// Metrics with one sample per instance.
@@ -215,7 +222,7 @@ const INSTANCE_METRICS: &[InstanceMetric] = &[
     ("procs_total", "gauge", "The number of running processes.", |l| l.processes as f64),
 ];
 
-/// Metrics of memory by use, each with the kernel counters that it sums up.
+/// Metrics of memory by use: name, help text, and the kernel counters whose sum is the value.
 const MEMORY_METRICS: &[(&str, &str, &[&str])] = &[
     ("memory_Active_anon_bytes", "The amount of anonymous memory on active LRU list.", &["active_anon"]),
     ("memory_Active_bytes", "The amount of memory on active LRU list.", &["active_anon", "active_file"]),
@@ -236,6 +243,7 @@ fn effective_cpu_samples(instances: &[InstanceSample]) -> Vec<(String, f64)> {
     measured_instances.map(|i| (format_labels(i, &[]), f64::from(i.live.cpus))).collect()
 }
 
+/// Name, help text, and the function that reads the value.
 type DiskMetric = (&'static str, &'static str, fn(&basalt_port::LiveDisk) -> f64);
 
 /// Metrics with one sample per block device of the host.
@@ -246,6 +254,7 @@ const DISK_METRICS: &[DiskMetric] = &[
     ("disk_writes_completed_total", "The total number of completed writes.", |d| d.writes as f64),
 ];
 
+/// Name, help text, and the function that reads the value.
 type NetworkMetric = (&'static str, &'static str, fn(&basalt_port::LiveInterface) -> f64);
 
 /// Metrics with one sample per interface.
@@ -280,16 +289,17 @@ fn cpu_seconds_family(instances: &[InstanceSample]) -> Family {
         }
         let user_and_system_ns = instance.live.cpu_user_ns + instance.live.cpu_system_ns;
         // If only the sum is known, it counts as user time.
-        let user = if user_and_system_ns == 0 { instance.live.cpu_ns } else { instance.live.cpu_user_ns };
+        let user_ns = if user_and_system_ns == 0 { instance.live.cpu_ns } else { instance.live.cpu_user_ns };
         let steal =
             if instance.kind == Kind::VirtualMachine.as_str() { Some(("steal", instance.live.steal_ns)) } else { None };
-        for (mode, ns) in steal.into_iter().chain([("system", instance.live.cpu_system_ns), ("user", user)]) {
+        for (mode, ns) in steal.into_iter().chain([("system", instance.live.cpu_system_ns), ("user", user_ns)]) {
             samples.push((format_labels(instance, &[("cpu", "0"), ("mode", mode)]), ns as f64 / 1e9));
         }
     }
     family("cpu_seconds_total", "counter", "The total number of CPU time used in seconds.", samples)
 }
 
+/// Name, help text, and the function that reads the value.
 type FileSystemMetric = (&'static str, &'static str, fn(&LiveFileSystem) -> u64);
 
 /// Metrics with one sample per file system.
@@ -300,23 +310,23 @@ const FILE_SYSTEM_METRICS: &[FileSystemMetric] = &[
 ];
 
 /// Returns the file systems of an instance. If it reports none, its root volume is used instead.
-fn file_systems(live: &LiveState) -> Vec<LiveFileSystem> {
-    if !live.file_systems.is_empty() || live.disk_total == 0 {
-        return live.file_systems.clone();
+fn file_systems(live_state: &LiveState) -> Vec<LiveFileSystem> {
+    if !live_state.file_systems.is_empty() || live_state.disk_total == 0 {
+        return live_state.file_systems.clone();
     }
-    let size = live.disk_total;
-    let free = live.disk_total.saturating_sub(live.disk_used);
+    let size = live_state.disk_total;
+    let free_bytes = live_state.disk_total.saturating_sub(live_state.disk_used);
     let [device, kind, path] = ["root", "unknown", "/"].map(str::to_owned);
-    vec![LiveFileSystem { device, kind, path, size, free, available: free }]
+    vec![LiveFileSystem { device, kind, path, size, free: free_bytes, available: free_bytes }]
 }
 
 /// Returns the labels of an instance together with `extra_labels`, sorted and escaped.
 fn format_labels(instance: &InstanceSample, extra_labels: &[(&str, &str)]) -> String {
-    let mut all: BTreeMap<&str, &str> = extra_labels.iter().copied().collect();
-    all.insert("name", &instance.name);
-    all.insert("project", &instance.project);
-    all.insert("type", instance.kind);
-    let text: Vec<String> = all.into_iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
+    let mut labels: BTreeMap<&str, &str> = extra_labels.iter().copied().collect();
+    labels.insert("name", &instance.name);
+    labels.insert("project", &instance.project);
+    labels.insert("type", instance.kind);
+    let text: Vec<String> = labels.into_iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
     text.join(",")
 }
 
