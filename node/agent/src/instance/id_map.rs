@@ -1,9 +1,9 @@
-//! Host IDs of the users and groups of containers: each container of this node has a range of its own,
-//! except for those that want to share one (`security.idmap.isolated=false`).
+//! Assigns the host uids and gids of containers: each container on this member has its own range, except for those that
+//! share one (`security.idmap.isolated=false`).
 //!
-//! The range is stored with the instance as `volatile.idmap.base` and `volatile.idmap.size`, and stays the same as long as
-//! the instance lives here and its configuration asks for no other. Ranges never overlap, whatever their sizes. If
-//! another instance of this node already has some of its IDs (after a move), an instance gets a new range.
+//! The range is stored with the instance as `volatile.idmap.base` and `volatile.idmap.size`, and stays the same as long
+//! as the instance is on this member and its configuration asks for no other. Ranges never overlap, whatever their
+//! sizes. If another instance on this member already has some of its IDs (after a move), an instance gets a new range.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +39,7 @@ pub(super) struct IdMapOptions {
     /// Whether a new range requires changing the owners of all files on disk. That takes long, so the current range is
     /// kept even if a better size is free.
     shifts_on_disk: bool,
+    /// The host IDs that `raw.idmap` maps into the container.
     raw_host_ids: Vec<HostIds>,
 }
 
@@ -76,12 +77,12 @@ impl IdMapOptions {
         let Some(range) = ranges.find(|range| self.is_usable(*range)) else {
             let key = keys::SECURITY_IDMAP_BASE;
             let size_key = keys::SECURITY_IDMAP_SIZE;
-            let why = format!("{key}: must be at least {size_key}, as its storage pool has no id-mapped mounts");
-            return Err(StepError::Refused(why));
+            let reason = format!("{key}: must be at least {size_key}, as its storage pool has no id-mapped mounts");
+            return Err(StepError::Refused(reason));
         };
         if !is_valid_range(range) {
-            let why = format!("{}: there are no {} IDs starting at {base}", keys::SECURITY_IDMAP_BASE, range.size);
-            return Err(StepError::Refused(why));
+            let reason = format!("{}: there are no {} IDs starting at {base}", keys::SECURITY_IDMAP_BASE, range.size);
+            return Err(StepError::Refused(reason));
         }
         if ranges_overlap(range, SHARED_RANGE) {
             let range_user = format!("instances with {}=false", keys::SECURITY_IDMAP_ISOLATED);
@@ -115,34 +116,37 @@ impl IdMaps {
     pub(super) fn choose(
         &self,
         view: &StateView,
-        me: NodeId,
+        member: NodeId,
         instance: &Instance,
         options: &IdMapOptions,
     ) -> Result<IdMap, StepError> {
-        let mut chosen = self.0.lock();
-        let is_here = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == me);
-        chosen.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_here));
-        let current_range = chosen.get(&instance.id).copied().or_else(|| recorded_range(instance));
-        let others: Vec<&Instance> = view.assigned_to(me).filter(|other| other.id != instance.id).collect();
-        let recorded = others.iter().filter_map(|other| Some((other.id, recorded_range(other)?)));
-        let chosen_here = chosen.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
-        let ranges: Vec<(InstanceId, IdMap)> = recorded.chain(chosen_here).collect();
+        let mut chosen_ranges = self.0.lock();
+        let is_local = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == member);
+        chosen_ranges.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_local));
+        let current_range = chosen_ranges.get(&instance.id).copied().or_else(|| recorded_range(instance));
+        let other_instances: Vec<&Instance> =
+            view.assigned_to(member).filter(|other| other.id != instance.id).collect();
+        let recorded_ranges = other_instances.iter().filter_map(|other| Some((other.id, recorded_range(other)?)));
+        let unrecorded_ranges =
+            chosen_ranges.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
+        let ranges: Vec<(InstanceId, IdMap)> = recorded_ranges.chain(unrecorded_ranges).collect();
         let find_conflicting_user = |range: IdMap| {
             let is_used = |id: &InstanceId| view.instances.get(id).is_some_and(is_in_use);
             let (id, _) = ranges.iter().find(|(id, other)| ranges_overlap(range, *other) && is_used(id))?;
             Some(describe_range_user(view, instance, *id))
         };
         for range in options.raw_host_ids.iter().map(host_range) {
-            if let Some(find_conflicting_user) = find_conflicting_user(range) {
-                return Err(ids_in_use_error(keys::RAW_IDMAP.name(), range, &find_conflicting_user));
+            if let Some(range_user) = find_conflicting_user(range) {
+                return Err(ids_in_use_error(keys::RAW_IDMAP.name(), range, &range_user));
             }
         }
         let range = match options.base {
             _ if options.uses_shared_range => options.check_host_id_overlap(SHARED_RANGE)?,
             None => {
                 let raw_idmap_key = keys::RAW_IDMAP.name();
-                let other_host_ids =
-                    others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw_idmap_key));
+                let other_host_ids = other_instances
+                    .iter()
+                    .filter_map(|other| view.config_value(&other.project, &other.spec, raw_idmap_key));
                 let other_host_ids = other_host_ids.flat_map(|text| parse_host_ids(text).unwrap_or_default());
                 let host_ids = other_host_ids.chain(options.raw_host_ids.iter().copied()).map(|ids| host_range(&ids));
                 let used_ranges =
@@ -153,14 +157,14 @@ impl IdMaps {
             Some(base) => {
                 let range = options.range_at_base(base, current_range)?;
                 match find_conflicting_user(range) {
-                    Some(find_conflicting_user) => {
-                        return Err(ids_in_use_error(keys::SECURITY_IDMAP_BASE.name(), range, &find_conflicting_user));
+                    Some(range_user) => {
+                        return Err(ids_in_use_error(keys::SECURITY_IDMAP_BASE.name(), range, &range_user));
                     }
                     None => range,
                 }
             }
         };
-        chosen.insert(instance.id, range);
+        chosen_ranges.insert(instance.id, range);
         Ok(range)
     }
 
@@ -172,11 +176,12 @@ impl IdMaps {
 }
 
 fn ids_in_use_error(key: &str, range: IdMap, range_user: &str) -> StepError {
-    let last = range.base + (range.size - 1);
-    StepError::Refused(format!("{key}: some of the host IDs {}-{last} belong to {range_user}", range.base))
+    let last_id = range.base + (range.size - 1);
+    StepError::Refused(format!("{key}: some of the host IDs {}-{last_id} belong to {range_user}", range.base))
 }
 
-/// Describes the owner of a range. Does not reveal the name of an instance in another project.
+/// Describes the instance that uses a range, for an error message. Does not reveal the name of an instance in another
+/// project.
 fn describe_range_user(view: &StateView, requester: &Instance, id: InstanceId) -> String {
     match view.instances.get(&id).filter(|other| other.project == requester.project) {
         Some(other) => format!("instance {}", other.name),
@@ -203,9 +208,9 @@ fn is_valid_range(range: IdMap) -> bool {
     range.size > 0 && range.base.checked_add(range.size).is_some()
 }
 
-fn ranges_overlap(one: IdMap, two: IdMap) -> bool {
+fn ranges_overlap(first: IdMap, second: IdMap) -> bool {
     let end = |range: IdMap| u64::from(range.base) + u64::from(range.size);
-    u64::from(one.base) < end(two) && u64::from(two.base) < end(one)
+    u64::from(first.base) < end(second) && u64::from(second.base) < end(first)
 }
 
 /// Picks a range outside `used_ranges`: the `current_range`, which may grow, or else the lowest.
@@ -218,12 +223,12 @@ fn pick_free_range(current_range: Option<IdMap>, options: &IdMapOptions, mut use
         return Some(current_range);
     }
     // Prefer the current base to a larger size: host files that the guest uses may be owned by its IDs.
-    let resized = current_range.and_then(|current_range| {
+    let resized_range = current_range.and_then(|current_range| {
         let mut ranges = options.sizes.iter().map(|size| IdMap { size: *size, ..current_range });
         // The base must lie above all IDs of the guest, in case owners are shifted on disk, in this pool or another.
         ranges.find(|range| range.base >= range.size && is_free(range))
     });
-    resized.or_else(|| options.sizes.iter().find_map(|size| lowest_free_range(*size, &used_ranges)))
+    resized_range.or_else(|| options.sizes.iter().find_map(|size| lowest_free_range(*size, &used_ranges)))
 }
 
 /// Returns the lowest free range. `used_ranges` is sorted.

@@ -1,13 +1,14 @@
 //! Saved memory of virtual machines. It is stored beside the VM's disk, and is copied and moved with the disk.
 //!
 //! ```text
-//!   stop, shutdown of the host   save, then end the VM            its name is that of the disk's history
-//!   snapshot                     save, take it, then continue        its name is that of the snapshot
-//!   restore, refresh             it is deleted, unless the configuration names it
-//!   start                        the engine continues with it, if its name is known; any other is deleted
+//!   stop, shutdown of the host   save it, then end the VM         its name is the disk's generation ID
+//!   snapshot                     save it, snapshot, resume        its name is the snapshot's id
+//!   restore, refresh             delete it, unless the configuration records its name
+//!   start                        resume from it if the configuration records its name; otherwise delete it
 //! ```
 //! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come
-//! from other servers. Those servers cannot know the names, which are stored in the instance's configuration.
+//! from other servers. Each saved memory has a name, a UUID that is stored in the instance's configuration, and which
+//! those servers cannot know.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -66,8 +67,9 @@ pub(super) async fn suspend(
     }
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
     let name = name.ok_or("it was started by an earlier release: restart it first")?;
-    let limit = quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
-    save(driver, view, instance, name, limit, spare_bytes).await?;
+    let quota_bytes =
+        quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
+    save(driver, view, instance, name, quota_bytes, spare_bytes).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
 
@@ -76,15 +78,16 @@ async fn save(
     view: &ClusterState,
     instance: &Instance,
     name: Uuid,
-    limit: Option<u64>,
+    quota_bytes: Option<u64>,
     spare_bytes: Option<u64>,
 ) -> Result<(), StepError> {
     let engine = driver.stateful().ok_or("the memory of containers cannot be saved")?;
     if view.is_shared_volume(instance.id) {
         return Err(StepError::Refused("memory cannot be saved in a shared pool: omit --stateful".into()));
     }
-    let spare_bytes = spare_bytes.filter(|spare_bytes| limit.is_none_or(|limit| *spare_bytes < limit));
-    let Err(error) = engine.save(instance.id, name, spare_bytes.or(limit)).await else { return Ok(()) };
+    let spare_bytes =
+        spare_bytes.filter(|spare_bytes| quota_bytes.is_none_or(|quota_bytes| *spare_bytes < quota_bytes));
+    let Err(error) = engine.save(instance.id, name, spare_bytes.or(quota_bytes)).await else { return Ok(()) };
     // The engine's error blames size.state, even if the reserve set the limit.
     let is_at_reserve = spare_bytes.is_some() && matches!(error, Error::OverLimit(_));
     match view.root_pool(&instance.project, &instance.spec) {
@@ -112,13 +115,13 @@ pub(super) async fn while_saved<T>(
 ) -> Result<T, StepError> {
     let driver = agent.ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let snapshot = view.snapshots.get(&(instance.id, SnapshotId(name)));
-    let limit = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
-    let spare = available_bytes(&agent.ctx, view, instance).await?;
+    let quota_bytes = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
+    let spare_bytes = available_bytes(&agent.ctx, view, instance).await?;
     // The lock keeps other tasks from resuming the VM.
     let lock = agent.migration.paused.lock(instance.id).await;
-    let result = match save(&**driver, view, instance, name, limit, spare).await {
+    let result = match save(&**driver, view, instance, name, quota_bytes, spare_bytes).await {
         Ok(()) => work.await,
-        Err(why) => Err(why),
+        Err(error) => Err(error),
     };
     // If this agent is killed first, the next agent resumes the VM: see `basalt_migration::source::vm`.
     if let Err(error) = driver.resume(instance.id).await
@@ -137,8 +140,8 @@ fn matches_disk(instance: &Instance, name: Uuid) -> bool {
     [VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION].iter().any(|key| key.of(config) == Some(name))
 }
 
-/// Decides whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
-/// that memory. `guest_status` is what remains of its last start.
+/// Returns whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
+/// that memory. `guest_status` is the driver's status from its last start.
 pub(super) async fn keep_or_discard(
     drivers: &Drivers,
     instance: &Instance,
@@ -160,8 +163,9 @@ pub(super) async fn keep_or_discard(
     Ok(false)
 }
 
-/// Deletes the memory that a restore or refresh has brought with the disk, unless the VM is to resume from it: no quota
-/// would count it. This is safe because the VM is stopped and the confirmed job gives the disk a new generation.
+/// Deletes the memory that a restore or refresh has brought with the disk, because no quota would count it, unless the
+/// VM is to resume from it. This is safe because the VM is stopped and the confirmed job gives the disk a new
+/// generation.
 pub(super) async fn delete_unless_resumable(
     ctx: &Context,
     view: &StateView,
@@ -177,23 +181,23 @@ pub(super) async fn delete_unless_resumable(
     Ok(())
 }
 
-/// Records whether an instance has saved memory, before the cluster is notified that it runs or is down. A failure
-/// only causes a wrong display until the next report.
+/// Records whether an instance has saved memory, before the cluster is notified that it runs or is stopped. After a
+/// failure, clients only show wrong information until the next report.
 pub(super) async fn record_presence(ctx: &Context, view: &StateView, desired: &Desired, is_running: bool) {
     let vm = view.instances.get(&desired.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };
     let name_on_disk = if is_running { Ok(None) } else { find_saved_memory(ctx, view, instance).await };
-    let recorded = match name_on_disk {
+    let result = match name_on_disk {
         Ok(name_on_disk) if name_on_disk == instance.spec.saved_memory() => return,
         Ok(name_on_disk) => {
             let name = name_on_disk.map(|name| name.to_string());
             spec::record_volatile_keys(ctx, desired, BTreeMap::from([(VOLATILE_LAST_STATE_MEMORY.to_string(), name)]))
                 .await
         }
-        Err(why) => Err(why),
+        Err(error) => Err(error),
     };
-    if let Err(why) = recorded {
-        tracing::debug!(instance = %desired.id, %why, "cannot record whether it has saved memory");
+    if let Err(error) = result {
+        tracing::debug!(instance = %desired.id, why = %error, "cannot record whether it has saved memory");
     }
 }
 

@@ -26,15 +26,15 @@ pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
     let mut inventory = HostInventory::default();
     for driver in ctx.drivers.all() {
         match driver.list().await {
-            Ok(listed) => inventory.instances.extend(listed.into_iter().map(|guest| guest.id)),
+            Ok(guests) => inventory.instances.extend(guests.into_iter().map(|guest| guest.id)),
             Err(error) => tracing::warn!(%error, "cannot list the guests on this host"),
         }
     }
     for (name, store) in ctx.pools.ready_pools() {
         match store.volumes.list().await {
-            Ok(listed) => {
+            Ok(volumes) => {
                 let view = ctx.cluster.view();
-                for volume in listed {
+                for volume in volumes {
                     match volume.owner {
                         // A custom volume left by a move may have no stamp, and then looks like a root volume.
                         Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => {
@@ -62,27 +62,27 @@ pub(super) async fn read_actual_state(
 ) -> Result<Actual, StepError> {
     let mut actual = Actual { guest: inspect_guest(ctx, id, instance).await?, ..Actual::default() };
     let view = ctx.cluster.view();
-    let own_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
+    let root_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
     // A volume whose pool is unavailable is not gone: return the error.
     let created_instance =
         instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
-    if let Some(own_pool_name) = own_pool.as_ref()
+    if let Some(root_pool_name) = root_pool.as_ref()
         && created_instance.is_some()
     {
-        ctx.pools.get(own_pool_name)?;
+        ctx.pools.get(root_pool_name)?;
     }
     for (name, store) in pools_to_search(ctx, instance) {
-        let is_other_pool = own_pool.as_ref().is_some_and(|own_pool_name| *own_pool_name != name);
+        let is_other_pool = root_pool.as_ref().is_some_and(|root_pool_name| *root_pool_name != name);
         match store.volumes.find(id.into()).await {
             Ok(Some(volume_on_disk)) if is_other_pool => {
                 actual.has_stray_volumes |= view.may_remove_volume_data(id.into(), volume_on_disk.epoch)
             }
-            // Without an instance, several pools may have one.
+            // If `instance` is `None`, several pools may have such a volume: keep the one with the highest epoch.
             Ok(Some(volume_on_disk)) if actual.volume.is_none_or(|other| other.epoch < volume_on_disk.epoch) => {
                 actual.volume = Some(FoundVolume { epoch: volume_on_disk.epoch, is_complete: volume_on_disk.complete });
             }
             Ok(_) => {}
-            Err(error) if own_pool.is_none() || is_other_pool => {
+            Err(error) if root_pool.is_none() || is_other_pool => {
                 tracing::debug!(instance = %id, pool = %name, %error, "cannot look up its volume on this member");
             }
             Err(error) => return Err(StepError::Host(format!("its volume cannot be inspected: {error}"))),
@@ -98,9 +98,11 @@ pub(super) async fn inspect_guest(
     instance: Option<&Instance>,
 ) -> Result<Option<GuestStatus>, StepError> {
     let mut guest = None;
-    let own_engine = instance.map(|instance| ctx.drivers.for_instance(instance).map(|driver| driver.engine()));
-    for driver in
-        ctx.drivers.all().filter(|driver| own_engine.is_none_or(|own_engine| own_engine == Some(driver.engine())))
+    let instance_engine = instance.map(|instance| ctx.drivers.for_instance(instance).map(|driver| driver.engine()));
+    for driver in ctx
+        .drivers
+        .all()
+        .filter(|driver| instance_engine.is_none_or(|instance_engine| instance_engine == Some(driver.engine())))
     {
         let status = driver.inspect(id).await;
         guest = status.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
@@ -108,12 +110,14 @@ pub(super) async fn inspect_guest(
     Ok(guest)
 }
 
-/// Returns the open pools that may hold a volume of an instance: its own one, or all if it has ever moved, or is `None`.
+/// Returns the open pools that may hold a volume of an instance: its root pool, or all pools if it has ever moved or is
+/// `None`.
 pub(super) fn pools_to_search(ctx: &Context, instance: Option<&Instance>) -> Vec<(PoolName, Store)> {
     // Only moves leave volumes in other pools.
-    let never_moved = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
-    let own_pool = never_moved.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));
-    let mut open = ctx.pools.ready_pools();
-    open.retain(|(name, _)| own_pool.as_ref().is_none_or(|own_pool| own_pool == name));
-    open
+    let unmoved_instance = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
+    let root_pool =
+        unmoved_instance.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));
+    let mut open_pools = ctx.pools.ready_pools();
+    open_pools.retain(|(name, _)| root_pool.as_ref().is_none_or(|root_pool| root_pool == name));
+    open_pools
 }

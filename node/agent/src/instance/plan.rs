@@ -1,4 +1,5 @@
-//! Planner of one instance: compares desired and actual state, and returns the steps that close the gap. Pure.
+//! Planner of one instance: a pure function that compares desired and actual state, and returns the steps that
+//! reconcile them.
 //!
 //! ```text
 //!            view.assigned_to(me)          driver.list + store.list
@@ -10,9 +11,9 @@
 //! ```
 //!
 //! **Invariants.** The same inputs give the same steps. An empty plan means that nothing needs to be done. Every plan
-//! can be restarted after a crash at any step: each step is idempotent, and the report that settles a request comes
-//! last. Nothing runs under an epoch other than the desired one. A volume that was made once is never made again from
-//! its image.
+//! can be restarted after a crash at any step: each step is idempotent, and the report that settles (completes) a
+//! user's request comes last. Nothing runs under an epoch other than the desired one. A volume that was created once is
+//! never created again from its image.
 
 mod keep;
 
@@ -24,7 +25,7 @@ use basalt_model::{Epoch, Generation, InstanceId, SnapshotId};
 
 pub(super) use keep::ended_before_boot;
 
-use keep::keep;
+use keep::plan_settled_instance;
 
 use crate::volume::plan::{self as volume, FoundVolume, Plan, SnapshotRequest, VolumeStep};
 
@@ -36,6 +37,7 @@ pub struct Desired {
     pub generation: Generation,
     /// Changes with everything a guest is built from: its own spec and its profiles.
     pub combined_generation: Generation,
+    /// The user's latest request to start, stop, pause or delete the instance.
     pub run: Run,
     /// Last report under this epoch.
     pub last_report: Option<Report>,
@@ -73,8 +75,8 @@ impl Actual {
 
     /// Returns the higher of the guest's and the volume's epoch.
     pub(super) fn highest_epoch(&self) -> Epoch {
-        let guest = self.guest.as_ref().map(|guest| guest.epoch);
-        guest.max(self.volume.map(|volume| volume.epoch)).unwrap_or_default()
+        let guest_epoch = self.guest.as_ref().map(|guest| guest.epoch);
+        guest_epoch.max(self.volume.map(|volume| volume.epoch)).unwrap_or_default()
     }
 
     /// Whether the guest last started during another boot of the host (or left no trace).
@@ -134,6 +136,7 @@ pub enum Message {
     /// Current state of the instance; settles the current request.
     Report {
         phase: Phase,
+        /// Whether the instance's root volume has been created.
         made: bool,
         reason: Option<Problem>,
     },
@@ -177,8 +180,8 @@ pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>
     if desired.run.intent == Intent::Deleted {
         return Vec::new();
     }
-    let strays = actual.has_stray_volumes.then(|| vec![HostStep::Destroy(Leftover::StrayVolumes).into()]);
-    strays
+    let stray_removal = actual.has_stray_volumes.then(|| vec![HostStep::Destroy(Leftover::StrayVolumes).into()]);
+    stray_removal
         .into_iter()
         .chain(final_volume_steps.into_iter().map(|step| expand_volume_step(desired, actual, step)))
         .collect()
@@ -210,13 +213,19 @@ fn plan_volume_and_guest(desired: &Desired, actual: &Actual) -> Vec<Step> {
     match volume_plan(desired, actual) {
         Plan::Stale => Vec::new(),
         Plan::Unusable(_) if has_failed => plan_without_volume(desired),
-        Plan::Unusable(why) => {
-            vec![Message::Report { phase: Phase::Failed, made: was_created, reason: Some(Problem::other(why)) }.into()]
+        Plan::Unusable(reason) => {
+            vec![
+                Message::Report { phase: Phase::Failed, made: was_created, reason: Some(Problem::other(reason)) }
+                    .into(),
+            ]
         }
         Plan::BeforeOtherWork(steps) => expand(steps),
         Plan::AfterOtherWork(final_volume_steps) => {
-            let steps =
-                if is_request_settled(desired) { keep(desired, actual) } else { plan_pending_request(desired, actual) };
+            let steps = if is_request_settled(desired) {
+                plan_settled_instance(desired, actual)
+            } else {
+                plan_pending_request(desired, actual)
+            };
             match (steps.is_empty(), actual.has_stray_volumes) {
                 (true, true) => vec![HostStep::Destroy(Leftover::StrayVolumes).into()],
                 (true, false) => expand(final_volume_steps),

@@ -19,6 +19,7 @@ const SYSTEMD_CGROUP_V1: &str = "/sys/fs/cgroup/systemd";
 #[derive(Debug, Clone, Copy)]
 struct HostCapabilities {
     has_cgroup_v1: bool,
+    /// What the member has announced about its support for VMs.
     hardware_offer: Option<VmCapabilities>,
     runs_microvms: bool,
 }
@@ -27,22 +28,21 @@ struct HostCapabilities {
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
-    if let Some((field, why)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
-        return Err(StepError::Refused(format!("{field}: {why}")));
+    if let Some((field, reason)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
+        return Err(StepError::Refused(format!("{field}: {reason}")));
     }
     let mut pools = view.volume_disks(&instance.project, &instance.spec).into_iter().map(|(_, disk)| disk.pool);
     let is_microvm = instance.spec.kind == Kind::VirtualMachine && microvm::is_microvm(&config);
     if is_microvm && (view.is_shared_volume(instance.id) || pools.any(|pool| view.is_shared_pool(&pool))) {
         return Err(StepError::Refused(format!("a microVM has no disks in shared pools: {}", microvm::REMEDY)));
     }
-    let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
+    let announcement = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = HostCapabilities {
         has_cgroup_v1: fs::exists(SYSTEMD_CGROUP_V1),
-        hardware_offer: announced.and_then(|announced| announced.offer),
-        runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
+        hardware_offer: announcement.and_then(|announcement| announcement.offer),
+        runs_microvms: announcement.is_none_or(|announcement| announcement.drivers.contains_key(Engine::Vmm.as_str())),
     };
-    unmet_requirement(instance.spec.kind, &config, host)
-        .map_or(Ok(()), |unmet_requirement| Err(StepError::Refused(unmet_requirement)))
+    unmet_requirement(instance.spec.kind, &config, host).map_or(Ok(()), |message| Err(StepError::Refused(message)))
 }
 
 fn unmet_requirement(
@@ -62,7 +62,7 @@ fn unmet_requirement(
         Kind::VirtualMachine if image_requires("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
-        Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, why)| format!("{field}: {why}")),
+        Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, reason)| format!("{field}: {reason}")),
         Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
             Some(format!(
                 "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with \

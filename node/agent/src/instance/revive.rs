@@ -23,9 +23,9 @@ pub(super) async fn restart_if_killed_while_paused(
     }
     match autostart::try_request_start(ctx, instance.id, desired.run.request, desired.autostart).await {
         Ok(will_start) => will_start.then_some(Pass::Again),
-        Err(why) if why.is_transient() => Some(Pass::Later(why)),
-        Err(why) => {
-            tracing::warn!(instance = %instance.name, %why, "cannot be started again after it was paused");
+        Err(error) if error.is_transient() => Some(Pass::Later(error)),
+        Err(error) => {
+            tracing::warn!(instance = %instance.name, why = %error, "cannot be started again after it was paused");
             None
         }
     }

@@ -1,7 +1,8 @@
 //! Resizes the root volumes of stopped containers, whose files can still be written through the API.
 //!
-//! A running guest gets its size with the rest of its configuration, and so does one that starts. That also covers a
-//! failure here, and a change while the agent was down. A VM's disk grows only at its start: it could not shrink again.
+//! A running or starting container gets its size with the rest of its configuration. That also covers a failure here,
+//! and a change while the agent was down. A VM's disk is not resized here, but grows at its start, because it could not
+//! shrink again.
 
 use std::collections::BTreeMap;
 
@@ -43,15 +44,15 @@ impl RootSizes {
         let Ok(root) = layout::root_disk(view, instance) else { return };
         let is_stopped = actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped);
         let has_changed = {
-            let mut by_instance = self.0.lock();
-            let sizes = by_instance
+            let mut histories = self.0.lock();
+            let history = histories
                 .entry(instance.id)
                 .or_insert(SizeHistory { last_configured: root.size, last_accepted: root.size });
             if is_stopped || desired.job.is_some() {
-                sizes.last_accepted = root.size;
+                history.last_accepted = root.size;
             }
-            // A job may replace the volume: the pass after it makes the change.
-            desired.job.is_none() && std::mem::replace(&mut sizes.last_configured, root.size) != root.size
+            // A job (restore or refresh) may replace the volume, so leave the resize to the pass after it.
+            desired.job.is_none() && std::mem::replace(&mut history.last_configured, root.size) != root.size
         };
         if !has_changed || !is_stopped || !instance.has_root_volume() {
             return;
@@ -71,16 +72,16 @@ impl RootSizes {
         &self,
         instance: &Instance,
         size: Option<u64>,
-        resized: Result<(), StepError>,
+        resize_result: Result<(), StepError>,
     ) -> Result<(), StepError> {
-        let mut by_instance = self.0.lock();
-        let Some(sizes) = by_instance.get_mut(&instance.id) else { return resized };
-        match resized {
-            Ok(()) => sizes.last_accepted = size,
-            Err(StepError::Refused(why)) if sizes.last_accepted == size => {
-                tracing::warn!(instance = %instance.name, why, "its root disk keeps the old size");
+        let mut histories = self.0.lock();
+        let Some(history) = histories.get_mut(&instance.id) else { return resize_result };
+        match resize_result {
+            Ok(()) => history.last_accepted = size,
+            Err(StepError::Refused(cause)) if history.last_accepted == size => {
+                tracing::warn!(instance = %instance.name, why = cause, "its root disk keeps the old size");
             }
-            Err(why) => return Err(why),
+            Err(cause) => return Err(cause),
         }
         Ok(())
     }

@@ -24,8 +24,8 @@ use crate::device::nic;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const EARLY_INTERVAL: Duration = Duration::from_millis(500);
 const EARLY_PHASE: Duration = Duration::from_secs(15);
-/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is also the
-/// shortest one of a virtual machine, which spends its own CPU time on each answer.
+/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is
+/// also the shortest interval for a virtual machine, which spends its own CPU time on each answer.
 const BOOT_INTERVAL: Duration = Duration::from_secs(2);
 const BOOT_PHASE: Duration = Duration::from_secs(180);
 /// Shortest interval between measurements of disk usage. Some pools must scan every file, so the interval is also at
@@ -43,13 +43,14 @@ const MAX_CONCURRENT_SAMPLES: usize = 16;
 struct Sample {
     pid: u32,
     started_at: Timestamp,
-    first_seen: Instant,
-    /// When it was last measured, and the shortest interval for its kind.
+    first_seen_at: Instant,
+    /// When the guest was last measured, and the shortest sampling interval for its instance type.
     last_measurement: Option<(Instant, Duration)>,
     /// When disk usage was last measured, and how long that took.
     last_disk_measurement: Option<(Instant, Duration)>,
     /// Time and counters from which the next rates are computed.
     rate_baseline: Option<(Instant, Counters)>,
+    /// The latest measurement.
     live: LiveState,
 }
 
@@ -60,8 +61,8 @@ pub struct Samples(Mutex<BTreeMap<InstanceId, Sample>>);
 impl Samples {
     /// Records a guest's latest status; drops the sample if the guest does not run.
     pub(crate) fn track_guest(&self, id: InstanceId, status: Option<&GuestStatus>) {
-        let running = status.filter(|g| g.state != State::Stopped);
-        match running.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
+        let running_guest = status.filter(|g| g.state != State::Stopped);
+        match running_guest.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
             None => {
                 self.0.lock().remove(&id);
             }
@@ -69,22 +70,16 @@ impl Samples {
                 let mut samples = self.0.lock();
                 if samples.get(&id).is_none_or(|s| s.pid != pid) {
                     let live = LiveState { pid, started_at, ..LiveState::default() };
-                    let first_seen = Instant::now();
-                    let taken = None;
-                    let disk_taken = None;
-                    let counted = None;
-                    samples.insert(
-                        id,
-                        Sample {
-                            pid,
-                            started_at,
-                            first_seen,
-                            last_measurement: taken,
-                            last_disk_measurement: disk_taken,
-                            rate_baseline: counted,
-                            live,
-                        },
-                    );
+                    let sample = Sample {
+                        pid,
+                        started_at,
+                        first_seen_at: Instant::now(),
+                        last_measurement: None,
+                        last_disk_measurement: None,
+                        rate_baseline: None,
+                        live,
+                    };
+                    samples.insert(id, sample);
                 }
             }
         }
@@ -109,10 +104,11 @@ impl Samples {
         self.0.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
     }
 
+    /// Returns the guests that are due for a measurement, each with whether its disk usage is due too.
     fn list_due(&self) -> Vec<(InstanceId, bool)> {
         let now = Instant::now();
-        let due = |sample: &Sample| {
-            let age = now.duration_since(sample.first_seen);
+        let is_due = |sample: &Sample| {
+            let age = now.duration_since(sample.first_seen_at);
             // Until a VM's guest agent answers, the host sees only interfaces without addresses.
             let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
             let period = match !sample.live.interfaces.iter().any(is_reported) {
@@ -123,15 +119,15 @@ impl Samples {
             };
             sample
                 .last_measurement
-                .is_none_or(|(measured_at, shortest)| now.duration_since(measured_at) >= period.max(shortest))
+                .is_none_or(|(measured_at, min_interval)| now.duration_since(measured_at) >= period.max(min_interval))
         };
-        let disk = |sample: &Sample| {
-            let period = |took: Duration| DISK_INTERVAL.max(took.saturating_mul(DISK_INTERVAL_FACTOR));
+        let is_disk_due = |sample: &Sample| {
+            let period = |duration: Duration| DISK_INTERVAL.max(duration.saturating_mul(DISK_INTERVAL_FACTOR));
             sample
                 .last_disk_measurement
-                .is_none_or(|(measured_at, took)| now.duration_since(measured_at) >= period(took))
+                .is_none_or(|(measured_at, duration)| now.duration_since(measured_at) >= period(duration))
         };
-        self.0.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
+        self.0.lock().iter().filter(|(_, s)| is_due(s)).map(|(id, s)| (*id, is_disk_due(s))).collect()
     }
 
     /// Stores a measurement. `disk_duration` is how long it took to measure disk usage; `None` if that was skipped.
@@ -139,32 +135,32 @@ impl Samples {
         &self,
         id: InstanceId,
         kind: Kind,
-        measured: LiveState,
+        measurement: LiveState,
         disk_duration: Option<Duration>,
     ) -> Option<LiveState> {
         let mut samples = self.0.lock();
         let sample = samples.get_mut(&id)?;
         let (disk_used, disk_total) = match disk_duration {
-            Some(_) => (measured.disk_used, measured.disk_total),
+            Some(_) => (measurement.disk_used, measurement.disk_total),
             None => (sample.live.disk_used, sample.live.disk_total),
         };
         let now = Instant::now();
-        let counters = sum_counters(&measured);
-        let (since, earlier) = *sample.rate_baseline.get_or_insert((now, counters));
-        let is_due = now - since >= RATE_WINDOW;
+        let counters = sum_counters(&measurement);
+        let (baseline_time, baseline_counters) = *sample.rate_baseline.get_or_insert((now, counters));
+        let is_due = now - baseline_time >= RATE_WINDOW;
         if is_due {
             sample.rate_baseline = Some((now, counters));
         }
         let rates = match sample.live.rates {
             Some(rates) if !is_due => Some(rates),
-            Some(_) | None => counters.rates_since(earlier, now - since),
+            Some(_) | None => counters.rates_since(baseline_counters, now - baseline_time),
         };
         let pid = sample.pid;
         let started_at = sample.started_at;
-        sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measured };
+        sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measurement };
         sample.last_measurement =
             Some((now, if kind == Kind::VirtualMachine { BOOT_INTERVAL } else { EARLY_INTERVAL }));
-        sample.last_disk_measurement = disk_duration.map(|took| (now, took)).or(sample.last_disk_measurement);
+        sample.last_disk_measurement = disk_duration.map(|duration| (now, duration)).or(sample.last_disk_measurement);
         Some(sample.live.clone())
     }
 }
@@ -174,16 +170,16 @@ fn sum_counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_name.is_empty());
     let is_counted = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
     // Saturate, because a VM can report arbitrary values.
-    let links = |bytes: fn(&LiveInterface) -> u64| {
+    let sum_links = |bytes: fn(&LiveInterface) -> u64| {
         live.interfaces.iter().filter(is_counted).map(bytes).fold(0, u64::saturating_add)
     };
-    let disks = |bytes: fn(&LiveDisk) -> u64| live.disks.values().map(bytes).fold(0, u64::saturating_add);
+    let sum_disks = |bytes: fn(&LiveDisk) -> u64| live.disks.values().map(bytes).fold(0, u64::saturating_add);
     Counters {
         cpu_ns: live.cpu_ns,
-        read: disks(|disk| disk.read_bytes),
-        written: disks(|disk| disk.written_bytes),
-        received: links(|link| link.bytes_received),
-        sent: links(|link| link.bytes_sent),
+        read: sum_disks(|disk| disk.read_bytes),
+        written: sum_disks(|disk| disk.written_bytes),
+        received: sum_links(|link| link.bytes_received),
+        sent: sum_links(|link| link.bytes_sent),
     }
 }
 
@@ -198,8 +194,10 @@ pub async fn run(agent: Arc<Agent>) {
             _ = tick.tick() => {}
         }
         // A guest that does not answer must not delay the others for long.
-        let due = futures_util::stream::iter(agent.ctx.samples.list_due());
-        due.for_each_concurrent(MAX_CONCURRENT_SAMPLES, |(id, with_disk)| agent.measure(id, with_disk).map(drop)).await;
+        let due_guests = futures_util::stream::iter(agent.ctx.samples.list_due());
+        due_guests
+            .for_each_concurrent(MAX_CONCURRENT_SAMPLES, |(id, with_disk)| agent.measure(id, with_disk).map(drop))
+            .await;
     }
 }
 
@@ -226,11 +224,11 @@ impl Agent {
         let disk_started_at = Instant::now();
         let (disk_used, disk_total) =
             if with_disk { self.root_disk_used_and_total(&view, instance).await } else { (0, 0) };
-        let disk_took = with_disk.then(|| disk_started_at.elapsed());
-        let inside = read_in_guest_state(&**driver, id, &view).await;
-        let measured = inside.measured;
-        let disks = if measured.disks.is_empty() { usage.disks } else { measured.disks };
-        let cpu_time = |((cpu, mode), ns): ((u32, &str), u64)| LiveCpuTime { cpu, mode: mode.to_owned(), ns };
+        let disk_duration = with_disk.then(|| disk_started_at.elapsed());
+        let in_guest_state = read_in_guest_state(&**driver, id, &view).await;
+        let guest_metrics = in_guest_state.measured;
+        let disks = if guest_metrics.disks.is_empty() { usage.disks } else { guest_metrics.disks };
+        let to_cpu_time = |((cpu, mode), ns): ((u32, &str), u64)| LiveCpuTime { cpu, mode: mode.to_owned(), ns };
         let live = LiveState {
             pid,
             cpu_ns: usage.cpu_ns,
@@ -240,23 +238,27 @@ impl Agent {
             memory_peak: usage.memory_peak,
             memory_total: usage.memory_total,
             swap: usage.swap,
-            memory_parts: if measured.memory_parts.is_empty() { usage.memory_parts } else { measured.memory_parts },
-            memory_free: measured.memory_free,
+            memory_parts: if guest_metrics.memory_parts.is_empty() {
+                usage.memory_parts
+            } else {
+                guest_metrics.memory_parts
+            },
+            memory_free: guest_metrics.memory_free,
             steal_ns: usage.steal_ns,
-            cpu_times: measured.cpu_ns.into_iter().map(cpu_time).collect(),
-            file_systems: measured.file_systems.into_iter().map(to_live_file_system).collect(),
-            processes: inside.processes.unwrap_or(usage.processes),
+            cpu_times: guest_metrics.cpu_ns.into_iter().map(to_cpu_time).collect(),
+            file_systems: guest_metrics.file_systems.into_iter().map(to_live_file_system).collect(),
+            processes: in_guest_state.processes.unwrap_or(usage.processes),
             oom_kills: usage.oom_kills,
             cpus: usage.cpus,
             cpu_quota_ns: cpu_quota_ns(&view, instance),
             disk_used,
             disk_total,
-            disks: disks.into_iter().map(|(name, used)| (name, to_live_disk(used))).collect(),
-            interfaces: inside.interfaces,
+            disks: disks.into_iter().map(|(name, disk_usage)| (name, to_live_disk(disk_usage))).collect(),
+            interfaces: in_guest_state.interfaces,
             downtime: downtime::load(&ctx.pools, id),
             ..LiveState::default()
         };
-        ctx.samples.store_measurement(id, instance.spec.kind, live, disk_took)
+        ctx.samples.store_measurement(id, instance.spec.kind, live, disk_duration)
     }
 
     async fn root_disk_used_and_total(
@@ -361,22 +363,22 @@ fn from_guest_link(link: Link) -> LiveInterface {
     }
 }
 
-fn to_live_file_system(used: FileSystemUsage) -> LiveFileSystem {
-    let FileSystemUsage { device, kind, path, size, free, available } = used;
+fn to_live_file_system(usage: FileSystemUsage) -> LiveFileSystem {
+    let FileSystemUsage { device, kind, path, size, free, available } = usage;
     LiveFileSystem { device, kind, path, size, free, available }
 }
 
-fn to_live_disk(used: DiskUsage) -> LiveDisk {
-    let DiskUsage { read_bytes, reads, written_bytes, writes } = used;
+fn to_live_disk(usage: DiskUsage) -> LiveDisk {
+    let DiskUsage { read_bytes, reads, written_bytes, writes } = usage;
     LiveDisk { read_bytes, reads, written_bytes, writes }
 }
 
 /// Maps the MAC address of each interface to the name of its host end.
 fn host_names_by_mac(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
     let Some(instance) = view.instances.get(&id) else { return BTreeMap::new() };
-    let pair = |(device, parsed): (String, Device)| {
-        let mac = parsed.nic().filter(|nic| nic.parent.has_host_peer())?.mac;
+    let mac_and_host_name = |(device, parsed_device): (String, Device)| {
+        let mac = parsed_device.nic().filter(|nic| nic.parent.has_host_peer())?.mac;
         Some((instance.spec.mac(&device, mac)?, nic::host_interface_name(id, &device)))
     };
-    view.parsed_devices(&instance.project, &instance.spec).into_iter().filter_map(pair).collect()
+    view.parsed_devices(&instance.project, &instance.spec).into_iter().filter_map(mac_and_host_name).collect()
 }

@@ -26,9 +26,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Name of the task that reports to the cluster which guests others may take over.
+/// Name of the task that reports to the cluster which guests may fail over to other members.
 pub const REPORT_TASK: &str = "guests under a lease";
-/// Name of the task that starts the guard process and sends it the lease.
+/// Name of the task that starts the lease guard process and sends it the lease.
 pub const LEASE_TASK: &str = "lease of guests";
 
 /// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
@@ -50,7 +50,7 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// guests need no lease. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
 /// changes.
 pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
-    let released = async {
+    let release = async {
         // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.
         shutdown.gate().wait_until_released(REPORT_TASK).await;
         shutdown.gate().wait_until_released(LEASE_TASK).await;
@@ -59,7 +59,7 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
         let has_no_guard = !is_guarded && guard::presence(state_dir).await == Presence::Dismissed;
         has_no_guard || release_guarded_instances(cluster).await
     };
-    if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, released).await, Ok(true)) {
+    if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, release).await, Ok(true)) {
         tracing::warn!("cannot notify the cluster that this agent stops: guests with failover end with their lease");
     } else if let Err(error) = guard::dismiss(state_dir).await {
         tracing::error!(%error, "cannot terminate the guard process, which kills the guests that others could take over");
@@ -68,25 +68,25 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
 
 /// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster has recorded that.
 async fn release_guarded_instances(cluster: &dyn Cluster) -> bool {
-    let me = cluster.raft_status().me;
+    let local_member = cluster.raft_status().me;
     let mut is_first_round = true;
     while let Ok(view) = cluster.linearizable().await {
-        // If the agent got no answer, its last proposal may still be in flight. So this revokes what it may have
-        // proposed, and then checks again.
+        // If the agent got no answer, its last proposal may still be in flight. So the first round also revokes what
+        // the agent may have proposed, and the next round checks again.
         let is_guarded =
             |instance: &&Instance| instance.is_guarded() || is_first_round && view.wants_failover(instance);
-        let guarded_instances = view.assigned_to(me).filter(is_guarded);
+        let guarded_instances = view.assigned_to(local_member).filter(is_guarded);
         let guarded_instances =
             guarded_instances.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
         let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
-        let released = join_all(guarded_instances.map(release)).await;
-        if released.is_empty() {
+        let outcomes = join_all(guarded_instances.map(release)).await;
+        if outcomes.is_empty() {
             // A fenced member's instances fail over regardless of its reports, so its guard process must stay.
-            return !view.is_fenced(me);
+            return !view.is_fenced(local_member);
         }
         // A rejection is a definite answer: the instance may have another owner by now.
         let has_unknown_outcome = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
-        if released.iter().any(|outcome| outcome.as_ref().is_err_and(has_unknown_outcome)) {
+        if outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(has_unknown_outcome)) {
             break;
         }
         is_first_round = false;
@@ -104,7 +104,7 @@ pub async fn any_guest_runs(drivers: &Drivers) -> bool {
 /// start last. Each gets its `boot.host_shutdown_timeout` and is then killed, or immediately if so configured. A guest
 /// whose memory is saved instead resumes from it after the boot.
 pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
-    let mut waves: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
+    let mut stop_groups: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
     for driver in drivers.all() {
         let guests = driver.list().await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot list the guests to stop");
@@ -113,20 +113,20 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
         for guest in guests.into_iter().filter(|guest| guest.state != State::Stopped) {
             let record = state.instances.get(&guest.id);
             let config = record
-                .map(|record_of_guest| state.expanded_config(&record_of_guest.project, &record_of_guest.spec))
+                .map(|instance_record| state.expanded_config(&instance_record.project, &instance_record.spec))
                 .unwrap_or_default();
-            let wave_key =
+            let group_key =
                 (Reverse(instance::BOOT_STOP_PRIORITY.of(&config)), instance::BOOT_AUTOSTART_PRIORITY.of(&config));
             let instance_to_save = if should_save_memory(&config) { record } else { None };
-            waves.entry(wave_key).or_default().push(async move {
+            stop_groups.entry(group_key).or_default().push(async move {
                 if !try_suspend(&**driver, state, instance_to_save).await {
                     stop_or_kill(&**driver, guest.id, shutdown_timeout_secs(&config)).await;
                 }
             });
         }
     }
-    for wave in waves.into_values() {
-        join_all(wave).await;
+    for stop_group in stop_groups.into_values() {
+        join_all(stop_group).await;
     }
 }
 
@@ -149,23 +149,26 @@ async fn try_suspend(driver: &dyn InstanceDriver, state: &ClusterState, instance
             tracing::info!(instance = %instance.name, "saved at host shutdown");
             return true;
         }
-        Ok(Err(why)) => tracing::warn!(instance = %instance.name, %why, "shutting it down without saving its memory"),
+        Ok(Err(error)) => {
+            tracing::warn!(instance = %instance.name, why = %error, "shutting it down without saving its memory")
+        }
         Err(_) => tracing::warn!(instance = %instance.name, "its memory was not saved in time: shutting it down"),
     }
     false
 }
 
-async fn stop_or_kill(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>) {
-    let stopping = async {
-        if timeout.is_some() {
-            let Err(error) = driver.stop(id, StopMode { force: false, timeout_secs: timeout }).await else {
+async fn stop_or_kill(driver: &dyn InstanceDriver, id: InstanceId, timeout_secs: Option<u32>) {
+    let stop = async {
+        if timeout_secs.is_some() {
+            let Err(error) = driver.stop(id, StopMode { force: false, timeout_secs }).await else {
                 return Ok(());
             };
             tracing::warn!(instance = %id, %error, "did not shut down with its host: killing it");
         }
         driver.stop(id, StopMode { force: true, timeout_secs: None }).await
     };
-    match tokio::time::timeout(Duration::from_secs(timeout.unwrap_or_default().into()) + KILL_TIMEOUT, stopping).await {
+    match tokio::time::timeout(Duration::from_secs(timeout_secs.unwrap_or_default().into()) + KILL_TIMEOUT, stop).await
+    {
         Ok(Ok(())) => tracing::info!(instance = %id, "stopped with its host"),
         Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot be stopped with its host"),
         Err(_) => tracing::error!(instance = %id, "did not exit in time"),

@@ -25,26 +25,26 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
     let vm = volume.instance().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     check_reserve(ctx, volume, id).await?;
     let mut group: Vec<_> = state.group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
-    for (attached, snapshot) in &group {
-        if let Some(attached) = state.volume(*attached) {
-            check_reserve(ctx, attached, *snapshot).await?;
+    for (attached_volume, snapshot) in &group {
+        if let Some(attached_volume) = state.volume(*attached_volume) {
+            check_reserve(ctx, attached_volume, *snapshot).await?;
         }
     }
     if !group.is_empty() || vm.is_none() && snapshots_by_copying(volume) {
         group.push((volume.id, id));
-        let take = LockedVolumes::lock(&agent.migration, state, &group).await?.take_snapshots(&migration);
+        let snapshot_task = LockedVolumes::lock(&agent.migration, state, &group).await?.take_snapshots(&migration);
         return match vm {
-            Some(vm) => take_while_quiesced(ctx, state, vm, id, take).await,
-            None => take.await,
+            Some(vm) => take_while_quiesced(ctx, state, vm, id, snapshot_task).await,
+            None => snapshot_task.await,
         };
     }
     // Lock first: a copy may hold the volume for a long time, and a VM must not stay paused that long.
     let _guard = ctx.pools.lock(volume.id).lock_for_snapshot().await;
-    let take = take_snapshot(ctx, volume, id);
-    let Some(vm) = vm else { return take.await };
+    let snapshot_task = take_snapshot(ctx, volume, id);
+    let Some(vm) = vm else { return snapshot_task.await };
     match memory::name_for_snapshot(state, vm, id) {
-        Some(name) => memory::while_saved(agent, state, vm, name, take).await,
-        None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], take)).await,
+        Some(name) => memory::while_saved(agent, state, vm, name, snapshot_task).await,
+        None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], snapshot_task)).await,
     }
 }
 
@@ -63,15 +63,15 @@ async fn take_while_quiesced(
     view: &ClusterState,
     instance: &Instance,
     snapshot: SnapshotId,
-    take: impl Future<Output = Result<(), StepError>>,
+    snapshot_task: impl Future<Output = Result<(), StepError>>,
 ) -> Result<(), StepError> {
-    let frozen = match ctx.drivers.for_instance(instance).and_then(|driver| driver.files()) {
-        Some(guest) => guest.quiesce(instance.id).await,
+    let frozen_file_systems = match ctx.drivers.for_instance(instance).and_then(|driver| driver.files()) {
+        Some(guest_files) => guest_files.quiesce(instance.id).await,
         None => None,
     };
-    let snapshot_result = take.await;
-    let Some(frozen) = frozen else { return snapshot_result };
-    let stayed_frozen = frozen.thaw().await;
+    let snapshot_result = snapshot_task.await;
+    let Some(frozen_file_systems) = frozen_file_systems else { return snapshot_result };
+    let stayed_frozen = frozen_file_systems.thaw().await;
     // The temporary snapshot of a backup has no record.
     let is_recorded = view.snapshots.contains_key(&(instance.id, snapshot));
     if let Some((_, epoch)) = instance.placement.owner()
@@ -96,9 +96,11 @@ pub(super) async fn take_scheduled_at_start(
     view: &StateView,
     instance: &Instance,
 ) -> Result<(), StepError> {
-    let Some(create) = snapshot_schedule::startup_snapshot(view, instance, ctx.clock.now()) else { return Ok(()) };
-    let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create else { return Ok(()) };
-    ctx.cluster.propose(create).await?;
+    let Some(create_command) = snapshot_schedule::startup_snapshot(view, instance, ctx.clock.now()) else {
+        return Ok(());
+    };
+    let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create_command else { return Ok(()) };
+    ctx.cluster.propose(create_command).await?;
     check_reserve(ctx, Volume::root(&ctx.cluster.view(), instance), id).await?;
     take_snapshot(ctx, Volume::root(view, instance), id).await
 }

@@ -1,10 +1,11 @@
-//! Plans for an instance whose latest request is settled: reactions to the guest's own state changes and to host boots.
+//! Plans for an instance whose user's latest request is settled (completed): reactions to the guest's own state changes
+//! and to host boots.
 //!
 //! ```text
-//!   the guest has ended  --> boot.autorestart: start, else report
-//!   the host has booted  --> boot.autostart, else the last state: start, else report
-//!   its system crashes   --> report, until it reboots
-//!   that start failed    --> reported as stopped with the reason: start again, until its user makes another request
+//!   the guest has ended     --> start it if boot.autorestart is set, else report it as stopped
+//!   the host has booted     --> start it according to boot.autostart or its last state, else report it as stopped
+//!   the guest OS crashes    --> report the crash until the guest reboots
+//!   an autostart has failed --> it is reported as stopped with the reason: retry until the user makes a request
 //! ```
 
 use basalt_driver::{GuestStatus, State};
@@ -13,8 +14,8 @@ use basalt_model::reason::Cause;
 
 use super::{Actual, Desired, HostStep, Message, Step, report, start_steps, steps_after_stop};
 
-/// Follows state changes that the guest makes by itself.
-pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
+/// Returns the steps that follow the guest's own state changes, and that apply configuration changes to it.
+pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let Some(last_report) = &desired.last_report else { return Vec::new() };
     let mut steps = Vec::new();
     match (last_report.phase, actual.guest_state()) {
@@ -74,10 +75,10 @@ fn plan_after_exit(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
     match (should_restart, failure) {
         (true, _) => start_steps(),
-        (false, Some(why)) if !desired.is_ephemeral => {
-            // Reported as stopped, it starts after the host's next boot: see `starts_after_boot`.
+        (false, Some(problem)) if !desired.is_ephemeral => {
+            // A guest that is reported as stopped starts after the host's next boot: see `starts_after_boot`.
             let phase = if desired.autostart == Some(true) { Phase::Stopped } else { Phase::Failed };
-            vec![Message::Report { phase, made: true, reason: Some(why) }.into()]
+            vec![Message::Report { phase, made: true, reason: Some(problem) }.into()]
         }
         (false, _) => steps_after_stop(desired),
     }
