@@ -1,5 +1,5 @@
-//! openraft's type parameters for Basalt. Only this file knows them, so that an upgrade of the library touches one
-//! place and no generics leak out of this crate.
+//! openraft's type parameters for Basalt. Only this file knows them, so that an upgrade of the library touches one file
+//! and no generics leak out of this crate.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use openraft::impls::BasicNode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// Ids are the model's node ids as numbers; a node keeps the address it had when it was added.
+    /// Ids are the numeric values of the model's `NodeId`. A node keeps the address that it had when it was added.
     pub(crate) TypeConfig:
         D = Request,
         R = Outcome,
@@ -20,7 +20,7 @@ openraft::declare_raft_types!(
 
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// A member and the term in which it leads. Along the log, these only rise.
+/// A member and the term in which it leads. These ids never decrease along the log.
 pub(crate) type LeaderId = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
@@ -38,19 +38,19 @@ pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
 
-/// A batch of entries for another member ends with the one that reaches this size.
+/// A batch of entries for another member ends with the entry at which it reaches this size.
 pub(crate) const MAX_BATCH_BYTES: u64 = 1 << 20;
 
 /// Memory that an entry uses; on disk and on the network it takes about as much.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
-    let command = match &entry.payload {
+    let command_bytes = match &entry.payload {
         EntryPayload::Normal(request) => request.as_bytes().len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    (size_of::<Entry>() + command) as u64
+    (size_of::<Entry>() + command_bytes) as u64
 }
 
-/// The answer of apply; `None` for entries without a command.
+/// The result of applying an entry's command; `None` for entries without a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome(pub(crate) Option<Result<Applied, Rejected>>);
 
@@ -64,7 +64,7 @@ pub(crate) type ProposalId = [u8; 8];
 
 /// A command as stored in the log: one byte for the encoding, the id if it has one, then named MessagePack.
 ///
-/// It stays encoded in the log and on the network, and is decoded once per replica, by apply.
+/// It stays encoded in the log and on the network, and is decoded once per replica, when it is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Request(Bytes);
 
@@ -110,14 +110,14 @@ impl Request {
             Some((&ENCODING_WITH_ID, rest)) => {
                 Ok(Command::decode(rest.get(size_of::<ProposalId>()..).ok_or(RequestError::Empty)?)?)
             }
-            Some((&other, _)) => Err(RequestError::Encoding(other)),
+            Some((&encoding, _)) => Err(RequestError::Encoding(encoding)),
         }
     }
 }
 
 impl fmt::Debug for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the content: it may hold keys.
+        // The content is never printed, because it may contain keys.
         write!(f, "Request({} bytes)", self.0.len())
     }
 }

@@ -1,14 +1,16 @@
-//! Exponential backoff with jitter, so that many retries of one cause do not arrive together.
+//! Exponential backoff with jitter, so that many retries after the same failure do not arrive together.
 
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-/// Doubling delays between `min` and `max`; each is drawn from the upper half of its step.
+/// Delays whose upper bound doubles from `min` to `max`. Each delay is random, between half of that bound and the
+/// bound.
 #[derive(Debug)]
 pub struct Backoff {
     min: Duration,
     max: Duration,
+    /// The upper bound of the next delay.
     step: Duration,
     rng: SmallRng,
 }
@@ -36,7 +38,7 @@ impl Backoff {
         step.mul_f64(self.rng.random_range(0.5..=1.0))
     }
 
-    /// After a success: the next delay is a short one again.
+    /// Starts again with the shortest delay. Called after a success.
     pub fn reset(&mut self) {
         self.step = self.min;
     }

@@ -13,9 +13,13 @@ pub struct Clock(Arc<AtomicU64>);
 impl Clock {
     /// Returns the current time in microseconds. Each call returns a later time than the previous one.
     pub fn now(&self) -> Timestamp {
-        let host = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64);
-        let last = self.0.fetch_max(host, Ordering::SeqCst);
-        if last < host { Timestamp(host) } else { Timestamp(self.0.fetch_add(1, Ordering::SeqCst) + 1) }
+        let host_micros = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64);
+        let previous_micros = self.0.fetch_max(host_micros, Ordering::SeqCst);
+        if previous_micros < host_micros {
+            Timestamp(host_micros)
+        } else {
+            Timestamp(self.0.fetch_add(1, Ordering::SeqCst) + 1)
+        }
     }
 }
 

@@ -1,11 +1,11 @@
-//! Host commands: argument vectors, a deadline, and an error that names the command.
+//! Runs programs on the host, with an argument vector and a deadline. Errors name the command.
 //!
-//! Every child leads its own process group, so that a deadline, or a caller that is cancelled, ends its helpers too. A
-//! daemon in a session of its own is deliberately not reached. Children start with an empty signal mask. The last 4 KiB
-//! of stderr are kept.
+//! Every child leads its own process group, so that a deadline or a cancelled caller also kills the child's own
+//! children. A daemon in a session of its own is deliberately not killed. Children start with an empty signal mask. The
+//! last 4 KiB of stderr are kept.
 //!
-//! A command that failed, hung or was killed may still have done its work: callers inspect the host again rather than
-//! believe an error.
+//! A command that failed, hung or was killed may still have done its work, so after an error callers inspect the host
+//! again.
 
 mod host;
 pub(crate) mod scripted;
@@ -38,7 +38,7 @@ pub struct Invocation {
 }
 
 impl Invocation {
-    /// A command without arguments and a deadline of 60 s.
+    /// A command without arguments, with a deadline of 60 s.
     pub fn new(program: impl Into<String>) -> Self {
         Self {
             program: program.into(),
@@ -194,8 +194,8 @@ pub trait CommandRunner: Send + Sync + fmt::Debug {
     /// Runs to completion. Dropping the future kills the child's process group.
     async fn run(&self, invocation: Invocation) -> Result<CommandOutput, ExecError>;
 
-    /// Starts a command with stdin (unless the invocation includes it) and stdout as pipes. The deadline applies to the
-    /// whole run: allow for the entire stream.
+    /// Starts a command with stdout as a pipe, and stdin too unless the invocation has the input. The deadline applies
+    /// to the whole run, so it must allow for the entire stream.
     async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError>;
 
     /// Starts a command on the given stdin, stdout and stderr, for terminals and interactive programs. No deadline
@@ -216,9 +216,9 @@ pub struct StreamingCommand {
 impl StreamingCommand {
     /// Closes the pipe ends that were not taken, and waits for the command to end. A non-zero exit code is an error.
     pub async fn wait(self) -> Result<(), ExecError> {
-        let Self { stdin, stdout, completion: end } = self;
+        let Self { stdin, stdout, completion } = self;
         drop((stdin, stdout));
-        join_command(end).await
+        join_command(completion).await
     }
 }
 
@@ -238,7 +238,7 @@ impl AttachedCommand {
     /// Sends a signal, by its number, to the child's process group while it runs.
     pub fn signal(&self, signal: i32) -> io::Result<()> {
         let signal = nix::sys::signal::Signal::try_from(signal)?;
-        // 0 would address our own group.
+        // A pid of 0 would address this program's own process group.
         if self.pid <= 0 || self.completion.is_finished() {
             return Err(io::Error::from_raw_os_error(nix::libc::ESRCH));
         }
@@ -252,7 +252,7 @@ impl AttachedCommand {
 }
 
 async fn join_command<T: 'static>(task: Task<Result<T, ExecError>>) -> Result<T, ExecError> {
-    task.join().await.unwrap_or_else(|panicked| {
-        Err(ExecError::Io { program: panicked.name.to_owned(), source: io::Error::other(panicked) })
-    })
+    task.join()
+        .await
+        .unwrap_or_else(|panic| Err(ExecError::Io { program: panic.name.to_owned(), source: io::Error::other(panic) }))
 }

@@ -36,8 +36,9 @@ pub fn blocking_channel() -> (mpsc::Sender<Chunk>, BlockingReader) {
 impl Read for BlockingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.position == self.chunk.len() && !self.has_ended {
-            let next = self.chunks.blocking_recv().unwrap_or_else(|| Err(sender_error("the transfer was aborted")));
-            self.chunk = next?;
+            let next_chunk =
+                self.chunks.blocking_recv().unwrap_or_else(|| Err(sender_error("the transfer was aborted")));
+            self.chunk = next_chunk?;
             self.position = 0;
             self.has_ended = self.chunk.is_empty();
             self.received.fetch_add(self.chunk.len() as u64, Ordering::Relaxed);
@@ -49,20 +50,20 @@ impl Read for BlockingReader {
     }
 }
 
-/// Reads `input` into the channel. Never returns: errors go through the channel too, and the other end decides when
-/// everything is done. Cancel-safe: the next call resumes where this one stopped.
+/// Reads `input` into the channel. Never returns: errors go through the channel too, and the receiver decides when the
+/// transfer is complete. Cancel-safe: the next call resumes where this one stopped.
 pub async fn pump(
     input: &mut (dyn AsyncRead + Send + Unpin),
-    to: &mpsc::Sender<Chunk>,
+    sender: &mpsc::Sender<Chunk>,
     mut on_progress: impl FnMut(u64),
 ) -> Infallible {
-    while let Ok(permit) = to.reserve().await {
+    while let Ok(permit) = sender.reserve().await {
         let mut chunk = Vec::with_capacity(CHUNK_SIZE);
-        let read = tokio::time::timeout(IDLE_TIMEOUT, input.read_buf(&mut chunk)).await;
-        let read = read.unwrap_or_else(|_| Err(sender_error("the sender stopped sending data")));
-        let has_more = matches!(read, Ok(1..));
+        let read_result = tokio::time::timeout(IDLE_TIMEOUT, input.read_buf(&mut chunk)).await;
+        let read_result = read_result.unwrap_or_else(|_| Err(sender_error("the sender stopped sending data")));
+        let has_more = matches!(read_result, Ok(1..));
         on_progress(chunk.len() as u64);
-        permit.send(read.map(|_| chunk));
+        permit.send(read_result.map(|_| chunk));
         if !has_more {
             break;
         }
@@ -71,8 +72,8 @@ pub async fn pump(
 }
 
 /// Returns an error without an OS error code, which shows that the sender is at fault, not this host.
-fn sender_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, why)
+fn sender_error(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, message)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::block_in_place;
 pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
+        other_result => other_result,
     }
 }
 
@@ -23,9 +23,9 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 /// applies to `mode`. Writers of the same file must take turns, as they share its [`temporary_path`].
 pub fn replace_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     block_in_place(|| {
-        let temporary = write_temporary(path, content, mode)?;
-        temporary.as_file().sync_all()?;
-        temporary.persist(path)?;
+        let temporary_file = write_temporary(path, content, mode)?;
+        temporary_file.as_file().sync_all()?;
+        temporary_file.persist(path)?;
         File::open(path.parent().unwrap_or(path))?.sync_all()
     })
 }
@@ -63,8 +63,8 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {
-        let why = "the text is not valid UTF-8 or UTF-16: save it as UTF-8";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let message = "the text is not valid UTF-8 or UTF-16: save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     // Concatenated files, such as a certificate chain, have a byte order mark each.
     Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))

@@ -1,4 +1,5 @@
-//! Counts running work. The token of a `Shutdown` asks it to stop; the gate waits until it has.
+//! A gate counts running work. The token of a `Shutdown` asks that work to stop, and the gate waits until it has
+//! stopped.
 //!
 //! Guards are named, so that whatever delays a shutdown can be reported.
 
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Cheap to clone; all clones share one gate.
+/// A set of named guards, one for each piece of running work. Cheap to clone; all clones share one gate.
 #[derive(Clone, Debug)]
 pub struct Gate {
     inner: Arc<Inner>,
@@ -82,11 +83,11 @@ impl Gate {
 
 impl Inner {
     /// Changes the table and publishes the new count under one lock, so that counts arrive in order.
-    fn change<T>(&self, f: impl FnOnce(&mut Guards) -> T) -> T {
+    fn change<T>(&self, modify: impl FnOnce(&mut Guards) -> T) -> T {
         let mut guards = self.guards.lock();
-        let out = f(&mut guards);
+        let result = modify(&mut guards);
         self.count.send_replace(guards.names.len());
-        out
+        result
     }
 }
 
@@ -96,7 +97,7 @@ pub struct Guard {
     inner: Arc<Inner>,
     id: u64,
     name: &'static str,
-    /// The guard of the enclosing gate: work in a child counts in its parent, too.
+    /// The guard in the parent's gate: work in a child `Shutdown` also counts in its parent.
     _outer: Option<Box<Guard>>,
 }
 

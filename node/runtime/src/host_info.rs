@@ -1,4 +1,4 @@
-//! Facts that pure code may not look up itself: the time and the properties of this host.
+//! Reads the properties of this host, its memory usage, load and uptime.
 
 use std::collections::BTreeMap;
 
@@ -63,11 +63,11 @@ pub fn zfs_cache_bytes() -> u64 {
 
 /// Returns the reclaimable size of the ZFS ARC in bytes: its size above its minimum.
 fn reclaimable_arc_size(arcstats: &str) -> u64 {
-    let statistic = |name: &str| -> Option<u64> {
+    let read_statistic = |name: &str| -> Option<u64> {
         let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
         line.split_whitespace().nth(2)?.parse().ok()
     };
-    statistic("size").unwrap_or(0).saturating_sub(statistic("c_min").unwrap_or(0))
+    read_statistic("size").unwrap_or(0).saturating_sub(read_statistic("c_min").unwrap_or(0))
 }
 
 /// Returns the 1-minute load average.

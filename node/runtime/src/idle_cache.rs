@@ -30,7 +30,7 @@ impl<K: Ord + Clone, V: Clone + Send + Sync + 'static> IdleCache<K, V> {
     /// Returns the value of `key`, and keeps it for `timeout` from now. Of concurrent callers, only one runs `create`.
     ///
     /// # Errors
-    /// That of `create`, which is not cached.
+    /// The error of `create`. It is not cached.
     pub async fn get<E>(&self, key: K, timeout: Duration, create: impl Future<Output = Result<V, E>>) -> Result<V, E> {
         let cell = self.cell(&key);
         let value = cell.get_or_try_init(|| create).await?.clone();

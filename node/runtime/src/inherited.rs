@@ -6,14 +6,15 @@ use std::os::fd::RawFd;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Closes all files but the standard streams. They would reach every program that this one starts, also those in guests.
-/// Call it while this program has no other threads, and has opened nothing itself.
+/// Closes all file descriptors except the standard streams. Every program that this one starts would inherit them,
+/// including programs in guests. Must be called while this program has no other threads, and has not opened any file
+/// itself.
 pub fn close_files() -> io::Result<()> {
-    let number = |file: io::Result<DirEntry>| Ok(file?.file_name().to_string_lossy().parse::<RawFd>().ok());
-    let open = std::fs::read_dir("/proc/self/fd")?.map(number).collect::<io::Result<Vec<_>>>()?;
-    for file in open.into_iter().flatten().filter(|file| *file > 2) {
+    let parse_descriptor = |file: io::Result<DirEntry>| Ok(file?.file_name().to_string_lossy().parse::<RawFd>().ok());
+    let descriptors = std::fs::read_dir("/proc/self/fd")?.map(parse_descriptor).collect::<io::Result<Vec<_>>>()?;
+    for descriptor in descriptors.into_iter().flatten().filter(|descriptor| *descriptor > 2) {
         // The list includes the descriptor of the directory listing itself, which is already closed.
-        let _ = nix::unistd::close(file);
+        let _ = nix::unistd::close(descriptor);
     }
     Ok(())
 }
@@ -24,9 +25,9 @@ pub fn close_files() -> io::Result<()> {
 pub fn catch_ignored_signals() -> io::Result<()> {
     let status = crate::fs::read_to_string("/proc/self/status")?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).ok_or(io::ErrorKind::InvalidData)?;
-    let ignored = u64::from_str_radix(mask.trim(), 16).map_err(io::Error::other)?;
+    let ignored_mask = u64::from_str_radix(mask.trim(), 16).map_err(io::Error::other)?;
     // Rust ignores SIGPIPE, and resets it for each child.
-    for number in (1..=64).filter(|number| ignored >> (number - 1) & 1 == 1 && *number != nix::libc::SIGPIPE) {
+    for number in (1..=64).filter(|number| ignored_mask >> (number - 1) & 1 == 1 && *number != nix::libc::SIGPIPE) {
         // The handler stays installed when the stream is dropped. Registration fails for signals that the C library
         // reserves.
         let _ = signal(SignalKind::from_raw(number));

@@ -19,13 +19,13 @@ impl<K, L> Default for KeyedLocks<K, L> {
 impl<K: Ord, L: Default> KeyedLocks<K, L> {
     /// Returns the lock of a key, not yet locked.
     pub fn lock_for(&self, key: K) -> Arc<L> {
-        let mut all = self.0.lock();
-        if let Some(lock) = all.get(&key).and_then(Weak::upgrade) {
+        let mut locks = self.0.lock();
+        if let Some(lock) = locks.get(&key).and_then(Weak::upgrade) {
             return lock;
         }
-        all.retain(|_, lock| lock.strong_count() > 0);
+        locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = Arc::default();
-        all.insert(key, Arc::downgrade(&lock));
+        locks.insert(key, Arc::downgrade(&lock));
         lock
     }
 }

@@ -1,4 +1,4 @@
-//! Supervised tasks, shutdown, backoff, and the one place that starts host commands.
+//! Supervised tasks, shutdown, backoff, and the only code that starts host commands.
 //!
 //! ```text
 //! Shutdown --- token: "please stop" ---> tasks, loops, accept queues
@@ -11,10 +11,10 @@
 //! logged once with the task's name, and handled as its [`OnPanic`] says; a child process never outlives its deadline or
 //! the future that runs it (unless it became a daemon in a session of its own).
 //!
-//! On failure: a fatal task cancels the whole [`Shutdown`]; the program then drains and exits. Guests are not our
-//! children, and keep running.
+//! On failure: a fatal task cancels the whole [`Shutdown`]; the program then waits for its tasks and exits. Guests are
+//! not children of this program, and keep running.
 //!
-//! No knowledge of the domain, no global state.
+//! This crate knows nothing about virtualisation, and has no global state.
 // `.clippy.toml` bans spawning everywhere else; this crate is where it happens.
 #![allow(clippy::disallowed_methods)]
 

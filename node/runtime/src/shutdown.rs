@@ -1,4 +1,5 @@
-//! A cancel token and a gate: ask to stop, then wait until the last guard is gone.
+//! Orderly shutdown: a cancellation token asks work to stop, and a gate (a set of guards that running work holds) shows
+//! when it has stopped.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ impl Shutdown {
         self.token.clone()
     }
 
-    /// Asks all work here and in children to stop. Idempotent.
+    /// Asks all work of this shutdown and of its children to stop. Idempotent.
     pub fn cancel(&self) {
         self.token.cancel();
     }
@@ -60,7 +61,7 @@ impl Shutdown {
         &self.gate
     }
 
-    /// Waits until there are no guards. The error names those left at the deadline.
+    /// Waits until there are no guards. The error names the guards that remain at the deadline.
     pub async fn wait_until_finished(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
         match tokio::time::timeout(deadline, self.gate.wait_until_empty()).await {
             Ok(()) => Ok(()),

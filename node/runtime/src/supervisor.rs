@@ -1,4 +1,5 @@
-//! The program's tasks: named, counted, with their panics caught and their end waited for.
+//! Runs the program's tasks. The supervisor names and counts them, catches their panics, and waits for them at
+//! shutdown.
 //!
 //! ```text
 //!  spawn ------------> running --> done                     (guard dropped)
@@ -45,47 +46,49 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor whose tasks hold `shutdown` open and whose fatal tasks cancel it.
+    /// A supervisor whose tasks `shutdown` waits for, and whose fatal tasks cancel it.
     pub fn new(shutdown: Shutdown) -> Self {
         Self { shutdown }
     }
 
-    /// A supervisor for a part that is stopped, and waited for, alone. Its fatal tasks stop only that part.
+    /// A supervisor for a component that is stopped and waited for separately. Its fatal tasks stop only that
+    /// component.
     pub fn child(&self) -> Self {
         Self::new(self.shutdown.child())
     }
 
-    /// Runs a task to its end. A panic is caught, logged, and handled as `on_panic` says; returning is always fine.
-    pub fn spawn<F>(&self, name: &'static str, on_panic: OnPanic, fut: F)
+    /// Runs a task to its end. A panic is caught, logged, and handled as `on_panic` says. A normal return is never an
+    /// error.
+    pub fn spawn<F>(&self, name: &'static str, on_panic: OnPanic, future: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.spawn_boxed(name, on_panic, Box::pin(fut));
+        self.spawn_boxed(name, on_panic, Box::pin(future));
     }
 
     /// Not generic, so that its code and that of tokio's task exist once.
-    fn spawn_boxed(&self, name: &'static str, on_panic: OnPanic, fut: BoxFuture<'static, ()>) {
+    fn spawn_boxed(&self, name: &'static str, on_panic: OnPanic, future: BoxFuture<'static, ()>) {
         let guard = self.shutdown.guard(name);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
             let _guard = guard;
-            let Err(panicked) = catch_panic(name, fut).await else {
+            let Err(panic) = catch_panic(name, future).await else {
                 debug!(task = name, "task ended");
                 return;
             };
             match on_panic {
                 OnPanic::Fatal | OnPanic::Restart => {
-                    error!(task = name, error = %panicked, "fatal; shutting down");
+                    error!(task = name, error = %panic, "fatal; shutting down");
                     shutdown.cancel();
                 }
-                OnPanic::Log => error!(task = name, error = %panicked, "task lost"),
+                OnPanic::Log => error!(task = name, error = %panic, "task lost"),
             }
         });
     }
 
-    /// Runs a long-lived task. After each panic or error, `make` creates it again, with backoff, until a stop is
+    /// Runs a long-lived task. After each panic or error, `make_future` creates it again, with backoff, until a stop is
     /// requested. It ends when the future returns `Ok`.
-    pub fn spawn_restarting<M, F>(&self, name: &'static str, mut make: M)
+    pub fn spawn_restarting<M, F>(&self, name: &'static str, mut make_future: M)
     where
         M: FnMut() -> F + Send + 'static,
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
@@ -93,22 +96,22 @@ impl Supervisor {
         self.spawn_restarting_boxed(name, Box::new(move || Box::pin(make())));
     }
 
-    fn spawn_restarting_boxed(&self, name: &'static str, mut make: Box<dyn FnMut() -> Attempt + Send>) {
+    fn spawn_restarting_boxed(&self, name: &'static str, mut make_future: Box<dyn FnMut() -> Attempt + Send>) {
         let guard = self.shutdown.guard(name);
         let token = self.shutdown.token();
         tokio::spawn(async move {
             let _guard = guard;
             let mut backoff = Backoff::new(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
             while !token.is_cancelled() {
-                let started = Instant::now();
-                // `make` runs inside, so that its own panic is caught as well.
-                let ended = catch_panic(name, async { make().await }).await;
-                let reason = match ended {
+                let started_at = Instant::now();
+                // `make_future` is called inside `catch_panic`, so that its own panic is caught as well.
+                let result = catch_panic(name, async { make_future().await }).await;
+                let reason = match result {
                     Ok(Ok(())) => break,
                     Ok(Err(error)) => chain(&*error),
                     Err(Panicked { message, .. }) => format!("panicked: {message}"),
                 };
-                if started.elapsed() > MAX_RESTART_DELAY {
+                if started_at.elapsed() > MAX_RESTART_DELAY {
                     backoff.reset();
                 }
                 let delay = backoff.next_delay();
@@ -129,7 +132,7 @@ impl Supervisor {
     }
 
     /// Waits until all tasks and guards are gone. It does not ask them to stop: cancel the shutdown first. The error
-    /// names those left at the deadline.
+    /// names the tasks and guards that remain at the deadline.
     pub async fn drain(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
         self.shutdown.wait_until_finished(deadline).await
     }

@@ -1,4 +1,4 @@
-//! Building blocks below the supervisor: run a future, catch its panic, own its handle.
+//! Tasks that are owned by a handle and whose panics are caught, and helpers for blocking work.
 
 use std::{any::Any, future::Future, marker::PhantomData, panic::AssertUnwindSafe};
 
@@ -27,10 +27,10 @@ impl Panicked {
     }
 }
 
-/// Runs `fut` in place, and turns a panic into an error.
-pub(crate) async fn catch_panic<T>(name: &'static str, fut: impl Future<Output = T>) -> Result<T, Panicked> {
+/// Runs `future` in place, and turns a panic into an error.
+pub(crate) async fn catch_panic<T>(name: &'static str, future: impl Future<Output = T>) -> Result<T, Panicked> {
     // Unwind safety: the future is dropped after a panic and never polled again.
-    AssertUnwindSafe(fut).catch_unwind().await.map_err(|payload| Panicked::new(name, &*payload))
+    AssertUnwindSafe(future).catch_unwind().await.map_err(|payload| Panicked::new(name, &*payload))
 }
 
 /// The result of a task. Tokio generates several kilobytes of code for each type of task, so all have the same type.
@@ -54,19 +54,19 @@ pub struct Task<T> {
 
 /// Starts a task that lives as long as the returned handle. For tasks that belong to the program rather than to one
 /// caller, use [`crate::Supervisor`].
-pub fn spawn<F>(name: &'static str, fut: F) -> Task<F::Output>
+pub fn spawn<F>(name: &'static str, future: F) -> Task<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    Task { name, handle: spawn_erased(name, Box::pin(fut.map(erase))), output: PhantomData }
+    Task { name, handle: spawn_erased(name, Box::pin(future.map(erase))), output: PhantomData }
 }
 
 fn spawn_erased(
     name: &'static str,
-    fut: BoxFuture<'static, ErasedOutput>,
+    future: BoxFuture<'static, ErasedOutput>,
 ) -> JoinHandle<Result<ErasedOutput, Panicked>> {
-    tokio::spawn(catch_panic(name, fut))
+    tokio::spawn(catch_panic(name, future))
 }
 
 /// Runs blocking work off the async threads. A panic becomes an error. The work cannot be interrupted: it continues

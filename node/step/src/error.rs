@@ -1,4 +1,5 @@
-//! Errors of steps, sorted by how the agent reacts to them.
+//! Errors of steps, classified by how the agent reacts to them. A step is one operation that the agent performs on its
+//! host.
 
 use basalt_model::reason::Problem;
 use basalt_model::{PoolName, ProposeError, VolumeName};
@@ -19,7 +20,7 @@ pub enum StepError {
     /// The request cannot be fulfilled; repeating it does not help.
     #[error("{0}")]
     Refused(String),
-    /// Like `Refused`, with causes that other code decides by.
+    /// Like `Refused`, with machine-readable causes.
     #[error("{}", Problem::join(.0))]
     Problems(Vec<Problem>),
     /// A program or facility is missing on the host; the text says what to install or enable.
@@ -69,37 +70,37 @@ impl StepError {
         self.with_prefix(&format!("storage volume {volume}"))
     }
 
-    fn with_prefix(self, what: &str) -> Self {
-        let named = |why: String| format!("{what}: {why}");
+    fn with_prefix(self, prefix: &str) -> Self {
+        let add_prefix = |reason: String| format!("{prefix}: {reason}");
         match self {
-            StepError::NoSpace(why) => StepError::NoSpace(named(why)),
-            StepError::Busy(why) => StepError::Busy(named(why)),
-            StepError::PeerGone(why) => StepError::PeerGone(named(why)),
-            StepError::Refused(why) => StepError::Refused(named(why)),
+            StepError::NoSpace(reason) => StepError::NoSpace(add_prefix(reason)),
+            StepError::Busy(reason) => StepError::Busy(add_prefix(reason)),
+            StepError::PeerGone(reason) => StepError::PeerGone(add_prefix(reason)),
+            StepError::Refused(reason) => StepError::Refused(add_prefix(reason)),
             StepError::Problems(problems) => {
-                let named = |problem: Problem| Problem::new(problem.cause, named(problem.text));
-                StepError::Problems(problems.into_iter().map(named).collect())
+                let prefix_problem = |problem: Problem| Problem::new(problem.cause, add_prefix(problem.text));
+                StepError::Problems(problems.into_iter().map(prefix_problem).collect())
             }
-            StepError::Missing(why) => StepError::Missing(named(why)),
-            StepError::StillRunning(why) => StepError::StillRunning(named(why)),
-            StepError::Host(why) => StepError::Host(named(why)),
-            StepError::NoQuorum(why) => StepError::NoQuorum(named(why)),
+            StepError::Missing(reason) => StepError::Missing(add_prefix(reason)),
+            StepError::StillRunning(reason) => StepError::StillRunning(add_prefix(reason)),
+            StepError::Host(reason) => StepError::Host(add_prefix(reason)),
+            StepError::NoQuorum(reason) => StepError::NoQuorum(add_prefix(reason)),
             StepError::Superseded => StepError::Superseded,
         }
     }
 
-    /// Adds the `fault` of the disks of a storage pool: it may be the cause.
+    /// Adds the `fault` of a storage pool's disks to a host error, because that fault may be the cause.
     pub fn with_fault(self, pool: &PoolName, fault: Option<String>) -> Self {
         match (self, fault) {
-            (StepError::Host(why), Some(fault)) => {
-                StepError::Host(format!("{why}; storage pool {pool} has a fault: {fault}"))
+            (StepError::Host(reason), Some(fault)) => {
+                StepError::Host(format!("{reason}; storage pool {pool} has a fault: {fault}"))
             }
-            (other, _) => other,
+            (error, _) => error,
         }
     }
 
-    /// Whether the cause is a host condition that may be fixed or resolve later: a disk is mounted, an interface
-    /// appears.
+    /// Whether the cause is a condition of the host that may change later, for example when a disk is mounted or an
+    /// interface appears.
     pub fn is_host_condition(&self) -> bool {
         match self {
             StepError::NoSpace(_)
@@ -123,58 +124,60 @@ impl From<Problem> for StepError {
 
 /// Converts error text from the host's tools.
 impl From<String> for StepError {
-    fn from(why: String) -> Self {
-        StepError::Host(why)
+    fn from(reason: String) -> Self {
+        StepError::Host(reason)
     }
 }
 
 /// Converts a reason that is known without asking the host.
 impl From<&str> for StepError {
-    fn from(why: &str) -> Self {
-        StepError::Refused(why.to_owned())
+    fn from(reason: &str) -> Self {
+        StepError::Refused(reason.to_owned())
     }
 }
 
 impl From<basalt_storage::Error> for StepError {
     fn from(error: basalt_storage::Error) -> Self {
-        let why = chain(&error);
+        let reason = chain(&error);
         match error.kind() {
-            basalt_storage::ErrorKind::NoSpace => StepError::NoSpace(why),
-            basalt_storage::ErrorKind::Busy => StepError::Busy(why),
-            basalt_storage::ErrorKind::Invalid | basalt_storage::ErrorKind::NotFound => StepError::Refused(why),
-            basalt_storage::ErrorKind::Unsupported => StepError::Missing(why),
-            basalt_storage::ErrorKind::Host => StepError::Host(why),
+            basalt_storage::ErrorKind::NoSpace => StepError::NoSpace(reason),
+            basalt_storage::ErrorKind::Busy => StepError::Busy(reason),
+            basalt_storage::ErrorKind::Invalid | basalt_storage::ErrorKind::NotFound => StepError::Refused(reason),
+            basalt_storage::ErrorKind::Unsupported => StepError::Missing(reason),
+            basalt_storage::ErrorKind::Host => StepError::Host(reason),
         }
     }
 }
 
 impl From<basalt_driver::Error> for StepError {
     fn from(error: basalt_driver::Error) -> Self {
-        let why = error.user_message();
+        let reason = error.user_message();
         match error {
             basalt_driver::Error::NotFound { .. }
             | basalt_driver::Error::NotRunning { .. }
             | basalt_driver::Error::Epoch { .. }
             | basalt_driver::Error::Unsupported(_)
-            | basalt_driver::Error::OverLimit(_) => StepError::Refused(why),
+            | basalt_driver::Error::OverLimit(_) => StepError::Refused(reason),
             basalt_driver::Error::Deferred { .. } | basalt_driver::Error::Changes(_) => {
                 StepError::Problems(error.problems())
             }
-            basalt_driver::Error::Timeout { .. } => StepError::StillRunning(why),
-            basalt_driver::Error::Host(_) => StepError::Missing(why),
+            basalt_driver::Error::Timeout { .. } => StepError::StillRunning(reason),
+            basalt_driver::Error::Host(_) => StepError::Missing(reason),
             basalt_driver::Error::Frozen { .. }
             | basalt_driver::Error::NoAgent { .. }
-            | basalt_driver::Error::Step { .. } => StepError::Host(why),
+            | basalt_driver::Error::Step { .. } => StepError::Host(reason),
         }
     }
 }
 
 impl From<ProposeError> for StepError {
     fn from(error: ProposeError) -> Self {
-        let why = chain(&error);
+        let reason = chain(&error);
         match error {
-            ProposeError::Rejected(_) => StepError::Refused(why),
-            ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_) => StepError::NoQuorum(why),
+            ProposeError::Rejected(_) => StepError::Refused(reason),
+            ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_) => {
+                StepError::NoQuorum(reason)
+            }
         }
     }
 }

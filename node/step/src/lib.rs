@@ -1,4 +1,4 @@
-//! Results of steps on a host, and how their errors are reported to users.
+//! Results of steps (the operations that an agent performs on its host), and how their errors are reported to users.
 //!
 //! ```text
 //!   storage, driver, cluster --> StepError --+--> Pass: the task retries, or reports the failure

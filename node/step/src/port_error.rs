@@ -11,7 +11,7 @@ pub fn from_storage_error(error: basalt_storage::Error) -> PortError {
     from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error)))
 }
 
-/// Returns the error of this kind.
+/// Converts a storage error that is given as its kind and its text.
 pub fn from_kind(kind: ErrorKind, text: String) -> PortError {
     match kind {
         // `PortError::NotFound` appends " not found" itself.

@@ -1,4 +1,4 @@
-//! Runs real processes.
+//! The `CommandRunner` that starts real processes.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -18,11 +18,12 @@ use super::{AttachedCommand, CommandOutput, CommandRunner, ExecError, Invocation
 use crate::task;
 
 const STDERR_TAIL_BYTES: usize = 4 * 1024;
-/// In bytes. Far above any output that is parsed; a runaway program must not exhaust the agent's memory.
+/// Limit of stdout in bytes, so that a runaway program cannot exhaust the agent's memory. It is far above any output
+/// that is parsed.
 const STDOUT_LIMIT: usize = 64 * 1024 * 1024;
 /// Capacity in bytes of the stdout pipe of a streaming command.
 const STREAM_PIPE_SIZE: i32 = 1 << 20;
-/// How long pipes may stay open after the child has ended: a daemon that it left behind may hold them.
+/// How long pipes may stay open after the child has ended: a daemon that the child has started may hold them.
 const PIPE_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed child may take to be reaped.
 const REAP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,41 +37,41 @@ impl CommandRunner for HostRunner {
     async fn run(&self, mut invocation: Invocation) -> Result<CommandOutput, ExecError> {
         let input = invocation.stdin.take();
         let stdin = if input.is_some() { Stdio::piped() } else { Stdio::null() };
-        let mut running = RunningCommand::start(invocation, [stdin, Stdio::piped(), Stdio::piped()])?;
-        let pipe = running.child.stdin.take().zip(input);
-        let (stdout, status, stderr) = running.finish(pipe).await?;
-        running.check_status(status, &stderr)?;
+        let mut command = RunningCommand::start(invocation, [stdin, Stdio::piped(), Stdio::piped()])?;
+        let pipe = command.child.stdin.take().zip(input);
+        let (stdout, status, stderr) = command.finish(pipe).await?;
+        command.check_status(status, &stderr)?;
         Ok(CommandOutput { stdout, stderr_tail: stderr })
     }
 
     async fn stream(&self, mut invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         let input = invocation.stdin.take();
         let pipes = [Stdio::piped(), Stdio::piped(), Stdio::piped()];
-        let mut running = RunningCommand::start(invocation, pipes)?;
-        let mut stdin = running.child.stdin.take();
-        let stdout = running.child.stdout.take();
+        let mut command = RunningCommand::start(invocation, pipes)?;
+        let mut stdin = command.child.stdin.take();
+        let stdout = command.child.stdout.take();
         let pipe = input.and_then(|bytes| Some((stdin.take()?, bytes)));
-        let end = task::spawn("command stream", async move {
-            let (_, status, stderr) = running.finish(pipe).await?;
-            running.check_status(status, &stderr)
+        let completion = task::spawn("command stream", async move {
+            let (_, status, stderr) = command.finish(pipe).await?;
+            command.check_status(status, &stderr)
         });
         if let Some(stdout) = &stdout {
             // With the default of 64 KiB, the two ends of a large stream switch context constantly. Without root this
             // may fail, which is harmless.
             let _ = fcntl(stdout.as_fd(), FcntlArg::F_SETPIPE_SZ(STREAM_PIPE_SIZE));
         }
-        Ok(StreamingCommand { stdin, stdout, completion: end })
+        Ok(StreamingCommand { stdin, stdout, completion })
     }
 
     async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<AttachedCommand, ExecError> {
-        let mut running = RunningCommand::start(invocation, stdio.map(Stdio::from))?;
-        let pid = running.group.leader.as_raw();
-        let end = task::spawn("command attach", async move {
-            let status = running.child.wait().await.map_err(|source| running.io_error(source))?;
-            running.group.disarm();
+        let mut command = RunningCommand::start(invocation, stdio.map(Stdio::from))?;
+        let pid = command.group.leader.as_raw();
+        let completion = task::spawn("command attach", async move {
+            let status = command.child.wait().await.map_err(|source| command.io_error(source))?;
+            command.group.disarm();
             Ok(status)
         });
-        Ok(AttachedCommand { pid, completion: end })
+        Ok(AttachedCommand { pid, completion })
     }
 }
 
@@ -99,8 +100,8 @@ impl RunningCommand {
         if let Some(directory) = &invocation.directory {
             command.current_dir(directory);
         }
-        let spawned = with_empty_mask(|| command.spawn());
-        let child = spawned.map_err(|source| match source.kind() {
+        let spawn_result = with_empty_mask(|| command.spawn());
+        let child = spawn_result.map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => ExecError::NotFound { program: invocation.program.clone() },
             _ => ExecError::Spawn { program: invocation.program.clone(), source },
         })?;
@@ -109,16 +110,17 @@ impl RunningCommand {
         Ok(Self { invocation, child, group })
     }
 
-    /// Feeds stdin, reads the output and waits for the end, within the deadline.
+    /// Feeds stdin, reads the output and waits for the exit, within the deadline. Returns stdout, the exit status and
+    /// the end of stderr.
     async fn finish(
         &mut self,
         input: Option<(ChildStdin, Vec<u8>)>,
     ) -> Result<(Vec<u8>, ExitStatus, String), ExecError> {
-        let after = self.invocation.deadline;
-        match timeout(after, self.communicate(input)).await {
-            Ok(Ok(done)) => {
+        let deadline = self.invocation.deadline;
+        match timeout(deadline, self.communicate(input)).await {
+            Ok(Ok(output)) => {
                 self.group.disarm();
-                Ok(done)
+                Ok(output)
             }
             Ok(Err(source)) => {
                 self.kill_and_reap().await;
@@ -127,7 +129,7 @@ impl RunningCommand {
             Err(_) => {
                 self.kill_and_reap().await;
                 let Invocation { program, args, .. } = self.invocation.clone();
-                Err(ExecError::Deadline { program, args, after })
+                Err(ExecError::Deadline { program, args, after: deadline })
             }
         }
     }
@@ -135,21 +137,27 @@ impl RunningCommand {
     async fn communicate(&mut self, input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<(Vec<u8>, ExitStatus, String)> {
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
-        let out = self.child.stdout.take();
-        let err = self.child.stderr.take();
+        let stdout_pipe = self.child.stdout.take();
+        let stderr_pipe = self.child.stderr.take();
         let status = {
-            let pump =
-                async { tokio::try_join!(write_stdin(input), read_all(out, &mut stdout), read_tail(err, &mut stderr)) };
-            let mut pump = std::pin::pin!(pump);
-            // Neither arm is polled again after it was dropped midway.
+            let transfer = async {
+                tokio::try_join!(
+                    write_stdin(input),
+                    read_all(stdout_pipe, &mut stdout),
+                    read_tail(stderr_pipe, &mut stderr)
+                )
+            };
+            let mut transfer = std::pin::pin!(transfer);
+            // Either arm may be dropped: the transfer is pinned outside `select!`, and waiting for a child is
+            // cancel-safe.
             tokio::select! {
-                pumped = &mut pump => {
-                    pumped?;
+                result = &mut transfer => {
+                    result?;
                     self.child.wait().await?
                 }
                 status = self.child.wait() => {
-                    if let Ok(pumped) = timeout(PIPE_GRACE, &mut pump).await {
-                        pumped?;
+                    if let Ok(result) = timeout(PIPE_GRACE, &mut transfer).await {
+                        result?;
                     }
                     status?
                 }
@@ -205,13 +213,13 @@ impl Drop for ProcessGroup {
 
 /// Runs `spawn` with an empty signal mask in this thread, as a child inherits the mask of the thread that creates it.
 fn with_empty_mask<T>(spawn: impl FnOnce() -> T) -> T {
-    let before = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
-    let out = spawn();
-    if let Ok(before) = before {
+    let previous_mask = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
+    let result = spawn();
+    if let Ok(previous_mask) = previous_mask {
         // Setting a mask that the kernel just gave us cannot fail.
-        let _ = before.thread_set_mask();
+        let _ = previous_mask.thread_set_mask();
     }
-    out
+    result
 }
 
 async fn write_stdin(input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<()> {
@@ -219,25 +227,25 @@ async fn write_stdin(input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<()> {
     match stdin.write_all(&bytes).await {
         // A program may end without reading everything; its exit status says whether that was right.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        other => other,
+        result => result,
     }
 }
 
-async fn read_all(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> io::Result<()> {
+async fn read_all(pipe: Option<impl AsyncRead + Unpin>, buffer: &mut Vec<u8>) -> io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
-    while pipe.read_buf(into).await? > 0 {
-        if into.len() > STDOUT_LIMIT {
+    while pipe.read_buf(buffer).await? > 0 {
+        if buffer.len() > STDOUT_LIMIT {
             return Err(io::Error::other(format!("more than {STDOUT_LIMIT} bytes of output")));
         }
     }
     Ok(())
 }
 
-async fn read_tail(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> io::Result<()> {
+async fn read_tail(pipe: Option<impl AsyncRead + Unpin>, buffer: &mut Vec<u8>) -> io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
-    while pipe.read_buf(into).await? > 0 {
-        let excess = into.len().saturating_sub(STDERR_TAIL_BYTES);
-        into.drain(..excess);
+    while pipe.read_buf(buffer).await? > 0 {
+        let excess_bytes = buffer.len().saturating_sub(STDERR_TAIL_BYTES);
+        buffer.drain(..excess_bytes);
     }
     Ok(())
 }

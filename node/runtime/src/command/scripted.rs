@@ -41,7 +41,7 @@ impl Answer {
     }
 }
 
-/// See the module's documentation.
+/// A `CommandRunner` that answers from a script, and records the commands.
 #[derive(Debug, Default)]
 pub struct ScriptedRunner {
     state: Mutex<State>,
@@ -53,6 +53,7 @@ struct State {
     calls: Vec<Invocation>,
 }
 
+/// The answers for one argument vector, or for all vectors with one prefix.
 #[derive(Debug)]
 struct Rule {
     argv: Vec<String>,
@@ -83,14 +84,14 @@ impl ScriptedRunner {
         self.add_rule(argv, true, answer)
     }
 
-    fn add_rule(&self, argv: &[&str], prefix: bool, answer: Answer) -> &Self {
+    fn add_rule(&self, argv: &[&str], is_prefix: bool, answer: Answer) -> &Self {
         let argv: Vec<String> = argv.iter().map(|&arg| arg.to_owned()).collect();
         let mut state = self.state.lock();
-        match state.rules.iter_mut().find(|rule| rule.argv == argv && rule.is_prefix == prefix) {
+        match state.rules.iter_mut().find(|rule| rule.argv == argv && rule.is_prefix == is_prefix) {
             Some(rule) => rule.answers.push_back(answer),
             None => {
                 let answers = VecDeque::from([answer]);
-                state.rules.push(Rule { argv, is_prefix: prefix, answers, is_used: false });
+                state.rules.push(Rule { argv, is_prefix, answers, is_used: false });
                 // Exact before prefix, long prefixes before short ones.
                 state.rules.sort_by_key(|rule| (rule.is_prefix, usize::MAX - rule.argv.len()));
             }
@@ -159,30 +160,30 @@ impl CommandRunner for ScriptedRunner {
             Err(error @ ExecError::NotFound { .. }) => return Err(error),
             other => other,
         };
-        let io = |source| ExecError::Io { program: invocation.program.clone(), source };
-        let (sink, stdin) = io::pipe().map_err(io)?;
-        let (stdout, source) = io::pipe().map_err(io)?;
+        let to_io_error = |source| ExecError::Io { program: invocation.program.clone(), source };
+        let (stdin_reader, stdin) = io::pipe().map_err(to_io_error)?;
+        let (stdout, stdout_writer) = io::pipe().map_err(to_io_error)?;
         let stdin = invocation.stdin.is_none().then(|| child_stdin(stdin)).transpose();
-        let stdin = stdin.map_err(io)?;
-        let stdout = Some(child_stdout(stdout).map_err(io)?);
-        let end = task::spawn("scripted stream", async move {
-            let (bytes, verdict) = match result {
+        let stdin = stdin.map_err(to_io_error)?;
+        let stdout = Some(child_stdout(stdout).map_err(to_io_error)?);
+        let completion = task::spawn("scripted stream", async move {
+            let (bytes, exit_result) = match result {
                 Ok(bytes) => (bytes, Ok(())),
                 Err(error) => (Vec::new(), Err(error)),
             };
             let reader = task::spawn_blocking("scripted stdin", move || {
-                let mut sink = sink;
-                io::copy(&mut sink, &mut io::sink())
+                let mut stdin_reader = stdin_reader;
+                io::copy(&mut stdin_reader, &mut io::sink())
             });
             let writer = task::spawn_blocking("scripted stdout", move || {
-                let mut source = source;
-                source.write_all(&bytes)
+                let mut stdout_writer = stdout_writer;
+                stdout_writer.write_all(&bytes)
             });
             // A caller may close a pipe early; that is not an error of the command.
             let _ = tokio::join!(reader, writer);
-            verdict
+            exit_result
         });
-        Ok(StreamingCommand { stdin, stdout, completion: end })
+        Ok(StreamingCommand { stdin, stdout, completion })
     }
 
     /// Ends at once, after writing the answer's stdout to the given descriptor.
@@ -190,8 +191,8 @@ impl CommandRunner for ScriptedRunner {
         let status = match outcome(&invocation, self.answer(&invocation)) {
             Ok(bytes) => {
                 let [_, stdout, _] = stdio;
-                let written = std::fs::File::from(stdout).write_all(&bytes);
-                written.map_err(|source| ExecError::Io { program: invocation.program.clone(), source })?;
+                let result = std::fs::File::from(stdout).write_all(&bytes);
+                result.map_err(|source| ExecError::Io { program: invocation.program.clone(), source })?;
                 exit_status(0)
             }
             Err(ExecError::Failed { status, .. }) => status,
