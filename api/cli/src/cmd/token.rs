@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::output::{self, Output};
 use crate::table::Table;
 
-/// Who may use a token.
+/// What a token admits: a new member (a join token), or a new client (a trust token).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenKind {
     Member,
@@ -59,19 +59,19 @@ impl Token {
     }
 }
 
-async fn all(client: &Client, token_kind: TokenKind) -> Result<Vec<Token>> {
+async fn read_tokens(client: &Client, token_kind: TokenKind) -> Result<Vec<Token>> {
     let operations = client.operations(false).await?;
     Ok(operations.iter().filter_map(|operation| Token::from_operation(operation, token_kind)).collect())
 }
 
 /// Returns the names of the clients whose tokens do not expire.
 pub(super) async fn names_without_expiry(client: &Client) -> Result<Vec<String>> {
-    let tokens = all(client, TokenKind::Client).await?.into_iter();
+    let tokens = read_tokens(client, TokenKind::Client).await?.into_iter();
     Ok(tokens.filter(|token| output::format_date_time(&token.expires_at).is_empty()).map(|token| token.name).collect())
 }
 
 pub(super) async fn list(client: &Client, token_kind: TokenKind, output: Output) -> Result<()> {
-    let tokens = all(client, token_kind).await?;
+    let tokens = read_tokens(client, token_kind).await?;
     output.print_list(&tokens, || {
         let mut table = match token_kind {
             TokenKind::Member => Table::new(["NAME", "EXPIRES AT"]),
@@ -91,7 +91,7 @@ pub(super) async fn list(client: &Client, token_kind: TokenKind, output: Output)
 
 /// Makes the tokens with this name unusable.
 pub(super) async fn revoke(client: &Client, token_kind: TokenKind, name: &str) -> Result<()> {
-    let mut tokens = all(client, token_kind).await?;
+    let mut tokens = read_tokens(client, token_kind).await?;
     tokens.retain(|token| token.name == name);
     if tokens.is_empty() {
         bail!("there is no token for {name}");

@@ -23,14 +23,14 @@ const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 #[derive(Debug, Args)]
 pub(crate) struct Top {
     /// Seconds between updates
-    #[arg(short, long, default_value_t = 2, value_parser = seconds)]
+    #[arg(short, long, default_value_t = 2, value_parser = parse_interval)]
     interval: u64,
     /// Show instances in all projects
     #[arg(long)]
     all_projects: bool,
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
+fn parse_interval(text: &str) -> Result<u64, String> {
     number(text).and_then(|seconds| if seconds == 0 { Err("must be at least 1".to_owned()) } else { Ok(seconds) })
 }
 
@@ -44,29 +44,30 @@ struct Sample {
 pub(crate) async fn top(context: &Context, args: Top) -> Result<()> {
     let client = context.client()?;
     let interval = Duration::from_secs(args.interval);
-    let previous = take_sample(&client, args.all_projects).await?;
+    let previous_sample = take_sample(&client, args.all_projects).await?;
     if !io::stdout().is_terminal() {
         tokio::time::sleep(interval).await;
-        let current = take_sample(&client, args.all_projects).await?;
-        return output::print(&render(&previous, &current, usize::MAX));
+        let current_sample = take_sample(&client, args.all_projects).await?;
+        return output::print(&render(&previous_sample, &current_sample, usize::MAX));
     }
     output::print_unescaped(ENTER_ALTERNATE_SCREEN)?;
     let result = tokio::select! {
-        result = Box::pin(watch(&client, args.all_projects, interval, previous)) => result,
+        result = Box::pin(watch(&client, args.all_projects, interval, previous_sample)) => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
     output::print_unescaped(LEAVE_ALTERNATE_SCREEN)?;
     result
 }
 
-async fn watch(client: &Client, all_projects: bool, interval: Duration, mut previous: Sample) -> Result<()> {
+async fn watch(client: &Client, all_projects: bool, interval: Duration, mut previous_sample: Sample) -> Result<()> {
     loop {
         tokio::time::sleep(interval).await;
-        let current = take_sample(client, all_projects).await?;
+        let current_sample = take_sample(client, all_projects).await?;
         let rows = usize::from(crate::terminal::size().1);
-        let screen: Vec<String> = render(&previous, &current, rows).lines().take(rows - 1).map(str::to_owned).collect();
+        let screen: Vec<String> =
+            render(&previous_sample, &current_sample, rows).lines().take(rows - 1).map(str::to_owned).collect();
         output::print_unescaped(&format!("{REDRAW}{}\n", screen.join("\n")))?;
-        previous = current;
+        previous_sample = current_sample;
     }
 }
 
@@ -81,61 +82,66 @@ async fn take_sample(client: &Client, all_projects: bool) -> Result<Sample> {
     Ok(Sample { taken_at: Instant::now(), members, instances })
 }
 
-fn render(previous: &Sample, current: &Sample, rows: usize) -> String {
+fn render(previous_sample: &Sample, current_sample: &Sample, rows: usize) -> String {
     let mut text = String::new();
     let mut members = Table::new(["MEMBER", "STATE", "LOAD", "CPUS", "MEMORY USED", "MEMORY", "INSTANCES"]);
-    for (member, state) in &current.members {
+    for (member, state) in &current_sample.members {
         let info = state.as_ref().map(|state| &state.sysinfo);
         let load = info.and_then(|i| i.load_averages.first()).map_or_else(String::new, |load| format!("{load:.2}"));
         let cpus = info.map_or_else(String::new, |i| i.logical_cpus.to_string());
-        let used = info.map_or_else(String::new, |i| output::format_bytes(i.total_ram.saturating_sub(i.free_ram)));
-        let total = info.map_or_else(String::new, |i| output::format_bytes(i.total_ram));
+        let used_memory =
+            info.map_or_else(String::new, |i| output::format_bytes(i.total_ram.saturating_sub(i.free_ram)));
+        let total_memory = info.map_or_else(String::new, |i| output::format_bytes(i.total_ram));
         let instance_count =
-            current.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
+            current_sample.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
         members.add_row([
             &member.server_name,
             &member.status.to_uppercase(),
             &load,
             &cpus,
-            &used,
-            &total,
+            &used_memory,
+            &total_memory,
             &instance_count,
         ]);
     }
     text.push_str(&members.render_compact());
     text.push('\n');
-    text.push_str(&instance_table(previous, current, rows.saturating_sub(current.members.len() + 3)).render_compact());
+    text.push_str(
+        &instance_table(previous_sample, current_sample, rows.saturating_sub(current_sample.members.len() + 3))
+            .render_compact(),
+    );
     text
 }
 
-fn instance_table(previous: &Sample, current: &Sample, rows: usize) -> Table {
-    let seconds = current.taken_at.duration_since(previous.taken_at).as_secs_f64().max(0.001);
-    let key = |i: &Full| (i.instance.project.clone(), i.instance.name.clone());
-    let earlier: BTreeMap<_, i64> = previous.instances.iter().map(|i| (key(i), i.state.cpu.usage)).collect();
-    let mut by_cpu: Vec<(f64, &Full)> = current
+fn instance_table(previous_sample: &Sample, current_sample: &Sample, rows: usize) -> Table {
+    let elapsed_seconds = current_sample.taken_at.duration_since(previous_sample.taken_at).as_secs_f64().max(0.001);
+    let key_of = |i: &Full| (i.instance.project.clone(), i.instance.name.clone());
+    let previous_cpu_ns: BTreeMap<_, i64> =
+        previous_sample.instances.iter().map(|i| (key_of(i), i.state.cpu.usage)).collect();
+    let mut cpu_percentages: Vec<(f64, &Full)> = current_sample
         .instances
         .iter()
-        .map(|i| {
+        .map(|instance| {
             // The first sample of an instance has no rate yet.
-            let usage = earlier.get(&key(i)).copied().filter(|&usage| usage > 0);
-            let spent = usage.map_or(0, |usage| i.state.cpu.usage.saturating_sub(usage).max(0));
-            (spent as f64 / 1e7 / seconds, i)
+            let usage = previous_cpu_ns.get(&key_of(instance)).copied().filter(|&usage| usage > 0);
+            let spent_ns = usage.map_or(0, |usage| instance.state.cpu.usage.saturating_sub(usage).max(0));
+            (spent_ns as f64 / 1e7 / elapsed_seconds, instance)
         })
         .collect();
-    by_cpu.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.instance.name.cmp(&b.1.instance.name)));
+    cpu_percentages.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.instance.name.cmp(&b.1.instance.name)));
     let mut table = Table::new(["INSTANCE", "STATE", "CPU %", "MEMORY", "DISK", "PROCESSES", "LOCATION"]);
-    for (cpu, full) in by_cpu.into_iter().take(rows) {
+    for (cpu_percent, full_instance) in cpu_percentages.into_iter().take(rows) {
         let format_bytes =
             |value: i64| u64::try_from(value).ok().filter(|&v| v > 0).map_or_else(String::new, output::format_bytes);
-        let disk = full.state.disk.get("root").map_or(0, |disk| disk.usage);
+        let disk = full_instance.state.disk.get("root").map_or(0, |disk| disk.usage);
         table.add_row([
-            full.instance.name.clone(),
-            full.instance.status.to_uppercase(),
-            format!("{cpu:.1}"),
-            format_bytes(full.state.memory.usage),
+            full_instance.instance.name.clone(),
+            full_instance.instance.status.to_uppercase(),
+            format!("{cpu_percent:.1}"),
+            format_bytes(full_instance.state.memory.usage),
             format_bytes(disk),
-            full.state.processes.max(0).to_string(),
-            full.instance.location.clone(),
+            full_instance.state.processes.max(0).to_string(),
+            full_instance.instance.location.clone(),
         ]);
     }
     table
@@ -154,8 +160,8 @@ mod tests {
             full
         };
         let at = Instant::now();
-        let take_sample = |seconds, a, b| Sample {
-            taken_at: at + Duration::from_secs(seconds),
+        let take_sample = |unused, a, b| Sample {
+            taken_at: at + Duration::from_secs(unused),
             members: Vec::new(),
             instances: vec![full("a", a), full("b", b)],
         };

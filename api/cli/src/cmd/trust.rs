@@ -83,7 +83,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 "" => "never expires".to_owned(),
                 time => format!("expires at {time}"),
             };
-            // Even with --quiet: nobody should pass on a token without knowing this.
+            // Printed even with --quiet: the user must know what the token grants before passing it on.
             output::eprint_line(format!("Token for {name}, with {scope}; it is valid once, and {expiry}:"));
             output::print_line(token.encode())
         }
@@ -97,7 +97,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let scope = check_and_describe_scope(context, &kind, &projects)?;
             let pem = crate::edit::read_file(&file)?;
             let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or("client").to_owned();
-            let wanted = Post {
+            let request = Post {
                 name: name.unwrap_or(stem),
                 kind,
                 certificate: der_base64(&pem)?,
@@ -105,26 +105,30 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 projects,
                 ..Post::default()
             };
-            client.add_certificate(&wanted).await?;
-            context.report(format!("Added trusted client {}", wanted.name))?;
-            output::eprint_line(format!("{} has {scope}", wanted.name));
+            client.add_certificate(&request).await?;
+            context.report(format!("Added trusted client {}", request.name))?;
+            output::eprint_line(format!("{} has {scope}", request.name));
             Ok(())
         }
-        Command::Show { client: wanted } => output::print(&output::to_yaml(&find(&client, &wanted).await?)?),
-        Command::Edit { client: wanted } => {
-            let path = Path::of("certificates").segment(&find(&client, &wanted).await?.fingerprint);
-            let current = client.get_tagged::<Certificate>(path.clone()).await?;
-            let edited = crate::edit::edit(
-                &Editable::from_certificate(current.value.clone()),
-                &current.value,
+        Command::Show { client: name_or_prefix } => {
+            output::print(&output::to_yaml(&find(&client, &name_or_prefix).await?)?)
+        }
+        Command::Edit { client: name_or_prefix } => {
+            let path = Path::of("certificates").segment(&find(&client, &name_or_prefix).await?.fingerprint);
+            let tagged_certificate = client.get_tagged::<Certificate>(path.clone()).await?;
+            let edited_fields = crate::edit::edit(
+                &Editable::from_certificate(tagged_certificate.value.clone()),
+                &tagged_certificate.value,
                 context.editor.as_deref(),
             )?;
-            Ok(client.replace(path, &edited.into_put(current.value), current.etag.as_deref()).await?)
+            Ok(client
+                .replace(path, &edited_fields.into_put(tagged_certificate.value), tagged_certificate.etag.as_deref())
+                .await?)
         }
-        Command::Remove { client: wanted } => {
-            let fingerprint = find(&client, &wanted).await?.fingerprint;
+        Command::Remove { client: name_or_prefix } => {
+            let fingerprint = find(&client, &name_or_prefix).await?.fingerprint;
             client.remove_certificate(&fingerprint).await?;
-            context.report(format!("Removed trusted client {wanted}"))
+            context.report(format!("Removed trusted client {name_or_prefix}"))
         }
     }
 }
@@ -143,8 +147,8 @@ fn check_and_describe_scope(context: &Context, kind: &str, projects: &[String]) 
     let projects = match projects {
         [] if kind == "client" => return Ok("full access to the cluster".to_owned()),
         [] => "all projects".to_owned(),
-        [one] => format!("project {one}"),
-        many => format!("projects {}", many.join(", ")),
+        [project_name] => format!("project {project_name}"),
+        project_names => format!("projects {}", project_names.join(", ")),
     };
     Ok(format!("access only to {}{projects}", if kind == "client" { "" } else { "the metrics of " }))
 }
@@ -153,10 +157,16 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     let certificates = client.certificates().await?;
     output.print_list(&certificates, || {
         let mut table = Table::new(["NAME", "TYPE", "FINGERPRINT", "DESCRIPTION", "PROJECTS"]);
-        for c in &certificates {
-            let projects = token::projects_cell(c.restricted, &c.projects);
-            let short = c.fingerprint.get(..12).unwrap_or(&c.fingerprint);
-            table.add_row([&c.name, &c.kind, short, &c.description, &projects]);
+        for certificate in &certificates {
+            let projects = token::projects_cell(certificate.restricted, &certificate.projects);
+            let short_fingerprint = certificate.fingerprint.get(..12).unwrap_or(&certificate.fingerprint);
+            table.add_row([
+                &certificate.name,
+                &certificate.kind,
+                short_fingerprint,
+                &certificate.description,
+                &projects,
+            ]);
         }
         table
     })
@@ -176,35 +186,35 @@ struct Editable {
 }
 
 impl Editable {
-    fn from_certificate(current: Certificate) -> Self {
+    fn from_certificate(certificate: Certificate) -> Self {
         Self {
-            name: Some(current.name),
-            kind: Some(current.kind),
-            restricted: Some(current.restricted),
-            projects: Some(current.projects),
-            description: Some(current.description),
+            name: Some(certificate.name),
+            kind: Some(certificate.kind),
+            restricted: Some(certificate.restricted),
+            projects: Some(certificate.projects),
+            description: Some(certificate.description),
         }
     }
 
-    fn into_put(self, current: Certificate) -> Put {
-        let current = Self::from_certificate(current);
+    fn into_put(self, certificate: Certificate) -> Put {
+        let old_fields = Self::from_certificate(certificate);
         Put {
-            name: self.name.or(current.name),
-            kind: self.kind.or(current.kind),
-            restricted: self.restricted.or(current.restricted),
-            projects: self.projects.or(current.projects),
+            name: self.name.or(old_fields.name),
+            kind: self.kind.or(old_fields.kind),
+            restricted: self.restricted.or(old_fields.restricted),
+            projects: self.projects.or(old_fields.projects),
             certificate: None,
-            description: self.description.or(current.description),
+            description: self.description.or(old_fields.description),
         }
     }
 }
 
 async fn find(client: &Client, name_or_prefix: &str) -> Result<Certificate> {
     let certificates = client.certificates().await?;
-    let mut matching =
+    let mut matching_certificates =
         certificates.iter().filter(|c| c.name == name_or_prefix || c.fingerprint.starts_with(name_or_prefix));
-    match (matching.next(), matching.next()) {
-        (Some(one), None) => Ok(one.clone()),
+    match (matching_certificates.next(), matching_certificates.next()) {
+        (Some(certificate), None) => Ok(certificate.clone()),
         (None, _) => bail!("there is no trusted client {name_or_prefix:?}: see `basalt trust list`"),
         (Some(_), Some(_)) => bail!("{name_or_prefix:?} matches several clients: specify the full fingerprint"),
     }

@@ -1,4 +1,4 @@
-//! `basalt warning`.
+//! `basalt warning`: lists, acknowledges and deletes the cluster's warnings.
 
 use anyhow::Result;
 use basalt_client::{Client, Method, Path};
@@ -43,7 +43,7 @@ fn path(uuid: &str) -> Path {
     Path::of("warnings").segment(uuid)
 }
 
-pub(super) async fn all(client: &Client) -> Result<Vec<Warning>> {
+pub(super) async fn read_all(client: &Client) -> Result<Vec<Warning>> {
     Ok(client.in_project(None).get(Path::of("warnings").with_query("recursion", "1")).await?)
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 
 /// Returns the warnings of the project that `--project` names, or else all.
 async fn read_for_project(context: &Context, client: &Client) -> Result<Vec<Warning>> {
-    let mut warnings = all(client).await?;
+    let mut warnings = read_all(client).await?;
     warnings.retain(|warning| context.explicit_project().is_none_or(|project| warning.project == project));
     Ok(warnings)
 }
@@ -100,23 +100,23 @@ async fn list(context: &Context, client: &Client, includes_all: bool, output: Ou
             "LAST SEEN",
             "MESSAGE",
         ]);
-        for entry in &warnings {
-            let count = entry.count.to_string();
-            let seen = output::format_date_time(&entry.last_seen_at);
-            let message = &entry.last_message;
-            let about = entry.entity_url.trim_prefix("/1.0/");
-            let status = entry.status.to_uppercase();
-            let severity = entry.severity.to_uppercase();
+        for warning in &warnings {
+            let count = warning.count.to_string();
+            let last_seen = output::format_date_time(&warning.last_seen_at);
+            let message = &warning.last_message;
+            let entity = warning.entity_url.trim_prefix("/1.0/");
+            let status = warning.status.to_uppercase();
+            let severity = warning.severity.to_uppercase();
             table.add_row([
-                &entry.uuid,
-                &entry.kind,
-                about,
+                &warning.uuid,
+                &warning.kind,
+                entity,
                 &status,
                 &severity,
                 &count,
-                &entry.project,
-                &entry.location,
-                &seen,
+                &warning.project,
+                &warning.location,
+                &last_seen,
                 message,
             ]);
         }

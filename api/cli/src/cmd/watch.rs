@@ -22,11 +22,11 @@ pub(crate) struct Watch {
 
 pub(crate) async fn watch(context: &Context, args: Watch) -> Result<()> {
     let mut messages = context.client()?.watch_instances(args.all_projects).await?;
-    let mut printed = PrintedState { all_projects: args.all_projects, ..PrintedState::default() };
+    let mut printed_state = PrintedState { all_projects: args.all_projects, ..PrintedState::default() };
     while let Some(message) = messages.next().await {
         let message = message?;
         match args.format {
-            Format::Pretty => printed.update(message).into_iter().try_for_each(output::print_line)?,
+            Format::Pretty => printed_state.update(message).into_iter().try_for_each(output::print_line)?,
             Format::Json => output::print_line(serde_json::to_string(&message)?)?,
             Format::Yaml => output::print(&format!("{}---\n", output::to_yaml(&message)?))?,
         }
@@ -38,7 +38,7 @@ pub(crate) async fn watch(context: &Context, args: Watch) -> Result<()> {
 #[derive(Default)]
 struct PrintedState {
     all_projects: bool,
-    /// Name and line by id.
+    /// The displayed name and the last printed line of each instance, by its id.
     rows: BTreeMap<String, (String, String)>,
     is_stale: bool,
 }
@@ -48,21 +48,21 @@ impl PrintedState {
     fn update(&mut self, mut message: Message) -> Vec<String> {
         let mut lines = Vec::new();
         if std::mem::replace(&mut self.is_stale, message.stale) != message.stale {
-            let lost = "the member has lost contact with the leader: this list may be out of date";
-            lines.push(if message.stale { lost } else { "the member is up to date again" }.to_owned());
+            let stale_notice = "the member has lost contact with the leader: this list may be out of date";
+            lines.push(if message.stale { stale_notice } else { "the member is up to date again" }.to_owned());
         }
-        let removed = message.removed.iter().filter_map(|id| self.rows.remove(id));
-        lines.extend(removed.map(|(name, _)| format!("{name:<24} REMOVED")));
+        let removed_rows = message.removed.iter().filter_map(|id| self.rows.remove(id));
+        lines.extend(removed_rows.map(|(name, _)| format!("{name:<24} REMOVED")));
         message.rows.sort_by(|a, b| (&a.project, &a.name).cmp(&(&b.project, &b.name)));
         for row in message.rows {
             let name = if self.all_projects { format!("{}/{}", row.project, row.name) } else { row.name.clone() };
             let line = format_row(&name, &row);
-            if self.rows.insert(row.id, (name, line.clone())).is_none_or(|(_, before)| before != line) {
+            if self.rows.insert(row.id, (name, line.clone())).is_none_or(|(_, previous_line)| previous_line != line) {
                 lines.push(line);
             }
         }
-        let clock = output::format_time_of_day(&message.time);
-        lines.into_iter().map(|line| format!("{clock} {line}")).collect()
+        let time_of_day = output::format_time_of_day(&message.time);
+        lines.into_iter().map(|line| format!("{time_of_day} {line}")).collect()
     }
 }
 

@@ -40,9 +40,9 @@ pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpos
             output::eprint_line(format!("The server's certificate has the SHA-256 fingerprint {}.", link.fingerprint));
         }
     }
-    // The member's own address may be unreachable from here.
-    let uses_own_endpoint = !has_public_certificate && endpoint.starts_with("https://");
-    output::print_line(if uses_own_endpoint {
+    // Prefer the address that this client uses: the member's own address may be unreachable from here.
+    let uses_client_endpoint = !has_public_certificate && endpoint.starts_with("https://");
+    output::print_line(if uses_client_endpoint {
         format!("{endpoint}/ui/login#{}", link.secret)
     } else {
         link.url.clone()
@@ -59,11 +59,11 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
     let listener = listener.with_context(|| format!("cannot listen on port {port}: choose another with --port"))?;
     let port = listener.local_addr()?.port();
     // Browsers try ::1 first, where another program could otherwise receive the link.
-    let ipv6 = match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+    let ipv6_listener = match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             return Err(error).with_context(|| format!("cannot listen on [::1]:{port}: choose another with --port"));
         }
-        bound => bound.ok(),
+        bind_result => bind_result.ok(),
     };
     let link: Link = client.post(Path::of("auth/links"), &serde_json::json!({})).await?;
     if !context.is_quiet() {
@@ -73,15 +73,15 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
         ));
     }
     output::print_line(format!("http://localhost:{port}/ui/login#{}", link.secret))?;
-    let ipv6 = async {
-        match ipv6 {
+    let serve_ipv6 = async {
+        match ipv6_listener {
             Some(listener) => tunnel.serve(listener).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
-        served = tunnel.serve(listener) => Ok(served?),
-        served = ipv6 => Ok(served?),
-        ended = terminal::termination_signal() => ended,
-    }
+            serve_result = tunnel.serve(listener) => Ok(serve_result?),
+    serve_result = serve_ipv6 => Ok(serve_result?),
+            signal_result = terminal::termination_signal() => signal_result,
+        }
 }

@@ -1,4 +1,4 @@
-//! `basalt storage volume`: volumes that users make and attach to instances.
+//! `basalt storage volume`: manages custom volumes, which users create and attach to instances.
 //!
 //! A pool also holds the root volumes of instances, and unpacked images. Read-only commands accept these with a type
 //! prefix: `container/web`.

@@ -32,7 +32,7 @@ pub(crate) struct Detach {
 }
 
 impl Attach {
-    /// Name and path of the new device. A single word that begins with a slash is the path.
+    /// Returns the name and mount path of the new device. A sole argument that begins with a slash is the path.
     fn name_and_path(&self) -> (String, Option<&str>) {
         match (self.device.as_deref(), self.path.as_deref()) {
             (Some(path), None) if path.starts_with('/') => (device_name(&self.volume), Some(path)),
@@ -78,14 +78,14 @@ fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
     let Detach { pool, volume, parent_name, device } = args;
     // The source of a device may be a subdirectory: `VOLUME/PATH`.
     let is_in_volume = |source: &String| source.split('/').next() == Some(volume.as_str());
-    let matching = devices.iter().filter(|(name, keys)| {
+    let matching_devices = devices.iter().filter(|(name, keys)| {
         keys.get("pool") == Some(pool)
             && keys.get("source").is_some_and(is_in_volume)
             && device.as_ref().is_none_or(|device| device == *name)
     });
-    let names: Vec<&String> = matching.map(|(name, _)| name).collect();
+    let names: Vec<&String> = matching_devices.map(|(name, _)| name).collect();
     match names[..] {
-        [one] => Ok(one.clone()),
+        [only_name] => Ok(only_name.clone()),
         [] => bail!("{parent_name} has no such device of its own with storage volume {volume}"),
         _ => bail!("{parent_name} has several devices with storage volume {volume}: specify one"),
     }

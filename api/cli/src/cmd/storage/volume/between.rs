@@ -62,8 +62,8 @@ pub(super) async fn relocate(
     } else {
         Box::pin(copy_to_cluster(context, &from, path.clone(), None, &to, members, Source::default())).await?;
     }
-    let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
-    deleted
+    let delete_result = from.apply(Method::DELETE, path, None::<&()>).await;
+    delete_result
         .with_context(|| format!("{} is complete, but {} still exists", display_name(&to), display_name(&source)))?;
     context.report(format!("Moved {} to {}", display_name(&source), display_name(&to)))
 }
@@ -109,7 +109,7 @@ async fn copy_to_cluster(
         source: Source { kind: "migration".to_owned(), name: volume.name.clone(), ..options },
     };
     let activity = format!("Copying {}", volume.name);
-    let send = async |target: Option<Target>| match snapshot {
+    let start_source = async |target: Option<Target>| match snapshot {
         None => {
             let change = Change {
                 name: name.clone(),
@@ -126,13 +126,14 @@ async fn copy_to_cluster(
             from.start_operation(Method::POST, path.clone().segment("snapshots").segment(snapshot), Some(&change)).await
         }
     };
-    let receive = async |mode: &'static str, other: Target| -> basalt_client::Result<Operation> {
+    let start_target = async |mode: &'static str, source_details: Target| -> basalt_client::Result<Operation> {
         let mut post = post.clone();
         post.source.mode = mode.to_owned();
-        post.source.operation = other.operation;
-        post.source.certificate = other.certificate;
-        post.source.secrets = other.secrets;
+        post.source.operation = source_details.operation;
+        post.source.certificate = source_details.certificate;
+        post.source.secrets = source_details.secrets;
         target_client.start_operation(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(remote_copy::copy(context, from, &target_client, members.mode, &activity, send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &target_client, members.mode, &activity, start_source, start_target))
+        .await
 }

@@ -9,7 +9,7 @@ use super::between;
 use super::location::{PoolVolume, TransferArgs};
 use crate::context::Context;
 
-// Where the source is, and where the result will be.
+// Arguments of `copy`. A doc comment here would replace the description of the command.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     #[arg(value_name = "POOL/VOLUME[/SNAPSHOT]")]

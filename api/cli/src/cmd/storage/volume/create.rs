@@ -63,18 +63,18 @@ enum Format {
 
 pub(super) async fn create(context: &Context, client: &Client, args: Create) -> Result<()> {
     let pairs = pairs::parse(&args.pairs)?;
-    let input: Post = edit::read_optional_object(&Volume::default())?;
+    let stdin_fields: Post = edit::read_optional_object(&Volume::default())?;
     let content_type = match args.content {
         Some(Content::Filesystem) => "filesystem".to_owned(),
         Some(Content::Block) => "block".to_owned(),
-        None => input.content_type,
+        None => stdin_fields.content_type,
     };
     let mut request = Post {
         name: args.name,
         kind: CUSTOM.to_owned(),
         content_type,
-        description: args.description.unwrap_or(input.description),
-        config: input.config,
+        description: args.description.unwrap_or(stdin_fields.description),
+        config: stdin_fields.config,
         source: Source::default(),
     };
     request.config.extend(pairs);
@@ -83,19 +83,19 @@ pub(super) async fn create(context: &Context, client: &Client, args: Create) -> 
 }
 
 pub(super) async fn import(context: &Context, client: &Client, args: Import) -> Result<()> {
-    let Import { pool, from, new_name, format, target } = args;
+    let Import { pool, from: file, new_name, format, target } = args;
     let client = client.with_target(target.as_deref());
-    let is_iso = from.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
+    let is_iso = file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("iso"));
     if format.unwrap_or(if is_iso { Format::Iso } else { Format::Backup }) == Format::Backup {
-        let name = upload(context, &client, Path::volumes(&pool), &from, new_name.as_deref(), None).await?;
+        let name = upload(context, &client, Path::volumes(&pool), &file, new_name.as_deref(), None).await?;
         return context.report(format!("Created storage volume {name}"));
     }
-    let name_from_file = || from.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
+    let name_from_file = || file.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
     let name =
         new_name.or_else(name_from_file).context("cannot derive a volume name from the file name: specify one")?;
     let (bar, on_progress) = progress::transfer_bar("Sending");
-    let started = Box::pin(client.upload_iso(&pool, &name, &from, on_progress)).await;
+    let upload_result = Box::pin(client.upload_iso(&pool, &name, &file, on_progress)).await;
     bar.finish_and_clear();
-    context.wait_for(&client, &started?, &format!("Creating {name}")).await?;
+    context.wait_for(&client, &upload_result?, &format!("Creating {name}")).await?;
     context.report(format!("Created storage volume {name}"))
 }

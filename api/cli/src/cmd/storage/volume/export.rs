@@ -26,7 +26,8 @@ pub(crate) struct Export {
 }
 
 pub(super) async fn export(context: &Context, client: &Client, args: Export) -> Result<()> {
-    if args.to.as_ref().and_then(|file| file.extension()).is_some_and(|ending| ending.eq_ignore_ascii_case("iso")) {
+    if args.to.as_ref().and_then(|file| file.extension()).is_some_and(|extension| extension.eq_ignore_ascii_case("iso"))
+    {
         context.warn("an export is a backup archive, not an ISO image: only `storage volume import` can use the file");
     }
     let request = Post { volume_only: args.volume_only, ..args.format.request() };

@@ -18,7 +18,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         directories: DirectoryArgs,
         #[command(flatten)]
-        set: AttributeArgs,
+        attributes: AttributeArgs,
         #[command(flatten)]
         location: MemberArgs,
     },
@@ -33,7 +33,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         dereference: DereferenceArgs,
         #[command(flatten)]
-        from: SnapshotArgs,
+        snapshot: SnapshotArgs,
         #[command(flatten)]
         location: MemberArgs,
     },
@@ -60,7 +60,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH")]
         file: String,
         #[command(flatten)]
-        new: CreateArgs,
+        options: CreateArgs,
         #[command(flatten)]
         location: MemberArgs,
     },
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME[/PATH]")]
         directory: String,
         #[command(flatten)]
-        from: SnapshotArgs,
+        snapshot: SnapshotArgs,
         #[command(flatten)]
         location: MemberArgs,
     },
@@ -79,15 +79,15 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     let (location, command) = match command {
-        Command::Push { mut paths, directories, set, location } => {
+        Command::Push { mut paths, directories, attributes, location } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
             let client = location.client(client);
             let target = RemotePath::in_pool(&pool, &target);
-            return Box::pin(file::push(context, &client, &paths, target, directories, set)).await;
+            return Box::pin(file::push(context, &client, &paths, target, directories, attributes)).await;
         }
-        Command::Pull { pool, mut paths, directories, dereference, from, location } => {
+        Command::Pull { pool, mut paths, directories, dereference, snapshot, location } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| from.apply_to(RemotePath::in_pool(&pool, path))).collect();
+            let sources = paths.iter().map(|path| snapshot.apply_to(RemotePath::in_pool(&pool, path))).collect();
             let client = location.client(client);
             return Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await;
         }
@@ -98,11 +98,11 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             let files = files.iter().map(|file| RemotePath::in_pool(&pool, file)).collect();
             (location, file::Command::Delete { files })
         }
-        Command::Create { pool, file, new, location } => {
-            (location, file::Command::Create { file: RemotePath::in_pool(&pool, &file), new })
+        Command::Create { pool, file, options, location } => {
+            (location, file::Command::Create { file: RemotePath::in_pool(&pool, &file), options })
         }
-        Command::List { pool, directory, from, location } => {
-            (location, file::Command::List { directory: RemotePath::in_pool(&pool, &directory), from })
+        Command::List { pool, directory, snapshot, location } => {
+            (location, file::Command::List { directory: RemotePath::in_pool(&pool, &directory), snapshot })
         }
     };
     file::run(context, &location.client(client), command).await

@@ -25,18 +25,18 @@ fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Re
         Some(Usage { used, total }) => format!("{} of {}", output::format_bytes(used), output::format_bytes(total)),
         None => "unknown".to_owned(),
     };
-    let created = output::format_date_time(&volume.created_at);
-    let facts: [(&str, &str); 7] = [
+    let created_at = output::format_date_time(&volume.created_at);
+    let fields: [(&str, &str); 7] = [
         ("Name", &volume.name),
         ("Description", &volume.description),
         ("Type", &volume.kind),
         ("Content type", &volume.content_type),
         ("Location", &volume.location),
-        ("Created", &created),
+        ("Created", &created_at),
         ("Used space", &space),
     ];
     let mut text = String::new();
-    for (label, value) in facts {
+    for (label, value) in fields {
         if !value.is_empty() {
             writeln!(text, "{label}: {value}")?;
         }

@@ -34,7 +34,7 @@ struct Row {
     #[serde(flatten)]
     volume: Volume,
     #[serde(skip)]
-    used: Option<u64>,
+    used_bytes: Option<u64>,
 }
 
 const COLUMNS: &[Column<Row>] =
@@ -47,7 +47,7 @@ const COLUMNS: &[Column<Row>] =
         ('d', "DESCRIPTION", |r| r.volume.description.clone()),
         ('c', "CONTENT TYPE", |r| r.volume.content_type.clone()),
         ('u', "USED BY", |r| r.volume.used_by.len().to_string()),
-        ('U', "USAGE", |r| r.used.map_or_else(String::new, output::format_bytes)),
+        ('U', "USAGE", |r| r.used_bytes.map_or_else(String::new, output::format_bytes)),
         ('L', "LOCATION", |r| r.volume.location.clone()),
     ];
 
@@ -65,8 +65,8 @@ pub(super) async fn list(client: &Client, args: &List) -> Result<()> {
     let with_usage = columns.iter().any(|(letter, ..)| *letter == 'U');
     let mut rows = Vec::new();
     for volume in volumes {
-        let used = if with_usage { read_used_bytes(client, &args.pool, &volume).await? } else { None };
-        rows.push(Row { volume, used });
+        let used_bytes = if with_usage { read_used_bytes(client, &args.pool, &volume).await? } else { None };
+        rows.push(Row { volume, used_bytes });
     }
     args.output.print_list(&rows, || Table::from_objects(&columns, &rows))
 }

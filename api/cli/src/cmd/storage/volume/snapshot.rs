@@ -94,7 +94,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
     match command {
         Command::Create { of: volume_args, name, description, expires, no_expiry, reuse } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let take_named = async |name: &str| {
+            let take_with_name = async |name: &str| {
                 let request = SnapshotPost {
                     name: name.to_owned(),
                     description: description.clone(),
@@ -102,7 +102,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
                 };
                 take_snapshot(context, client, &volume_args, &request).await
             };
-            snapshots_of(context, client, &volume_args).create(&name.unwrap_or_default(), reuse, take_named).await
+            snapshots_of(context, client, &volume_args).create(&name.unwrap_or_default(), reuse, take_with_name).await
         }
         Command::List { of: volume_args, columns, output } => {
             let columns = select_columns(COLUMNS, &columns, "storage volume snapshot list")?;
@@ -110,7 +110,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
                 client.get(volume_args.snapshots_path().with_query("recursion", "1")).await?;
             output.print_list(&snapshots, || Table::from_objects(&columns, &snapshots))
         }
-        Command::Show(chosen) if chosen.is_snapshot() => object::show::<Snapshot>(client, chosen.path()).await,
+        Command::Show(selection) if selection.is_snapshot() => object::show::<Snapshot>(client, selection.path()).await,
         Command::Show(_) => bail!("this is a volume: specify a snapshot as VOLUME/SNAPSHOT"),
         Command::Rename { of: volume_args, name, new_name } => {
             object::rename(client, volume_args.snapshots_path().segment(&name), &new_name).await
@@ -152,14 +152,14 @@ async fn take_snapshot(
     request: &SnapshotPost,
 ) -> Result<String> {
     let operation = client.start_operation(Method::POST, volume_args.snapshots_path(), Some(request)).await?;
-    let finished =
+    let final_operation =
         context.wait_for(client, &operation, &format!("Creating a snapshot of {}", volume_args.volume)).await?;
-    created_snapshot_name(&finished).map(str::to_owned)
+    created_snapshot_name(&final_operation).map(str::to_owned)
 }
 
 /// The name that the server has chosen, from the resources of an operation.
-fn created_snapshot_name(finished: &Operation) -> Result<&str> {
-    let urls = finished.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
+fn created_snapshot_name(operation: &Operation) -> Result<&str> {
+    let urls = operation.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
     let path = urls.and_then(|urls| urls.first()?.split('?').next());
     path.map(short_name).context("the server did not return the name of the snapshot: list the snapshots")
 }
