@@ -77,7 +77,7 @@ fn offline_warning(owner: &Member) -> Option<String> {
 
 /// Warnings that concern the instance; none for clients that are not allowed to read warnings.
 async fn read_relevant_warnings(client: &Client, full_instance: &Full) -> Vec<Warning> {
-    let warnings = warning::all(client).await.unwrap_or_default();
+    let warnings = warning::read_all(client).await.unwrap_or_default();
     warnings.into_iter().filter(|warning| is_relevant(warning, &full_instance.instance)).collect()
 }
 

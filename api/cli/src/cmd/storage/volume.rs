@@ -68,28 +68,28 @@ pub(crate) enum Command {
     /// Print the value of a key
     Get {
         #[command(flatten)]
-        chosen: VolumeArgs,
+        selection: VolumeArgs,
         #[command(flatten)]
         key: Key,
     },
     /// Set keys, such as size=20GiB or snapshots.schedule=@daily
     Set {
         #[command(flatten)]
-        chosen: VolumeArgs,
+        selection: VolumeArgs,
         #[command(flatten)]
         pairs: Pairs,
     },
     /// Unset a key
     Unset {
         #[command(flatten)]
-        chosen: VolumeArgs,
+        selection: VolumeArgs,
         #[command(flatten)]
         key: Key,
     },
     /// Rename a volume; it stays attached to its instances, which must not be running
     Rename {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         new_name: String,
     },
     /// Copy a volume or one of its snapshots, or update an earlier copy
@@ -211,25 +211,25 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             object::edit(context, selection.path(), snapshot::editable_fields).await
         }
         Command::Edit(selection) => Volume::edit(context, selection.path()).await,
-        Command::Get { chosen: selection, key } if selection.is_snapshot() => {
+        Command::Get { selection, key } if selection.is_snapshot() => {
             object::get::<Snapshot>(&client, selection.path(), &key).await
         }
-        Command::Get { chosen: selection, key } => object::get::<Volume>(&client, selection.path(), &key).await,
-        Command::Set { chosen: selection, pairs } => {
+        Command::Get { selection, key } => object::get::<Volume>(&client, selection.path(), &key).await,
+        Command::Set { selection, pairs } => {
             if selection.is_snapshot() && pairs.keys_or_set_properties(&client, selection.path()).await?.is_none() {
                 return Ok(());
             }
             check_not_snapshot(&selection)?;
             object::set::<Volume>(&client, selection.path(), &pairs).await
         }
-        Command::Unset { chosen: selection, key } => {
+        Command::Unset { selection, key } => {
             if selection.is_snapshot() && key.unset_if_property(&client, selection.path()).await? {
                 return Ok(());
             }
             check_not_snapshot(&selection)?;
             object::unset::<Volume>(&client, selection.path(), &key).await
         }
-        Command::Rename { of: volume_args, new_name } => object::rename(&client, volume_args.path(), &new_name).await,
+        Command::Rename { volume_args, new_name } => object::rename(&client, volume_args.path(), &new_name).await,
         Command::Copy(args) => copy::copy(context, &client, args).await,
         Command::Move(args) => copy::relocate(context, &client, args).await,
         Command::Delete(selection) => {

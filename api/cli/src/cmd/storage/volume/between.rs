@@ -23,13 +23,13 @@ pub(super) async fn copy(
     context: &Context,
     source: PoolVolume,
     to: PoolVolume,
-    members: &TransferArgs,
+    transfer_args: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
-    let path = Path::volumes(pool).segment(name).with_optional_query("target", members.target.as_deref());
-    Box::pin(copy_to_cluster(context, &from, path, snapshot, &to, members, options)).await?;
+    let path = Path::volumes(pool).segment(name).with_optional_query("target", transfer_args.target.as_deref());
+    Box::pin(copy_to_cluster(context, &from, path, snapshot, &to, transfer_args, options)).await?;
     context.report(format!("Copied {} to {}", display_name(&source), display_name(&to)))
 }
 
@@ -37,15 +37,15 @@ pub(super) async fn relocate(
     context: &Context,
     source: PoolVolume,
     to: PoolVolume,
-    members: &TransferArgs,
+    transfer_args: &TransferArgs,
 ) -> Result<()> {
     let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
-    let path = Path::volumes(pool).segment(&source.name).with_optional_query("target", members.target.as_deref());
+    let path = Path::volumes(pool).segment(&source.name).with_optional_query("target", transfer_args.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
     if let Some(user) = volume.used_by.first() {
         bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
     }
-    let (target_client, pool) = target(context, &to, members)?;
+    let (target_client, pool) = target(context, &to, transfer_args)?;
     if volume.content_type == "filesystem"
         && MoveDirection::detect(&from, &target_client).await? != MoveDirection::Direct
     {
@@ -60,7 +60,7 @@ pub(super) async fn relocate(
         };
         Box::pin(transfer.run(context)).await?;
     } else {
-        Box::pin(copy_to_cluster(context, &from, path.clone(), None, &to, members, Source::default())).await?;
+        Box::pin(copy_to_cluster(context, &from, path.clone(), None, &to, transfer_args, Source::default())).await?;
     }
     let delete_result = from.apply(Method::DELETE, path, None::<&()>).await;
     delete_result
@@ -69,10 +69,10 @@ pub(super) async fn relocate(
 }
 
 /// Returns the client for the new volume, and its pool.
-fn target<'a>(context: &Context, to: &'a PoolVolume, members: &TransferArgs) -> Result<(Client, &'a str)> {
+fn target<'a>(context: &Context, to: &'a PoolVolume, transfer_args: &TransferArgs) -> Result<(Client, &'a str)> {
     let (target_client, pool) = remote_copy::resolve_remote(context, &to.pool)?;
-    let target_client = target_client.with_target(members.destination_target.as_deref());
-    match &members.target_project {
+    let target_client = target_client.with_target(transfer_args.destination_target.as_deref());
+    match &transfer_args.target_project {
         Some(project) => Ok((target_client.in_project(Some(project)), pool)),
         None => Ok((target_client, pool)),
     }
@@ -90,11 +90,11 @@ async fn copy_to_cluster(
     path: Path,
     snapshot: Option<&str>,
     to: &PoolVolume,
-    members: &TransferArgs,
+    transfer_args: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
-    let (target_client, pool) = target(context, to, members)?;
+    let (target_client, pool) = target(context, to, transfer_args)?;
     let mut config = volume.config;
     config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX));
     let volume_only = options.volume_only;
@@ -134,6 +134,14 @@ async fn copy_to_cluster(
         post.source.secrets = source_details.secrets;
         target_client.start_operation(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(remote_copy::copy(context, from, &target_client, members.mode, &activity, start_source, start_target))
-        .await
+    Box::pin(remote_copy::copy(
+        context,
+        from,
+        &target_client,
+        transfer_args.mode,
+        &activity,
+        start_source,
+        start_target,
+    ))
+    .await
 }

@@ -17,7 +17,7 @@ pub(crate) struct Copy {
     #[arg(value_name = "POOL/VOLUME")]
     to: PoolVolume,
     #[command(flatten)]
-    members: TransferArgs,
+    transfer_args: TransferArgs,
     /// Do not copy snapshots
     #[arg(long)]
     volume_only: bool,
@@ -36,17 +36,17 @@ pub(crate) struct Move {
     #[arg(value_name = "POOL/VOLUME")]
     to: PoolVolume,
     #[command(flatten)]
-    members: TransferArgs,
+    transfer_args: TransferArgs,
 }
 
 pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Result<()> {
-    let Copy { source, to, members, volume_only, refresh, refresh_exclude_older } = args;
+    let Copy { source, to, transfer_args, volume_only, refresh, refresh_exclude_older } = args;
     let options = Source { volume_only, refresh, refresh_exclude_older, ..Source::default() };
     if between::crosses_clusters(&source, &to) {
-        return Box::pin(between::copy(context, source, to, &members, options)).await;
+        return Box::pin(between::copy(context, source, to, &transfer_args, options)).await;
     }
-    let success_message = format!("Copied {source} to {to}{}", members.member_suffix());
-    copy_within_cluster(context, client, source, to, &members, options).await?;
+    let success_message = format!("Copied {source} to {to}{}", transfer_args.member_suffix());
+    copy_within_cluster(context, client, source, to, &transfer_args, options).await?;
     context.report(success_message)
 }
 
@@ -56,7 +56,7 @@ async fn copy_within_cluster(
     client: &Client,
     source: PoolVolume,
     to: PoolVolume,
-    members: &TransferArgs,
+    transfer_args: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let activity = format!("Copying {}", source.name);
@@ -67,13 +67,13 @@ async fn copy_within_cluster(
             name: source.name,
             pool: source.pool,
             project: client.project().to_owned(),
-            location: members.target.clone().unwrap_or_default(),
+            location: transfer_args.target.clone().unwrap_or_default(),
             ..options
         },
         ..Post::default()
     };
-    let mut target_client = client.with_target(members.destination_target.as_deref());
-    if let Some(project) = &members.target_project {
+    let mut target_client = client.with_target(transfer_args.destination_target.as_deref());
+    if let Some(project) = &transfer_args.target_project {
         target_client = target_client.in_project(Some(project));
     }
     let operation = target_client.start_operation(Method::POST, Path::volumes(&to.pool), Some(&request)).await?;
@@ -81,14 +81,14 @@ async fn copy_within_cluster(
 }
 
 pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> Result<()> {
-    let Move { source, to, members } = args;
+    let Move { source, to, transfer_args } = args;
     if between::crosses_clusters(&source, &to) {
-        return Box::pin(between::relocate(context, source, to, &members)).await;
+        return Box::pin(between::relocate(context, source, to, &transfer_args)).await;
     }
     let activity = format!("Moving {}", source.name);
-    let success_message = format!("Moved {source} to {to}{}", members.member_suffix());
+    let success_message = format!("Moved {source} to {to}{}", transfer_args.member_suffix());
     let path = Path::volumes(&source.pool).segment(&source.name);
-    let TransferArgs { target, destination_target, target_project, .. } = members;
+    let TransferArgs { target, destination_target, target_project, .. } = transfer_args;
     let project = target_project.unwrap_or_default();
     let mut request = Change { name: to.name, pool: to.pool, project, ..Change::default() };
     let target = match destination_target {

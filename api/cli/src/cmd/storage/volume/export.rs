@@ -14,7 +14,7 @@ use crate::context::Context;
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     #[command(flatten)]
-    of: CustomVolumeArgs,
+    volume_args: CustomVolumeArgs,
     /// Output file or existing directory; `-` is standard output [default: the current directory]
     #[arg(value_name = "FILE")]
     to: Option<PathBuf>,
@@ -31,5 +31,13 @@ pub(super) async fn export(context: &Context, client: &Client, args: Export) -> 
         context.warn("an export is a backup archive, not an ISO image: only `storage volume import` can use the file");
     }
     let request = Post { volume_only: args.volume_only, ..args.format.request() };
-    back_up_and_download(context, client, args.of.path(), args.of.volume.as_str(), args.to.as_deref(), request).await
+    back_up_and_download(
+        context,
+        client,
+        args.volume_args.path(),
+        args.volume_args.volume.as_str(),
+        args.to.as_deref(),
+        request,
+    )
+    .await
 }

@@ -20,7 +20,7 @@ pub(crate) enum Command {
     /// Take a snapshot of a volume, even while it is in use
     Create {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         /// Name of the snapshot [default: from `snapshots.pattern` of the volume]
         name: Option<String>,
         /// Description of the snapshot
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         /// Columns: n name, T taken at, E expires at, d description
         #[arg(short, long, default_value = "nTE")]
         columns: String,
@@ -52,21 +52,21 @@ pub(crate) enum Command {
     /// Rename a snapshot
     Rename {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         name: String,
         new_name: String,
     },
     /// Restore an unused volume to the content of a snapshot; current data is lost, all snapshots are kept
     Restore {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         name: String,
     },
     /// Delete snapshots
     #[command(visible_alias = "rm")]
     Delete {
         #[command(flatten)]
-        of: CustomVolumeArgs,
+        volume_args: CustomVolumeArgs,
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -92,7 +92,7 @@ impl CustomVolumeArgs {
 
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     match command {
-        Command::Create { of: volume_args, name, description, expires, no_expiry, reuse } => {
+        Command::Create { volume_args, name, description, expires, no_expiry, reuse } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let take_with_name = async |name: &str| {
                 let request = SnapshotPost {
@@ -104,7 +104,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             };
             snapshots_of(context, client, &volume_args).create(&name.unwrap_or_default(), reuse, take_with_name).await
         }
-        Command::List { of: volume_args, columns, output } => {
+        Command::List { volume_args, columns, output } => {
             let columns = select_columns(COLUMNS, &columns, "storage volume snapshot list")?;
             let snapshots: Vec<Snapshot> =
                 client.get(volume_args.snapshots_path().with_query("recursion", "1")).await?;
@@ -112,14 +112,14 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         }
         Command::Show(selection) if selection.is_snapshot() => object::show::<Snapshot>(client, selection.path()).await,
         Command::Show(_) => bail!("this is a volume: specify a snapshot as VOLUME/SNAPSHOT"),
-        Command::Rename { of: volume_args, name, new_name } => {
+        Command::Rename { volume_args, name, new_name } => {
             object::rename(client, volume_args.snapshots_path().segment(&name), &new_name).await
         }
-        Command::Restore { of: volume_args, name } => {
+        Command::Restore { volume_args, name } => {
             Box::pin(client.restore_volume(volume_args.path(), &name)).await?;
             context.report(format!("Restored {} from {name}", volume_args.volume))
         }
-        Command::Delete { of: volume_args, names } => {
+        Command::Delete { volume_args, names } => {
             for name in names {
                 snapshots_of(context, client, &volume_args).delete(&name).await?;
             }
