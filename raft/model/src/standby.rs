@@ -1,7 +1,7 @@
 //! Standby copies: which members keep a copy of an instance, and which of its storage volumes they copy.
 //!
 //! ```text
-//!  leader --SetStandbys--> state.standbys --> each of these members fetches what has changed, again and again
+//!  leader --SetStandbys--> state.standbys --> each of these members periodically fetches the changes
 //! ```
 //! The age of the copies changes constantly, and is not part of the state.
 
@@ -28,11 +28,12 @@ impl ClusterState {
 
     /// Returns the instances of which a member keeps a copy.
     pub fn standbys_on(&self, node: NodeId) -> impl Iterator<Item = InstanceId> {
-        let kept = move |(id, nodes): (&InstanceId, &BTreeSet<NodeId>)| nodes.contains(&node).then_some(*id);
-        self.standbys.iter().filter_map(kept)
+        let id_if_on_node = move |(id, nodes): (&InstanceId, &BTreeSet<NodeId>)| nodes.contains(&node).then_some(*id);
+        self.standbys.iter().filter_map(id_if_on_node)
     }
 
-    /// Returns the part of an instance's group that a member keeps copies of, and copies in one round.
+    /// Returns the part of an instance's group of which a member keeps copies. The member updates these copies
+    /// together.
     pub fn copied_group<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
         let group = self.group_among(instance, |other| self.is_assigned_standby(node, other.id));
         if self.standby_copy_blocker(&group).is_some() { InstanceGroup::alone(instance) } else { group }
@@ -40,14 +41,16 @@ impl ClusterState {
 
     /// Whether a member is assigned a copy of an instance.
     pub fn is_assigned_standby(&self, node: NodeId, id: InstanceId) -> bool {
-        self.standbys_of(id).any(|keeper| keeper == node)
+        self.standbys_of(id).any(|standby_member| standby_member == node)
     }
 
     /// Whether a member is assigned a copy of a root volume or a storage volume.
     pub fn is_copied_to(&self, node: NodeId, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(&id) else { return self.is_assigned_standby(node, InstanceId(id.0)) };
-        let mut users = self.instances_using(volume).filter(|user| self.is_assigned_standby(node, user.id));
-        users.any(|user| self.copied_group(node, user).volumes.iter().any(|copied| copied.id == id))
+        let mut instances = self.instances_using(volume).filter(|instance| self.is_assigned_standby(node, instance.id));
+        instances.any(|instance| {
+            self.copied_group(node, instance).volumes.iter().any(|copied_volume| copied_volume.id == id)
+        })
     }
 
     /// Returns the owner of a root volume or a storage volume.
@@ -55,13 +58,13 @@ impl ClusterState {
         self.volume(id)?.owner().map(|(node, _)| node)
     }
 
-    /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline, that
-    /// applies to any copy: it may be the last one, even if another member has since been assigned to make one.
+    /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline,
+    /// every copy must be kept: it may be the last one, even if another member has since been assigned to make a copy.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
-        let id = volume.original(node);
-        let is_needed = self.volume_owner(id).is_some_and(|owner| !self.is_online(owner));
-        let is_chosen = || self.is_copied_to(node, id) && self.pool_of(id).as_ref() == Some(pool);
-        volume.is_standby() && (is_needed || is_chosen())
+        let original_id = volume.original(node);
+        let is_owner_offline = self.volume_owner(original_id).is_some_and(|owner| !self.is_online(owner));
+        let is_assigned = || self.is_copied_to(node, original_id) && self.pool_of(original_id).as_ref() == Some(pool);
+        volume.is_standby() && (is_owner_offline || is_assigned())
     }
 
     /// Returns why the storage volumes of a group get no standby copies, so that it cannot fail over.
@@ -72,7 +75,7 @@ impl ClusterState {
         if !group.needs_atomic_copy() {
             return None;
         }
-        // Without atomic snapshots, VMs would have to be paused for a full copy in each round.
+        // Without atomic snapshots, VMs would have to be paused for a full copy at each update.
         let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
         let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
         let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.dir_pool_of(id))?;

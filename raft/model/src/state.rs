@@ -82,7 +82,8 @@ pub struct ClusterState {
     /// Index of `addresses` by network and address.
     pub address_holders: Table<(NetworkKey, IpAddr), (InstanceId, String)>,
     pub pools: Table<PoolName, Pool>,
-    /// Copies that are being made, each with its source, which must exist until the copy is complete.
+    /// Copies of instances that are in progress: the id of each copy, and of its source, which must exist until the
+    /// copy is complete.
     pub copies: Table<InstanceId, InstanceId>,
     /// Level 9: members that keep a standby copy of an instance.
     #[serde(skip_serializing_if = "Table::is_empty")]

@@ -52,10 +52,10 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.remove_mut(key)
     }
 
-    /// Retains only the entries for which `keep` returns true.
-    pub fn retain(&mut self, keep: impl Fn(&K, &V) -> bool) {
-        let gone: Vec<K> = self.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
-        for key in gone {
+    /// Retains only the entries for which `should_keep` returns true.
+    pub fn retain(&mut self, should_keep: impl Fn(&K, &V) -> bool) {
+        let removed_keys: Vec<K> = self.iter().filter(|(k, v)| !should_keep(k, v)).map(|(k, _)| k.clone()).collect();
+        for key in removed_keys {
             self.0.remove_mut(&key);
         }
     }

@@ -23,7 +23,7 @@ use crate::{
     ProfileName, ProjectName, Timestamp, VolumeId, VolumeName,
 };
 
-/// Builds a configuration, or the properties of a device.
+/// Builds the configuration of an object or a device.
 pub fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }

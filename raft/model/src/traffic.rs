@@ -14,12 +14,12 @@ pub(crate) fn action(project: &Project) -> Option<&'static str> {
 }
 
 impl ClusterState {
-    /// Returns the rates to enforce on an interface in a project: its `own`, or zero while the project's traffic is
-    /// suspended. Users cannot configure a rate of zero.
-    pub fn enforced_rates(&self, project: &ProjectName, own: Rates) -> Rates {
+    /// Returns the rates to enforce on an interface in a project: `configured_rates`, or zero while the project's
+    /// traffic is suspended. Users cannot configure a rate of zero.
+    pub fn enforced_rates(&self, project: &ProjectName, configured_rates: Rates) -> Rates {
         match self.projects.get(project).and_then(action) {
-            Some("suspend") => Rates { ingress: Some(0), egress: Some(0), ..own },
-            Some(_) | None => own,
+            Some("suspend") => Rates { ingress: Some(0), egress: Some(0), ..configured_rates },
+            Some(_) | None => configured_rates,
         }
     }
 }

@@ -82,7 +82,7 @@ impl ClusterState {
 
     /// Whether this is the default group and it is not stored yet, so that it implicitly contains every member.
     pub fn is_implicit_default_group(&self, group: &str) -> bool {
-        group == DEFAULT_GROUP && !self.groups.keys().any(|stored| stored.as_str() == DEFAULT_GROUP)
+        group == DEFAULT_GROUP && !self.groups.keys().any(|name| name.as_str() == DEFAULT_GROUP)
     }
 
     /// Whether the health controller considers `node` to be online.
@@ -90,9 +90,9 @@ impl ClusterState {
         self.members.get(&node).is_some_and(|m| m.health == Health::Online)
     }
 
-    /// Returns the members other than `me` that are online, in the order of their ids.
-    pub fn online_members_except(&self, me: NodeId) -> Vec<NodeId> {
-        self.members.keys().copied().filter(|node| *node != me && self.is_online(*node)).collect()
+    /// Returns the members other than `excluded_node` that are online, in the order of their ids.
+    pub fn online_members_except(&self, excluded_node: NodeId) -> Vec<NodeId> {
+        self.members.keys().copied().filter(|node| *node != excluded_node && self.is_online(*node)).collect()
     }
 
     /// Returns the instance's configuration, merged over that of its profiles.
@@ -123,19 +123,20 @@ impl ClusterState {
         devices
     }
 
-    /// Whether a device of an instance or of its profiles has one of these keys. That is much faster than parsing them.
+    /// Whether a device of an instance or of its profiles has one of these keys. This is much faster than parsing the
+    /// devices.
     pub fn has_device_key(&self, instance: &Instance, keys: &[&str]) -> bool {
-        let inherited = self.profiles_of(&instance.project, &instance.spec).map(|profile| &profile.devices);
-        let mut devices = inherited.chain([&instance.spec.devices]).flat_map(BTreeMap::values);
+        let profile_devices = self.profiles_of(&instance.project, &instance.spec).map(|profile| &profile.devices);
+        let mut devices = profile_devices.chain([&instance.spec.devices]).flat_map(BTreeMap::values);
         devices.any(|device| keys.iter().any(|key| device.contains_key(*key)))
     }
 
     /// Returns one value of the expanded configuration.
     pub fn config_value<'a>(&'a self, project: &ProjectName, spec: &'a Spec, key: &str) -> Option<&'a str> {
-        let own = spec.config.get(key);
-        let value = own.or_else(|| {
-            let owner = self.profile_project(project);
-            let keys = spec.profiles.iter().rev().map(|name| (owner.clone(), name.clone()));
+        let instance_value = spec.config.get(key);
+        let value = instance_value.or_else(|| {
+            let profile_project = self.profile_project(project);
+            let keys = spec.profiles.iter().rev().map(|name| (profile_project.clone(), name.clone()));
             keys.filter_map(|key| self.profiles.get(&key)).find_map(|profile| profile.config.get(key))
         });
         value.map(String::as_str)
@@ -148,8 +149,8 @@ impl ClusterState {
     }
 
     fn profiles_of(&self, project: &ProjectName, spec: &Spec) -> impl Iterator<Item = &crate::profile::Profile> {
-        let owner = self.profile_project(project);
-        spec.profiles.iter().filter_map(move |name| self.profiles.get(&(owner.clone(), name.clone())))
+        let profile_project = self.profile_project(project);
+        spec.profiles.iter().filter_map(move |name| self.profiles.get(&(profile_project.clone(), name.clone())))
     }
 
     /// Returns the expanded devices, parsed. Devices that do not parse are omitted (apply refuses them).
@@ -167,15 +168,15 @@ impl ClusterState {
     /// Returns the instance's root disk.
     pub fn root_disk(&self, project: &ProjectName, spec: &Spec) -> Option<Root> {
         // This runs several times for each change of an instance, so it copies no devices and only parses disks at `/`.
-        let layers = self.profiles_of(project, spec).map(|profile| &profile.devices).chain([&spec.devices]);
-        let devices: BTreeMap<&String, &Config> = layers.flatten().collect();
-        let mut disks = devices.into_values().filter(|properties| keys::disk::PATH.text(properties) == Some("/"));
-        disks.find_map(|properties| device::parse(properties).ok()?.root().cloned())
+        let device_maps = self.profiles_of(project, spec).map(|profile| &profile.devices).chain([&spec.devices]);
+        let devices: BTreeMap<&String, &Config> = device_maps.flatten().collect();
+        let mut disks = devices.into_values().filter(|device_config| keys::disk::PATH.text(device_config) == Some("/"));
+        disks.find_map(|device_config| device::parse(device_config).ok()?.root().cloned())
     }
 
-    /// Returns the name and properties of the instance's root disk, as written by the user.
+    /// Returns the name and configuration of the instance's root disk, as written by the user.
     pub fn root_device(&self, project: &ProjectName, spec: &Spec) -> Option<(String, Config)> {
-        self.configured_devices(project, spec).into_iter().find(|(_, properties)| device::is_root(properties))
+        self.configured_devices(project, spec).into_iter().find(|(_, device_config)| device::is_root(device_config))
     }
 
     /// Returns the pool of the instance's root disk.
@@ -203,10 +204,10 @@ impl ClusterState {
     pub fn network_users(&self, network: &NetworkKey) -> Vec<String> {
         // Members of earlier releases do not count interfaces that name a managed bridge as their `parent`, and all
         // members must agree on whether a network may be removed.
-        let all = self.feature_level >= LEVEL_9;
+        let counts_parent_bridges = self.feature_level >= LEVEL_9;
         let mut users = self.device_user_urls(|project, device| {
-            let nic = device.nic().filter(|nic| all || nic.network().is_some());
-            nic.and_then(|nic| self.network_of_nic(project, nic)).is_some_and(|on| on.has_id(network))
+            let nic = device.nic().filter(|nic| counts_parent_bridges || nic.network().is_some());
+            nic.and_then(|nic| self.network_of_nic(project, nic)).is_some_and(|nic_network| nic_network.has_id(network))
         });
         users.extend(self.networks.values().filter(|n| n.uplink().as_ref() == Some(network)).map(network_url));
         users
@@ -223,34 +224,41 @@ impl ClusterState {
     pub fn acl_users(&self, acl: &AclKey) -> Vec<String> {
         let networks = self.networks.values().filter(|n| n.acls().0.contains(acl));
         let mut users: Vec<String> = networks.map(network_url).collect();
-        let has = Reference::Acl(&acl.name);
-        users.extend(self.device_user_urls(|project, device| *project == acl.project && device.refers_to(has)));
-        let named = |subject: &Subject| matches!(subject, Subject::Acl(name) if *name == acl.name);
-        users.extend(self.acls_with(&acl.project, named).filter(|other| other.name != acl.name).map(acl_url));
+        let reference = Reference::Acl(&acl.name);
+        users.extend(self.device_user_urls(|project, device| *project == acl.project && device.refers_to(reference)));
+        let names_acl = |subject: &Subject| matches!(subject, Subject::Acl(name) if *name == acl.name);
+        users.extend(self.acls_with(&acl.project, names_acl).filter(|other| other.name != acl.name).map(acl_url));
         users
     }
 
     /// Returns a bridge network with the access control list, on the network itself or on one of its interfaces.
     pub(crate) fn find_bridge_with_acl(&self, acl: &AclKey) -> Option<&NetworkName> {
-        let both = |device: &Device, network: &NetworkName| {
+        let has_network_and_acl = |device: &Device, network: &NetworkName| {
             device.refers_to(Reference::Network(network)) && device.refers_to(Reference::Acl(&acl.name))
         };
         let is_on_interface = |network: &Network| {
             !self
-                .device_user_urls(|project, device| *project == network.project && both(device, &network.name))
+                .device_user_urls(|project, device| {
+                    *project == network.project && has_network_and_acl(device, &network.name)
+                })
                 .is_empty()
         };
         let bridges = self.networks.values().filter(|n| n.kind == NetworkKind::Bridge && n.project == acl.project);
         let mut bridges = bridges.map(|n| (n, n.acls().0.contains(acl)));
-        bridges.find(|(network, own)| *own || is_on_interface(network)).map(|(network, _)| &network.name)
+        bridges
+            .find(|(network, is_on_network)| *is_on_network || is_on_interface(network))
+            .map(|(network, _)| &network.name)
     }
 
     /// Returns the URLs of access control lists whose rules refer to a peering of the network: `peer`, or any peering
     /// if `None`.
     pub fn acls_naming_peer(&self, network: &NetworkKey, peer: Option<&PeerName>) -> Vec<String> {
-        let meant = |of: &NetworkName, name: &PeerName| *of == network.name && peer.is_none_or(|peer| peer == name);
-        let named = |subject: &Subject| matches!(subject, Subject::Peer(of, name) if meant(of, name));
-        self.acls_with(&network.project, named).map(acl_url).collect()
+        let is_match = |network_name: &NetworkName, name: &PeerName| {
+            *network_name == network.name && peer.is_none_or(|peer| peer == name)
+        };
+        let names_peer =
+            |subject: &Subject| matches!(subject, Subject::Peer(network_name, name) if is_match(network_name, name));
+        self.acls_with(&network.project, names_peer).map(acl_url).collect()
     }
 
     /// Returns the URLs of access control lists whose rules refer to an address set.
@@ -260,15 +268,20 @@ impl ClusterState {
 
     /// Returns the access control lists whose rules refer to an address set.
     pub fn acls_using_set(&self, set: &SetKey) -> impl Iterator<Item = &Acl> {
-        let named = |subject: &Subject| matches!(subject, Subject::Set(name) if *name == set.name);
-        self.acls_with(&set.project, named)
+        let names_set = |subject: &Subject| matches!(subject, Subject::Set(name) if *name == set.name);
+        self.acls_with(&set.project, names_set)
     }
 
-    /// Returns the access control lists of a project with a rule whose subject `named` accepts. Names in rules resolve
-    /// in the list's own project.
-    fn acls_with(&self, project: &ProjectName, named: impl Fn(&Subject) -> bool) -> impl Iterator<Item = &Acl> {
-        let any = move |acl: &&Acl| acl.project == *project && acl.subjects().iter().any(&named);
-        self.acls.values().filter(any)
+    /// Returns the access control lists of a project that have a rule with a subject that `matches_subject` accepts.
+    /// Names in rules resolve in the list's own project.
+    fn acls_with(
+        &self,
+        project: &ProjectName,
+        matches_subject: impl Fn(&Subject) -> bool,
+    ) -> impl Iterator<Item = &Acl> {
+        let has_matching_rule =
+            move |acl: &&Acl| acl.project == *project && acl.subjects().iter().any(&matches_subject);
+        self.acls.values().filter(has_matching_rule)
     }
 
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
@@ -278,22 +291,22 @@ impl ClusterState {
         users
     }
 
-    /// Returns the URLs of instances and profiles with a device that `uses` accepts, given the project whose networks
+    /// Returns the URLs of instances and profiles with a device that `matches_device` accepts, given the project whose networks
     /// the device uses.
-    fn device_user_urls(&self, uses: impl Fn(&ProjectName, &Device) -> bool) -> Vec<String> {
-        let any = |project: &ProjectName, devices: &Devices| {
+    fn device_user_urls(&self, matches_device: impl Fn(&ProjectName, &Device) -> bool) -> Vec<String> {
+        let has_matching_device = |project: &ProjectName, devices: &Devices| {
             let project = self.network_project(project);
-            devices.values().any(|p| device::parse(p).is_ok_and(|d| uses(&project, &d)))
+            devices.values().any(|p| device::parse(p).is_ok_and(|d| matches_device(&project, &d)))
         };
         let instances = self
             .instances
             .values()
-            .filter(|i| any(&i.project, &self.expanded_devices(&i.project, &i.spec)))
+            .filter(|i| has_matching_device(&i.project, &self.expanded_devices(&i.project, &i.spec)))
             .map(|i| format!("/1.0/instances/{}{}", i.name, i.project.query_suffix()));
         let profiles = self
             .profiles
             .values()
-            .filter(|p| any(&p.project, &p.devices))
+            .filter(|p| has_matching_device(&p.project, &p.devices))
             .map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.query_suffix()));
         instances.chain(profiles).collect()
     }
@@ -302,16 +315,17 @@ impl ClusterState {
     /// fingerprint.
     pub fn find_image(&self, project: &ProjectName, text: &str) -> Option<ImageKey> {
         let project = self.image_project(project);
-        let named = AliasName::new(text).ok().map(|name| AliasKey { project: project.clone(), name });
-        if let Some(alias) = named.and_then(|name| self.aliases.get(&name)) {
+        let alias_key = AliasName::new(text).ok().map(|name| AliasKey { project: project.clone(), name });
+        if let Some(alias) = alias_key.and_then(|name| self.aliases.get(&name)) {
             return Some(alias.image());
         }
         if text.is_empty() {
             return None;
         }
-        let mut fits = self.images.keys().filter(|id| id.project == project && id.name.as_str().starts_with(text));
-        match (fits.next(), fits.next()) {
-            (Some(only), None) => Some(only.clone()),
+        let mut matching_images =
+            self.images.keys().filter(|id| id.project == project && id.name.as_str().starts_with(text));
+        match (matching_images.next(), matching_images.next()) {
+            (Some(key), None) => Some(key.clone()),
             (Some(_), Some(_)) | (None, _) => None,
         }
     }

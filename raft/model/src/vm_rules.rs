@@ -42,9 +42,9 @@ impl UnsavableDevice {
     pub const TPM: Self = Self { description: "a TPM", remedy: "remove the TPM" };
 
     /// Returns `None` if the state of the device can be saved.
-    pub fn of(properties: &Config) -> Option<Self> {
-        let tpm = device::parse(properties).is_ok_and(|device| device == Device::Tpm).then_some(Self::TPM);
-        Self::disk(DiskIo::of(properties).bus).or(Self::interface(NicBus::of(properties))).or(tpm)
+    pub fn of(device_config: &Config) -> Option<Self> {
+        let tpm = device::parse(device_config).is_ok_and(|device| device == Device::Tpm).then_some(Self::TPM);
+        Self::disk(DiskIo::of(device_config).bus).or(Self::interface(NicBus::of(device_config))).or(tpm)
     }
 
     pub fn disk(bus: DiskBus) -> Option<Self> {
@@ -76,13 +76,13 @@ impl ClusterState {
         Some(paused_refusal(&obstacle))
     }
 
-    /// Returns why a VM cannot be migrated live. This is for plans: the migration itself checks the hardware that the
-    /// VM was started with, which only its member knows.
+    /// Returns why a VM cannot be migrated live, judged by its configuration. This is for planning: the migration
+    /// itself checks the hardware that the VM was started with, which only its member knows.
     pub fn live_migration_blocker(&self, instance: &Instance) -> Option<String> {
         if instance.spec.kind != Kind::VirtualMachine {
             return None;
         }
         let devices = self.expanded_devices(&instance.project, &instance.spec);
-        devices.into_iter().find_map(|(name, properties)| Some(UnsavableDevice::of(&properties)?.reason(&name)))
+        devices.into_iter().find_map(|(name, device_config)| Some(UnsavableDevice::of(&device_config)?.reason(&name)))
     }
 }

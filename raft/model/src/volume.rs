@@ -103,9 +103,9 @@ impl ClusterState {
 
     /// Returns the volumes that exist on their members, root volumes first.
     pub fn ready_volumes(&self) -> impl Iterator<Item = Volume<'_>> {
-        let roots = self.instances.values().map(|instance| Volume::root(self, instance));
-        let custom = self.volumes.values().map(|volume| Volume::custom(self, volume));
-        roots.chain(custom).filter(|volume| volume.stage() == Stage::Ready)
+        let root_volumes = self.instances.values().map(|instance| Volume::root(self, instance));
+        let custom_volumes = self.volumes.values().map(|volume| Volume::custom(self, volume));
+        root_volumes.chain(custom_volumes).filter(|volume| volume.stage() == Stage::Ready)
     }
 }
 
@@ -140,7 +140,7 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Returns the API path below which its snapshots and backups are, without `?project=`.
+    /// Returns the API path below which the volume's snapshots and backups are, without `?project=`.
     pub fn path(self) -> String {
         match self.record {
             Record::Root(instance) => format!("/1.0/instances/{}", instance.name),
@@ -169,8 +169,8 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Returns its configuration; for a root volume, the expanded one of its instance. The keys for snapshots and backups
-    /// are the same in both.
+    /// Returns the volume's configuration; for a root volume, the expanded configuration of its instance. The keys for
+    /// snapshots and backups are the same in both.
     pub fn config(self) -> Config {
         match self.record {
             Record::Root(instance) => self.state.expanded_config(&instance.project, &instance.spec),

@@ -17,35 +17,35 @@ impl ClusterState {
         if self.volumes.is_empty() {
             return Vec::new();
         }
-        let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&CustomVolume> {
+        let attached_volumes = |project: &ProjectName, spec: &Spec| -> Vec<&CustomVolume> {
             let disks = self.volume_disks(project, spec);
             disks.iter().filter_map(|(_, disk)| self.volume_on(owner, project, disk)).collect()
         };
-        let mut kept = volumes(project, spec);
-        let had = volumes(&instance.project, &instance.spec);
-        kept.retain(|volume| had.iter().any(|held| held.id == volume.id));
+        let mut volumes = attached_volumes(project, spec);
+        let current_volumes = attached_volumes(&instance.project, &instance.spec);
+        volumes.retain(|volume| current_volumes.iter().any(|v| v.id == volume.id));
         // Several devices may refer to one volume.
-        kept.sort_by_key(|volume| volume.id);
-        kept.dedup_by_key(|volume| volume.id);
-        kept
+        volumes.sort_by_key(|volume| volume.id);
+        volumes.dedup_by_key(|volume| volume.id);
+        volumes
     }
 
-    /// Returns why an instance cannot take these volumes to the member `to`, or to any member if that is `None`.
+    /// Returns why an instance cannot take these volumes to the member `target`, or to any member if that is `None`.
     pub fn volume_move_blocker(
         &self,
         instance: &Instance,
         volumes: &[&CustomVolume],
-        to: Option<NodeId>,
+        target: Option<NodeId>,
     ) -> Option<String> {
         volumes.iter().find_map(|volume| {
             let name = &volume.name;
-            if let Some(other) = self.instances_using(volume).find(|user| user.id != instance.id) {
-                let other = &other.name;
+            if let Some(other_instance) = self.instances_using(volume).find(|user| user.id != instance.id) {
+                let other_instance = &other_instance.name;
                 return Some(format!(
-                    "storage volume {name} is also used by instance {other}: detach it from one of them"
+                    "storage volume {name} is also used by instance {other_instance}: detach it from one of them"
                 ));
             }
-            self.name_conflict(to?, volume)
+            self.name_conflict(target?, volume)
         })
     }
 
@@ -61,23 +61,24 @@ impl ClusterState {
     /// Whether another volume with the same name is on a member, or in transit to it.
     pub fn has_volume_of_same_name(&self, node: NodeId, volume: &CustomVolume) -> bool {
         let CustomVolume { pool, project, name, .. } = volume;
-        let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
-        let arriving = self.find_arriving_volume(node, pool, project, name).map(|other| other.id);
-        there.into_iter().chain(arriving).any(|id| id != volume.id)
+        let existing_id = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
+        let arriving_id = self.find_arriving_volume(node, pool, project, name).map(|other| other.id);
+        existing_id.into_iter().chain(arriving_id).any(|id| id != volume.id)
     }
 
     /// Returns the instance that is taking a volume to another member.
     pub fn instance_moving_volume(&self, id: VolumeId) -> Option<&Instance> {
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
-        let moving = instance.placement.moving()?;
-        (moving.target_epoch == *epoch && moving.to != Some(moving.from)).then_some(instance)
+        let current_move = instance.placement.moving()?;
+        (current_move.target_epoch == *epoch && current_move.to != Some(current_move.from)).then_some(instance)
     }
 
     /// Returns the volumes that an instance is taking to another member.
     pub fn volumes_moving_with(&self, id: InstanceId) -> Vec<&CustomVolume> {
-        let is_carried = |volume: &&VolumeId| self.instance_moving_volume(**volume).is_some_and(|mover| mover.id == id);
-        self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
+        let moves_with_instance =
+            |volume: &&VolumeId| self.instance_moving_volume(**volume).is_some_and(|instance| instance.id == id);
+        self.volume_moves.keys().filter(moves_with_instance).filter_map(|volume| self.volumes.get(volume)).collect()
     }
 
     /// Whether a volume is placed on a member, or in transit to it.
@@ -92,8 +93,8 @@ impl ClusterState {
         project: &ProjectName,
         disk: &VolumeDisk,
     ) -> Option<&CustomVolume> {
-        let arriving = || self.find_arriving_volume(node, &disk.pool, &self.volume_project(project), &disk.volume);
-        self.volume_on(node, project, disk).or_else(arriving)
+        let find_arriving = || self.find_arriving_volume(node, &disk.pool, &self.volume_project(project), &disk.volume);
+        self.volume_on(node, project, disk).or_else(find_arriving)
     }
 
     /// Returns why only a guest may change the volume now: it is busy, or is moving with its instance.
@@ -113,16 +114,16 @@ impl ClusterState {
             return None;
         }
         let (owner, _) = instance.placement.owner()?;
-        let carried = self.volumes_to_move(instance, project, spec);
-        let planned = self.volume_disks(project, spec);
+        let moving_volumes = self.volumes_to_move(instance, project, spec);
+        let planned_disks = self.volume_disks(project, spec);
         self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
             let volume = self.volume_on(owner, &instance.project, &device.1)?;
             let name = &volume.name;
             if volume.content == Content::Files {
                 return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
             }
-            let is_same = carried.contains(&volume) && planned.contains(device);
-            (!is_same).then(|| format!("it would not keep storage volume {name} as it has it now"))
+            let is_unchanged = moving_volumes.contains(&volume) && planned_disks.contains(device);
+            (!is_unchanged).then(|| format!("it would not keep storage volume {name} as it has it now"))
         })
     }
 
@@ -132,7 +133,7 @@ impl ClusterState {
     }
 
     fn is_arriving(&self, node: NodeId, id: VolumeId) -> bool {
-        self.instance_moving_volume(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
+        self.instance_moving_volume(id).is_some_and(|instance| instance.placement.moving_to(node).is_some())
     }
 
     fn find_arriving_volume(
@@ -142,8 +143,8 @@ impl ClusterState {
         project: &ProjectName,
         name: &VolumeName,
     ) -> Option<&CustomVolume> {
-        let arriving = self.volume_moves.keys().filter(|id| self.is_arriving(node, **id));
-        let mut volumes = arriving.filter_map(|id| self.volumes.get(id));
+        let arriving_ids = self.volume_moves.keys().filter(|id| self.is_arriving(node, **id));
+        let mut volumes = arriving_ids.filter_map(|id| self.volumes.get(id));
         volumes.find(|volume| volume.pool == *pool && volume.project == *project && volume.name == *name)
     }
 }

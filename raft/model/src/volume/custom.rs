@@ -38,7 +38,7 @@ pub struct CustomVolume {
     /// The only member that may change the data, chosen by the proposer.
     #[serde(rename = "home")]
     pub owner: NodeId,
-    /// Stamped on the data, and part of every report.
+    /// The owner's epoch, which is stamped on the data and is part of every report.
     pub epoch: Epoch,
     pub content: Content,
     pub origin: Origin,
@@ -80,7 +80,7 @@ impl CustomVolume {
         }
     }
 
-    /// Whether it will replace another volume, which remains in use until this one is complete.
+    /// Whether this volume will replace another volume, which remains in use until this one is complete.
     pub fn is_move_target(&self) -> bool {
         self.copy_source().is_some_and(|copy| copy.moves)
     }
@@ -125,9 +125,9 @@ impl Origin {
 
 /// Returns the size in bytes of a volume with this configuration. As with LXD and Incus, a size of 0 counts as unset.
 pub(crate) fn size(content: Content, config: &Config) -> Option<u64> {
-    let default = match content {
+    let default_size = match content {
         Content::Files | Content::Iso => None,
         Content::Block => Some(DEFAULT_DISK_SIZE),
     };
-    volume::SIZE.of(config).filter(|size| *size > 0).or(default)
+    volume::SIZE.of(config).filter(|size| *size > 0).or(default_size)
 }

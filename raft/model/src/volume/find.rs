@@ -20,7 +20,7 @@ pub(crate) fn has_own_volumes(project: &ProjectName, config: &BTreeMap<String, S
 
 /// Whether one of the devices is the volume, or a part of it.
 fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
-    devices.values().any(|properties| is_volume(properties, &volume.pool, &volume.name))
+    devices.values().any(|device_config| is_volume(device_config, &volume.pool, &volume.name))
 }
 
 /// Whether the instance is on the member of the volume, is moving there, or can be placed there.
@@ -32,7 +32,7 @@ impl ClusterState {
     /// Returns the project whose storage volumes `project` uses: itself or the default project.
     pub fn volume_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if !has_own_volumes(project, &found.config) => ProjectName::default_project(),
+            Some(record) if !has_own_volumes(project, &record.config) => ProjectName::default_project(),
             Some(_) | None => project.clone(),
         }
     }
@@ -60,22 +60,25 @@ impl ClusterState {
         self.volume(id)?.pool_name()
     }
 
-    /// Whether a member may remove its data of a volume that does not belong there: the volume has another owner, or
-    /// was deleted. Any other volume is from another cluster or from a forcibly removed member, and can be recovered. A
-    /// volume with a higher `epoch` than the cluster has ever issued is also kept: it is newer than the copy that a
-    /// recovery found. An instance's root volume has the instance's id.
+    /// Whether a member may remove data that it holds for a volume that is not placed on it. It may if the volume has
+    /// another owner, or was deleted. A volume that the state does not know is from another cluster or from a forcibly
+    /// removed member, and can be recovered. Data with a higher `epoch` than the cluster has ever issued is also kept:
+    /// it is newer than the copy that a recovery found. An instance's root volume has the instance's id.
     pub fn may_remove_volume_data(&self, id: VolumeId, epoch: Epoch) -> bool {
         let instance = InstanceId(id.0);
-        let latest = self.instances.get(&instance).map(Instance::latest_epoch);
-        if let Some(latest) = latest.or_else(|| self.volumes.get(&id).map(|volume| self.latest_epoch_of(volume))) {
-            return epoch <= latest;
+        let latest_epoch = self.instances.get(&instance).map(Instance::latest_epoch);
+        if let Some(latest_epoch) =
+            latest_epoch.or_else(|| self.volumes.get(&id).map(|volume| self.latest_epoch_of(volume)))
+        {
+            return epoch <= latest_epoch;
         }
         let is_deleted = self.tombstones.contains_key(&instance)
             || self.leftovers.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
         // A standby copy may be removed if its original may, whichever member made the copy.
-        let original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
-        is_deleted && !self.lost_volumes.contains_key(&id) || id.is_standby() && self.members.keys().any(original)
+        let may_remove_original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
+        is_deleted && !self.lost_volumes.contains_key(&id)
+            || id.is_standby() && self.members.keys().any(may_remove_original)
     }
 
     /// Returns the storage volumes among an instance's expanded devices.
@@ -87,8 +90,8 @@ impl ClusterState {
     /// Returns why no guest may use a volume now: its content is about to be replaced, or to move away. The agent
     /// delays the start of a guest until that is over.
     pub fn volume_busy_reason(&self, volume: &CustomVolume) -> Option<&'static str> {
-        let moves = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
-        volume.job.work.as_ref().map(Work::busy_description).or_else(moves)
+        let move_reason = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
+        volume.job.work.as_ref().map(Work::busy_description).or_else(move_reason)
     }
 
     /// Returns the volumes that are being copied from this one.
@@ -99,15 +102,15 @@ impl ClusterState {
 
     /// Returns the instances that have the volume as a device, themselves or through a profile.
     pub fn instances_using<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Instance> {
-        let with = self.profiles.values().filter(|profile| has_volume(&profile.devices, volume));
-        let named: BTreeSet<&ProfileName> = with.map(|profile| &profile.name).collect();
+        let profiles = self.profiles.values().filter(|profile| has_volume(&profile.devices, volume));
+        let profile_names: BTreeSet<&ProfileName> = profiles.map(|profile| &profile.name).collect();
         // Few instances have volumes, so expand devices only if a profile with the volume is in use.
         self.instances.values().filter(move |i| {
-            let through_profile = || {
-                i.spec.profiles.iter().any(|profile| named.contains(profile))
+            let has_through_profile = || {
+                i.spec.profiles.iter().any(|profile| profile_names.contains(profile))
                     && has_volume(&self.expanded_devices(&i.project, &i.spec), volume)
             };
-            (has_volume(&i.spec.devices, volume) || through_profile())
+            (has_volume(&i.spec.devices, volume) || has_through_profile())
                 && can_reach(i, volume)
                 && self.volume_project(&i.project) == volume.project
         })
@@ -115,8 +118,8 @@ impl ClusterState {
 
     /// Returns the profiles that have the volume as a device.
     pub(crate) fn profiles_using<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Profile> {
-        let with = self.profiles.values().filter(move |profile| has_volume(&profile.devices, volume));
-        with.filter(move |profile| self.volume_project(&profile.project) == volume.project)
+        let profiles = self.profiles.values().filter(move |profile| has_volume(&profile.devices, volume));
+        profiles.filter(move |profile| self.volume_project(&profile.project) == volume.project)
     }
 
     /// Returns the URLs of the instances and profiles that use a storage volume. An instance that has the device
@@ -125,11 +128,11 @@ impl ClusterState {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Vec::new();
         };
-        let is_named = |i: &&Instance| {
+        let is_listed = |i: &&Instance| {
             has_volume(&i.spec.devices, volume)
                 || self.volume_project(&self.profile_project(&i.project)) != volume.project
         };
-        let instances = self.instances_using(volume).filter(is_named);
+        let instances = self.instances_using(volume).filter(is_listed);
         let instances = instances.map(|i| format!("/1.0/instances/{}{}", i.name, i.project.query_suffix()));
         let profiles = self.profiles_using(volume);
         let profiles = profiles.map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.query_suffix()));
