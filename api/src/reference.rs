@@ -10,8 +10,8 @@ use crate::reply::{self, Reply};
 
 /// Returns the group of a key, under the names used by LXD and Incus. Most objects have only one group.
 fn key_group(object: &str, key: &Entry) -> &'static str {
-    let word = key.name.split('.').next().unwrap_or_default();
-    match (object, word) {
+    let key_prefix = key.name.split('.').next().unwrap_or_default();
+    match (object, key_prefix) {
         ("instance", "boot") => "boot",
         ("instance", "limits") => "resource-limits",
         ("instance", "cloud-init") => "cloud-init",

@@ -1,12 +1,12 @@
-//! Subscriptions to the events of all other online members. They last as long as this member has listeners, and a
-//! little longer, because command-line clients connect only briefly.
+//! Relays the events of all other online members to the listeners of this member. The subscriptions to those members
+//! last as long as this member has listeners, and a little longer, because command-line clients connect only briefly.
 //!
 //! ```text
 //!  listener count --+                        .--> up: events flow
 //!  online members --+--> manager: one task each --> down: retried with backoff
 //! ```
 //! A listener gets its response only after every subscription is up or has failed once, so that it misses nothing that
-//! happens after the response. A member that was unreachable first sends the ends of recent operations.
+//! happens after the response. A member that was unreachable first sends the final events of its recent operations.
 //!
 //! Between events, members send the version of the state that they have applied. The events that follow are passed on
 //! once this member has applied that version too, so a client can read a change here as soon as it gets the event.
@@ -34,7 +34,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::applied;
 
-/// Parameter that also requests the ends of recent operations. Clients of a member that was cut off may wait for them.
+/// Query parameter that also requests the final events of recent operations. Clients of a member that was cut off may
+/// still be waiting for them.
 pub(crate) const MISSED_PARAMETER: &str = "missed";
 /// Time that a subscription outlives the last listener.
 const LINGER_TIME: Duration = Duration::from_secs(15);
@@ -103,21 +104,21 @@ impl Relay {
     /// Registers a listener and waits until the subscriptions to all reachable members are up.
     pub(crate) async fn listen(&self) -> ListenerGuard {
         self.0.listener_count.send_modify(|n| *n += 1);
-        let listening = ListenerGuard(self.clone());
+        let guard = ListenerGuard(self.clone());
         if !self.0.is_started.swap(true, Ordering::AcqRel) {
             let relay = self.clone();
             self.0.spawner.spawn("event relay", async move { relay.manage_subscriptions().await });
         }
-        let mut upstreams = self.0.subscriptions.subscribe();
+        let mut subscription_states = self.0.subscriptions.subscribe();
         let relay = self.clone();
-        let ready = upstreams.wait_for(|states| {
+        let all_settled = subscription_states.wait_for(|states| {
             let members = relay.other_online_members(&relay.0.cluster.view());
             members.iter().all(|node| matches!(states.get(node), Some(SubscriptionState::Up | SubscriptionState::Down)))
         });
-        if tokio::time::timeout(READY_DEADLINE, ready).await.is_err() {
+        if tokio::time::timeout(READY_DEADLINE, all_settled).await.is_err() {
             tracing::warn!("timed out subscribing to the events of some members");
         }
-        listening
+        guard
     }
 
     fn other_online_members(&self, view: &StateView) -> Vec<NodeId> {
@@ -126,37 +127,38 @@ impl Relay {
 
     /// Starts and stops subscriptions as members and listeners change.
     async fn manage_subscriptions(&self) {
-        let mut running: BTreeMap<NodeId, CancellationToken> = BTreeMap::new();
+        let mut stop_tokens: BTreeMap<NodeId, CancellationToken> = BTreeMap::new();
         let mut listeners = self.0.listener_count.subscribe();
-        // Ask only members that appear later for missed events: they were unreachable, or are new and have none.
-        let mut request_missed = false;
+        // Only members that appear after the first iteration are asked for missed events: they were unreachable, or are
+        // new and have none.
+        let mut requests_missed_events = false;
         loop {
             let view = self.0.cluster.view();
             let members = self.other_online_members(&view);
-            running.retain(|node, stop| {
-                let keep = members.contains(node);
-                if !keep {
-                    stop.cancel();
+            stop_tokens.retain(|node, stop_token| {
+                let is_online = members.contains(node);
+                if !is_online {
+                    stop_token.cancel();
                     self.0.subscriptions.send_modify(|states| {
                         states.remove(node);
                     });
                 }
-                keep
+                is_online
             });
             for node in members {
-                running.entry(node).or_insert_with(|| self.subscribe(node, request_missed));
+                stop_tokens.entry(node).or_insert_with(|| self.subscribe(node, requests_missed_events));
             }
-            request_missed = true;
+            requests_missed_events = true;
             let is_idle = *listeners.borrow_and_update() == 0;
             tokio::select! {
                 _ = self.0.cluster.settings_changed_since(view.version) => {}
-                changed = listeners.changed() => if changed.is_err() { return },
+                change_result = listeners.changed() => if change_result.is_err() { return },
                 () = tokio::time::sleep(LINGER_TIME), if is_idle => {
-                    for (_, stop) in std::mem::take(&mut running) {
-                        stop.cancel();
+                    for (_, stop_token) in std::mem::take(&mut stop_tokens) {
+                        stop_token.cancel();
                     }
                     self.0.subscriptions.send_replace(BTreeMap::new());
-                    request_missed = false;
+                    requests_missed_events = false;
                     if listeners.wait_for(|n| *n > 0).await.is_err() {
                         return;
                     }
@@ -165,33 +167,33 @@ impl Relay {
         }
     }
 
-    fn subscribe(&self, node: NodeId, request_missed: bool) -> CancellationToken {
-        let stop = CancellationToken::new();
+    fn subscribe(&self, node: NodeId, requests_missed_events: bool) -> CancellationToken {
+        let stop_token = CancellationToken::new();
         self.0.subscriptions.send_modify(|states| {
             states.insert(node, SubscriptionState::Connecting);
         });
         let relay = self.clone();
-        let stopped = stop.clone();
+        let task_stop_token = stop_token.clone();
         self.0.spawner.spawn("event subscription", async move {
             tokio::select! {
-                () = stopped.cancelled() => {}
-                () = relay.keep_subscribed(node, &stopped, request_missed) => {}
+                () = task_stop_token.cancelled() => {}
+                () = relay.keep_subscribed(node, &task_stop_token, requests_missed_events) => {}
             }
         });
-        stop
+        stop_token
     }
 
-    async fn keep_subscribed(&self, node: NodeId, stopped: &CancellationToken, mut request_missed: bool) {
-        let set_state = |upstream| {
-            if !stopped.is_cancelled() {
+    async fn keep_subscribed(&self, node: NodeId, stop_token: &CancellationToken, mut requests_missed_events: bool) {
+        let set_state = |state| {
+            if !stop_token.is_cancelled() {
                 self.0.subscriptions.send_modify(|states| {
-                    states.insert(node, upstream);
+                    states.insert(node, state);
                 });
             }
         };
         let mut retry_delay = RETRY_MIN;
         loop {
-            let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.connect(node, request_missed)).await;
+            let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.connect(node, requests_missed_events)).await;
             match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
                 Ok(socket) => {
                     retry_delay = RETRY_MIN;
@@ -200,7 +202,7 @@ impl Relay {
                 }
                 Err(error) => tracing::debug!(%node, error, "cannot subscribe to a member's events"),
             }
-            request_missed = true;
+            requests_missed_events = true;
             set_state(SubscriptionState::Down);
             tokio::time::sleep(retry_delay).await;
             retry_delay = (retry_delay * 2).min(RETRY_MAX);
@@ -210,11 +212,11 @@ impl Relay {
     async fn connect(
         &self,
         node: NodeId,
-        request_missed: bool,
+        requests_missed_events: bool,
     ) -> Result<WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>, String> {
         let query = "type=operation,lifecycle,logging,network-acl&all-projects=true";
         let request = Request::builder()
-            .uri(format!("/1.0/events?{query}&{MISSED_PARAMETER}={request_missed}"))
+            .uri(format!("/1.0/events?{query}&{MISSED_PARAMETER}={requests_missed_events}"))
             .header(HOST, "basalt")
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, "websocket")
@@ -226,8 +228,8 @@ impl Relay {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(format!("answered {}", response.status()));
         }
-        let upgraded = hyper::upgrade::on(&mut response).await.map_err(|e| e.to_string())?;
-        Ok(WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Client, None).await)
+        let connection = hyper::upgrade::on(&mut response).await.map_err(|e| e.to_string())?;
+        Ok(WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Client, None).await)
     }
 
     async fn relay_events(&self, mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) {

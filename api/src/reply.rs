@@ -1,4 +1,4 @@
-//! Response formats.
+//! Builds HTTP responses in the formats of the API: envelopes for results, operations and errors, and raw bodies.
 
 mod text;
 
@@ -62,7 +62,8 @@ pub(crate) fn empty() -> Reply {
     sync(json!({}))
 }
 
-/// Adds warnings for users to a successful response. They may hold any text, such as the reason of another program.
+/// Adds warnings for users to a successful response. The warnings are escaped, because they may contain any text, such
+/// as another program's error message.
 fn with_warnings(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
     let mut response = reply?;
     for warning in warnings {
@@ -117,13 +118,13 @@ pub(crate) fn into_response(reply: Reply) -> Response {
 }
 
 /// Returns the response for a change.
-pub(crate) fn from_done(done: AcceptedChange) -> Reply {
-    let reply = match &done.effect {
+pub(crate) fn from_done(change: AcceptedChange) -> Reply {
+    let reply = match &change.effect {
         Effect::Completed => empty(),
         Effect::Created(location) => created(location),
-        Effect::Started(started) => operation(started),
+        Effect::Started(started_operation) => operation(started_operation),
     };
-    with_warnings(reply, done.warnings)
+    with_warnings(reply, change.warnings)
 }
 
 #[cfg(test)]

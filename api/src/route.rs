@@ -88,23 +88,23 @@ impl Route {
         self
     }
 
-    /// Marks a route that reaches into a guest or an operation and changes nothing in the cluster: works without a
-    /// quorum.
+    /// Marks a route that only accesses a guest or an operation and changes nothing in the cluster, so that it works
+    /// without a quorum.
     pub(crate) fn without_quorum(self) -> Self {
         self.with_consistency(Consistency::Local)
     }
 
-    /// See [`Consistency::Merged`].
+    /// Retries the request if a concurrent change conflicts with it: see [`Consistency::Merged`].
     pub(crate) fn merges_changes(self) -> Self {
         self.with_consistency(Consistency::Merged)
     }
 
-    /// See [`Consistency::Optimistic`].
+    /// Like `merges_changes`, but tries the local state first: see [`Consistency::Optimistic`].
     pub(crate) fn merges_optimistically(self) -> Self {
         self.with_consistency(Consistency::Optimistic)
     }
 
-    /// See [`Consistency::Serialized`].
+    /// Runs the requests for `collection` on the leader, one at a time: see [`Consistency::Serialized`].
     pub(crate) fn serialized_on_leader(self, collection: &'static str) -> Self {
         self.with_consistency(Consistency::Serialized(collection))
     }

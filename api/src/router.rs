@@ -63,12 +63,12 @@ async fn admit_and_run(
     next: Next,
 ) -> Response {
     let reply_future = async {
-        let (who, request) = admit(&api, rules, request).await?;
+        let (caller, request) = admit(&api, rules, request).await?;
         if let Some(refusal) = audit::throttle(&api, &request).await {
             return Ok(refusal);
         }
         let (request, _reservation) =
-            if takes_files { (request, None) } else { api.body_buffers.read(&who, request).await? };
+            if takes_files { (request, None) } else { api.body_buffers.read(&caller, request).await? };
         let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
         if is_change && rules.without_cluster == ServedWithoutCluster::Nobody && !api.latest_view().is_initialised() {
             bootstrap::create_cluster(&api, None).await?;
@@ -85,7 +85,7 @@ async fn unknown_path(State(api): State<Arc<Api>>, request: Request) -> Response
 }
 
 async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Request) -> Response {
-    // Stock servers return 501 here. No client checks this, and a 5xx is reserved for server faults.
+    // LXD and Incus return 501 here. No client checks this, and a 5xx is reserved for server faults.
     let code = StatusCode::METHOD_NOT_ALLOWED;
     let refusal = Envelope::<()>::error(code.as_u16(), format!("method {method} is not allowed on this path"));
     reply::into_response(admit(&api, UNKNOWN_PATH_RULES, request).await.map(|_| reply::json(code, &refusal)))
@@ -94,24 +94,24 @@ async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Re
 /// Identifies the caller. Refuses callers without access, and requests that need a cluster before there is one.
 async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, Request), Error> {
     let (head, body) = body_buffer::buffer_small_body(request).await?.into_parts();
-    let who = crate::auth::identify(api, &head, rules.access).await?;
-    if who.is_from_member {
+    let caller = crate::auth::identify(api, &head, rules.access).await?;
+    if caller.is_from_member {
         crate::applied::catch_up_with_sender(&*api.tasks.cluster, &head.headers).await;
     }
     let mut request = Request::from_parts(head, body);
     let view = api.latest_view();
     let origin = request.extensions().get::<Origin>();
-    if let Some(version) = who.principal.checked_at
+    if let Some(version) = caller.principal.checked_at
         && view.version < version
     {
         crate::applied::catch_up(&*api.tasks.cluster, version).await;
     }
     let view = api.latest_view();
-    let who = who.with_rights_for(rules.need, &view);
-    audit::set_caller(&request, &who);
+    let caller = caller.with_rights_for(rules.need, &view);
+    audit::set_caller(&request, &caller);
     let are_metrics_public = !keys::cluster::CORE_METRICS_AUTHENTICATION.of(&view.config);
-    if !rules.access.permits(&who, are_metrics_public) {
-        return Err(who.forbidden_error());
+    if !rules.access.permits(&caller, are_metrics_public) {
+        return Err(caller.forbidden_error());
     }
     let is_served = match rules.without_cluster {
         ServedWithoutCluster::Nobody => view.is_initialised() || uninitialized::is_served(api, &request),
@@ -122,9 +122,9 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
         return Err(Error::NotInitialised);
     }
     request.extensions_mut().insert(rules);
-    request.extensions_mut().insert(RightsLease::new(api.tasks.cluster.clone(), &who));
-    request.extensions_mut().insert(who.clone());
-    Ok((who, request))
+    request.extensions_mut().insert(RightsLease::new(api.tasks.cluster.clone(), &caller));
+    request.extensions_mut().insert(caller.clone());
+    Ok((caller, request))
 }
 
 /// Adds the headers common to all responses, and records the response time in the metrics.
@@ -135,7 +135,8 @@ async fn finish_response(State(api): State<Arc<Api>>, request: Request, next: Ne
     let use_gzip = gzip::should_compress(origin, request.headers());
     let wants_version =
         matches!(origin, Some(Origin::Cluster { .. })) && request.headers().contains_key(APPLIED_VERSION_HEADER);
-    // Before the handler takes its view: the member may catch up while it answers from the old one.
+    // Staleness is read before the handler runs, because the member may catch up while the handler answers from the old
+    // state.
     let is_read = matches!(method, Method::GET | Method::HEAD);
     let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().stale;
     let has_subprotocol = browser::offers_subprotocol(request.headers());

@@ -1,4 +1,4 @@
-//! Builds the document from the route table.
+//! Builds the OpenAPI document from the route table.
 
 use std::collections::BTreeMap;
 
@@ -22,18 +22,20 @@ struct Schemas {
 
 impl Schemas {
     fn new() -> Self {
-        let settings = || SchemaSettings::draft2020_12().with(|s| s.definitions_path = "/components/schemas".into());
+        let new_settings =
+            || SchemaSettings::draft2020_12().with(|s| s.definitions_path = "/components/schemas".into());
         Schemas {
-            requests: settings().for_deserialize().into_generator(),
-            responses: settings().for_serialize().into_generator(),
+            requests: new_settings().for_deserialize().into_generator(),
+            responses: new_settings().for_serialize().into_generator(),
         }
     }
 
     /// Returns all named schemas. A type that is both sent and received has two: `…Input` is the one for requests.
     fn into_named_schemas(mut self, paths: &mut Value) -> Map<String, Value> {
         let requests = self.requests.take_definitions(true);
-        let mut all = self.responses.take_definitions(true);
-        let shared_names: Vec<String> = requests.keys().filter(|name| all.contains_key(*name)).cloned().collect();
+        let mut named_schemas = self.responses.take_definitions(true);
+        let shared_names: Vec<String> =
+            requests.keys().filter(|name| named_schemas.contains_key(*name)).cloned().collect();
         let mut requests = Value::Object(requests);
         remove_defaults(&mut requests);
         refer_to_input_schemas(&mut requests, &shared_names);
@@ -42,20 +44,22 @@ impl Schemas {
                 refer_to_input_schemas(body, &shared_names);
             }
         }
-        all.values_mut().for_each(remove_defaults);
+        named_schemas.values_mut().for_each(remove_defaults);
         if let Value::Object(requests) = requests {
-            let input = |name: String| if shared_names.contains(&name) { format!("{name}Input") } else { name };
-            all.extend(requests.into_iter().map(|(name, schema)| (input(name), schema)));
+            let request_schema_name =
+                |name: String| if shared_names.contains(&name) { format!("{name}Input") } else { name };
+            named_schemas.extend(requests.into_iter().map(|(name, schema)| (request_schema_name(name), schema)));
         }
-        all
+        named_schemas
     }
 }
 
-/// Removes defaults. They serve old callers that omit a field, and would say nothing useful in the document.
+/// Removes the `default` keywords from schemas. The defaults exist only for old callers that omit a field, and are of
+/// no use in the document.
 fn remove_defaults(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            // A property named `default` would have a schema: an object, or `true`.
+            // Only schemas are changed: in a `properties` map, `default` would be the name of a property.
             if fields.get("type").is_some() || fields.contains_key("$ref") || fields.contains_key("anyOf") {
                 fields.remove("default");
             }
@@ -91,10 +95,10 @@ pub(super) fn document() -> Value {
         paths.entry(route.path.clone()).or_default().insert(verb_name(route.description.verb).into(), operation);
     }
     let mut paths = json!(paths);
-    let mut named = envelope_schemas();
+    let mut named_schemas = envelope_schemas();
     refine::add_websocket_messages(&mut schemas.responses);
-    named.extend(schemas.into_named_schemas(&mut paths));
-    refine::refine_schemas(&mut named);
+    named_schemas.extend(schemas.into_named_schemas(&mut paths));
+    refine::refine_schemas(&mut named_schemas);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -109,7 +113,7 @@ pub(super) fn document() -> Value {
         "security": [{"certificate": []}],
         "paths": paths,
         "components": {
-            "schemas": named,
+            "schemas": named_schemas,
             "responses": {"Refused": refusal_response()},
             "securitySchemes": {
                 "certificate": {"type": "mutualTLS", "description": "A client certificate that the cluster trusts."},
@@ -130,7 +134,7 @@ fn verb_name(verb: Verb) -> &'static str {
 
 /// Returns the schemas of the envelopes that all responses share.
 fn envelope_schemas() -> Map<String, Value> {
-    let envelope = |kind: &str, metadata: Value| {
+    let envelope_schema = |kind: &str, metadata: Value| {
         json!({
             "type": "object",
             "required": ["type", "status", "status_code", "operation", "error_code", "error", "metadata"],
@@ -145,11 +149,12 @@ fn envelope_schemas() -> Map<String, Value> {
             },
         })
     };
-    let mut named = Map::new();
-    named.insert("Sync".into(), envelope("sync", json!({})));
-    named.insert("Async".into(), envelope("async", json!({"$ref": format!("{SCHEMA_PREFIX}Operation")})));
-    named.insert("Refusal".into(), envelope("error", json!({"type": "null"})));
-    named
+    let mut named_schemas = Map::new();
+    named_schemas.insert("Sync".into(), envelope_schema("sync", json!({})));
+    named_schemas
+        .insert("Async".into(), envelope_schema("async", json!({"$ref": format!("{SCHEMA_PREFIX}Operation")})));
+    named_schemas.insert("Refusal".into(), envelope_schema("error", json!({"type": "null"})));
+    named_schemas
 }
 
 fn refusal_response() -> Value {
@@ -181,9 +186,9 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
                 .description
                 .bodies
                 .iter()
-                .map(|(media, shape)| {
+                .map(|(media_type, shape)| {
                     let schema = shape.map(|shape| json!((shape.schema)(&mut schemas.requests)));
-                    ((*media).to_owned(), json!({"schema": schema.unwrap_or_else(|| json!({}))}))
+                    ((*media_type).to_owned(), json!({"schema": schema.unwrap_or_else(|| json!({}))}))
                 })
                 .collect();
             fields.insert("requestBody".into(), json!({"required": true, "content": content}));
@@ -196,8 +201,8 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
 fn operation_id(route: &Route) -> String {
     let words = route.path.split('/').map(|s| s.trim_matches(['{', '}']).replace(['-', '.'], "_"));
     let words: Vec<String> = words.filter(|s| !s.is_empty() && s != "1_0").collect();
-    let rest = if words.is_empty() { route.path.replace(['/', '.'], "_") } else { format!("_{}", words.join("_")) };
-    format!("{}{rest}", verb_name(route.description.verb))
+    let suffix = if words.is_empty() { route.path.replace(['/', '.'], "_") } else { format!("_{}", words.join("_")) };
+    format!("{}{suffix}", verb_name(route.description.verb))
 }
 
 fn path_tag(path: &str) -> &str {
@@ -205,33 +210,34 @@ fn path_tag(path: &str) -> &str {
 }
 
 fn parameters(route: &Route) -> Vec<Value> {
-    let in_path = route.path.split('/').filter_map(|s| s.strip_circumfix('{', '}')).map(
+    let path_parameters = route.path.split('/').filter_map(|s| s.strip_circumfix('{', '}')).map(
         |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string", "minLength": 1}}),
     );
-    let mut all: Vec<Value> = in_path.chain(route.description.parameters.iter().map(|p| query_parameter(*p))).collect();
+    let mut parameters: Vec<Value> =
+        path_parameters.chain(route.description.parameters.iter().map(|p| query_parameter(*p))).collect();
     if route.description.accepts_if_match {
-        all.push(json!({
+        parameters.push(json!({
             "name": "If-Match", "in": "header", "required": false, "schema": {"type": "string"},
             "description": "The ETag of the object as last seen by the caller.",
         }));
     }
-    all
+    parameters
 }
 
 fn query_parameter(parameter: Parameter) -> Value {
-    let text = || json!({"type": "string"});
+    let string_schema = || json!({"type": "string"});
     let (name, schema, description) = match parameter {
-        Parameter::Address => ("address", text(), "Destination IP address of the packet."),
-        Parameter::Cursor => ("cursor", text(), "The cursor of the previous page."),
-        Parameter::Identity => ("identity", text(), "Only this identity: its name, or `METHOD/ID`."),
+        Parameter::Address => ("address", string_schema(), "Destination IP address of the packet."),
+        Parameter::Cursor => ("cursor", string_schema(), "The cursor of the previous page."),
+        Parameter::Identity => ("identity", string_schema(), "Only this identity: its name, or `METHOD/ID`."),
         Parameter::Limit => ("limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "100 when absent."),
-        Parameter::Object => ("object", text(), "Only the object at this path, and those below it."),
-        Parameter::OnlyProject => ("project", text(), "Only this project; all visible ones when absent."),
-        Parameter::Search => ("search", text(), "Only records that contain all of these words, in any case."),
-        Parameter::Since => ("since", text(), "Only from this time on: RFC 3339, or a date."),
-        Parameter::Until => ("until", text(), "Only before this time: RFC 3339, or a date."),
-        Parameter::Device => ("device", text(), "The interface; defaults to the first on a logical network."),
-        Parameter::Instance => ("instance", text(), "The sending instance."),
+        Parameter::Object => ("object", string_schema(), "Only the object at this path, and those below it."),
+        Parameter::OnlyProject => ("project", string_schema(), "Only this project; all visible ones when absent."),
+        Parameter::Search => ("search", string_schema(), "Only records that contain all of these words, in any case."),
+        Parameter::Since => ("since", string_schema(), "Only from this time on: RFC 3339, or a date."),
+        Parameter::Until => ("until", string_schema(), "Only before this time: RFC 3339, or a date."),
+        Parameter::Device => ("device", string_schema(), "The interface; defaults to the first on a logical network."),
+        Parameter::Instance => ("instance", string_schema(), "The sending instance."),
         Parameter::Port => ("port", json!({"type": "integer", "minimum": 1, "maximum": 65535}), "Of tcp and udp."),
         Parameter::Protocol => ("protocol", json!({"enum": ["icmp", "tcp", "udp"]}), "icmp when absent."),
         Parameter::All => {
@@ -243,14 +249,14 @@ fn query_parameter(parameter: Parameter) -> Value {
         Parameter::Console => ("type", json!({"enum": ["console", "vga"]}), "Defaults to the text console."),
         Parameter::Files => (
             "files",
-            text(),
+            string_schema(),
             "Imports an instance with its exported volumes: `HEAD:REST,…`, in bytes, for the file of the instance and then for \
              each of `volumes` in its index. A head includes the file's index. The body has all heads, then the rests of the \
              volumes, then that of the instance.",
         ),
         Parameter::Move => (
             "move",
-            text(),
+            string_schema(),
             "Imports a backup file whose original will be deleted, and refuses it if anything would be left out. The value \
              is a JSON object with the `config`, `devices` and `profiles` to change, if any.",
         ),
@@ -262,8 +268,8 @@ fn query_parameter(parameter: Parameter) -> Value {
         Parameter::WithoutVolumes => {
             ("without-volumes", json!({"type": "boolean"}), "Omit the storage volumes that a backup file encloses.")
         }
-        Parameter::EntityType => ("entity-type", text(), "`server` or `project`."),
-        Parameter::Filter => ("filter", text(), "`field op value [and|or …]`, where op is eq or ne."),
+        Parameter::EntityType => ("entity-type", string_schema(), "`server` or `project`."),
+        Parameter::Filter => ("filter", string_schema(), "`field op value [and|or …]`, where op is eq or ne."),
         Parameter::Details => {
             ("details", json!({"type": "boolean"}), "List a directory with the attributes of its entries.")
         }
@@ -276,8 +282,8 @@ fn query_parameter(parameter: Parameter) -> Value {
             json!({"enum": ["basalt", "incus", "lxd"]}),
             "Naming convention; by default chosen by the user agent.",
         ),
-        Parameter::Path => ("path", text(), "Path in the guest, or name of a template."),
-        Parameter::Project => ("project", text(), "The project; `default` when absent."),
+        Parameter::Path => ("path", string_schema(), "Path in the guest, or name of a template."),
+        Parameter::Project => ("project", string_schema(), "The project; `default` when absent."),
         Parameter::Range => ("range", json!({"enum": ["hour", "day", "month", "year"]}), "hour when absent."),
         Parameter::Recursion => (
             "recursion",
@@ -287,15 +293,16 @@ fn query_parameter(parameter: Parameter) -> Value {
             ]}),
             "0 for URLs, 1 for objects, 2 for instances with their state. `2;fields=` limits its expensive parts.",
         ),
-        Parameter::Secret => ("secret", text(), "Secret that grants access without a trusted certificate."),
-        Parameter::Server => ("server", text(), "HTTPS URL of the server."),
-        Parameter::Target => ("target", text(), "The target member."),
-        Parameter::Template => ("path", text(), "Name of a template."),
+        Parameter::Secret => ("secret", string_schema(), "Secret that grants access without a trusted certificate."),
+        Parameter::Server => ("server", string_schema(), "HTTPS URL of the server."),
+        Parameter::Target => ("target", string_schema(), "The target member."),
+        Parameter::Template => ("path", string_schema(), "Name of a template."),
         Parameter::Timeout => ("timeout", json!({"type": "integer"}), "Seconds; a negative value waits indefinitely."),
-        Parameter::Type => ("type", text(), "Comma-separated types."),
+        Parameter::Type => ("type", string_schema(), "Comma-separated types."),
     };
-    let required = matches!(parameter, Parameter::Server | Parameter::Address | Parameter::Instance | Parameter::Path);
-    json!({"name": name, "in": "query", "required": required, "schema": schema, "description": description})
+    let is_required =
+        matches!(parameter, Parameter::Server | Parameter::Address | Parameter::Instance | Parameter::Path);
+    json!({"name": name, "in": "query", "required": is_required, "schema": schema, "description": description})
 }
 
 fn header_schema(description: &str) -> Value {
@@ -303,7 +310,7 @@ fn header_schema(description: &str) -> Value {
 }
 
 /// Returns the schema of a synchronous response with this metadata.
-fn sync(metadata: &Value) -> Value {
+fn sync_response_schema(metadata: &Value) -> Value {
     json!({
         "allOf": [
             {"$ref": format!("{SCHEMA_PREFIX}Sync")},
@@ -313,32 +320,32 @@ fn sync(metadata: &Value) -> Value {
 }
 
 fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
-    let mut all: Map<String, Value> = Map::new();
-    for answer in &route.description.responses {
-        let (code, response) = response(answer, schemas);
-        match all.get_mut(code) {
+    let mut responses_by_code: Map<String, Value> = Map::new();
+    for response_kind in &route.description.responses {
+        let (code, response) = response(response_kind, schemas);
+        match responses_by_code.get_mut(code) {
             // Two kinds of 200, which differ in media type.
-            Some(existing) => {
-                for (media, schema) in response["content"].as_object().into_iter().flatten() {
-                    existing["content"][media] = schema.clone();
+            Some(existing_response) => {
+                for (media_type, schema) in response["content"].as_object().into_iter().flatten() {
+                    existing_response["content"][media_type] = schema.clone();
                 }
             }
             None => {
-                all.insert(code.to_owned(), response);
+                responses_by_code.insert(code.to_owned(), response);
             }
         }
     }
     for code in ["4XX", "503"] {
-        all.insert(code.into(), json!({"$ref": "#/components/responses/Refused"}));
+        responses_by_code.insert(code.into(), json!({"$ref": "#/components/responses/Refused"}));
     }
-    all
+    responses_by_code
 }
 
-fn response(answer: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Value) {
+fn response(response_kind: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Value) {
     let json_content = |schema: Value| json!({"application/json": {"schema": schema}});
-    match answer {
+    match response_kind {
         ResponseKind::Object { shape, editable } => {
-            let schema = sync(&json!((shape.schema)(&mut schemas.responses)));
+            let schema = sync_response_schema(&json!((shape.schema)(&mut schemas.responses)));
             let mut response = json!({"description": "The object.", "content": json_content(schema)});
             if *editable {
                 response["headers"] =
@@ -350,16 +357,16 @@ fn response(answer: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Valu
             let mut items = vec![json!({"type": "string"})];
             items.extend(shapes.iter().map(|shape| json!((shape.schema)(&mut schemas.responses))));
             let lists: Vec<Value> = items.iter().map(|item| json!({"type": "array", "items": item})).collect();
-            let schema = sync(&json!({"anyOf": lists}));
+            let schema = sync_response_schema(&json!({"anyOf": lists}));
             ("200", json!({"description": "URLs; objects with `recursion`.", "content": json_content(schema)}))
         }
         ResponseKind::Done => {
-            let schema = sync(&json!({"type": "object"}));
+            let schema = sync_response_schema(&json!({"type": "object"}));
             ("200", json!({"description": "Done.", "content": json_content(schema)}))
         }
         ResponseKind::Created => {
             let headers = json!({"Location": header_schema("Path of the resource that was made.")});
-            let schema = sync(&json!({"type": "null"}));
+            let schema = sync_response_schema(&json!({"type": "null"}));
             ("201", json!({"description": "Made.", "headers": headers, "content": json_content(schema)}))
         }
         ResponseKind::Operation => {
@@ -372,8 +379,8 @@ fn response(answer: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Valu
                 json!({"description": "The operation continues in the background.", "headers": headers, "content": json_content(schema)}),
             )
         }
-        ResponseKind::Raw(media) => {
-            ("200", json!({"description": "The content itself.", "content": {(*media): {"schema": {}}}}))
+        ResponseKind::Raw(media_type) => {
+            ("200", json!({"description": "The content itself.", "content": {(*media_type): {"schema": {}}}}))
         }
         ResponseKind::Redirect => (
             "303",

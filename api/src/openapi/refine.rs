@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 const INSTANCE_KINDS: &[&str] = &["container", "virtual-machine"];
 const INSTANCE_STATES: &[&str] = &["Running", "Stopped", "Frozen", "Error"];
 
-/// Fields of responses, each with the values that this release sends.
+/// String fields of responses that have a fixed set of values: schema name, field name, and the values that this
+/// release sends.
 const ENUMERATIONS: &[(&str, &str, &[&str])] = &[
     ("Certificate", "type", &["client", "metrics"]),
     ("Image", "type", INSTANCE_KINDS),
@@ -77,8 +78,9 @@ pub(super) fn refine_schemas(schemas_by_name: &mut Map<String, Value>) {
 }
 
 fn property<'a>(schemas_by_name: &'a mut Map<String, Value>, schema: &str, field: &str) -> &'a mut Value {
-    let found = schemas_by_name.get_mut(schema).and_then(|schema| schema.get_mut("properties")?.get_mut(field));
-    found.unwrap_or_else(|| panic!("{schema} has no field {field}"))
+    let property_schema =
+        schemas_by_name.get_mut(schema).and_then(|schema| schema.get_mut("properties")?.get_mut(field));
+    property_schema.unwrap_or_else(|| panic!("{schema} has no field {field}"))
 }
 
 fn reference(name: &str) -> Value {
@@ -86,23 +88,23 @@ fn reference(name: &str) -> Value {
 }
 
 fn operation_metadata_schema() -> Value {
-    let text = json!({"type": "string"});
-    let texts = |description: &str| json!({"type": "object", "additionalProperties": text, "description": description});
-    let integer = |description: &str| json!({"type": "integer", "description": description});
+    let string_schema = json!({"type": "string"});
+    let string_map_schema = |description: &str| json!({"type": "object", "additionalProperties": string_schema, "description": description});
+    let integer_schema = |description: &str| json!({"type": "integer", "description": description});
     let mut properties = json!({
-        "fds": texts("Secrets of the websockets, by file descriptor and `control`. Only for the caller that started it."),
-        "output": texts("URLs of the recorded output, by file descriptor."),
-        "return": integer("Exit code of the program."),
-        "downtime_ms": integer("How long a moved instance was down."),
-        "moved": integer("Number of instances that a rebalancing has moved."),
+        "fds": string_map_schema("Secrets of the websockets, by file descriptor and `control`. Only for the caller that started it."),
+        "output": string_map_schema("URLs of the recorded output, by file descriptor."),
+        "return": integer_schema("Exit code of the program."),
+        "downtime_ms": integer_schema("How long a moved instance was down."),
+        "moved": integer_schema("Number of instances that a rebalancing has moved."),
         "instances": {"type": "array", "items": reference("MigrationPlan")},
-        "fingerprint": text,
-        "secret": text,
-        "warning": text,
-        "warnings": {"type": "array", "items": text},
+        "fingerprint": string_schema,
+        "secret": string_schema,
+        "warning": string_schema,
+        "warnings": {"type": "array", "items": string_schema},
     });
     for key in PROGRESS_KEYS {
-        properties[*key] = text.clone();
+        properties[*key] = string_schema.clone();
     }
     json!({
         "type": "object",

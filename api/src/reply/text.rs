@@ -35,8 +35,8 @@ impl ChunkedBuffer {
 
     #[cold]
     fn begin_chunk(&mut self, min_capacity: usize) {
-        let full = std::mem::replace(&mut self.current_chunk, Vec::with_capacity(min_capacity.max(CHUNK_BYTES)));
-        self.full_chunks.push_back(full);
+        let full_chunk = std::mem::replace(&mut self.current_chunk, Vec::with_capacity(min_capacity.max(CHUNK_BYTES)));
+        self.full_chunks.push_back(full_chunk);
     }
 }
 

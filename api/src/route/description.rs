@@ -42,7 +42,7 @@ impl SchemaSource {
     }
 }
 
-/// Query parameter.
+/// A query parameter. `openapi/document.rs` has the name and the description of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parameter {
     Address,
@@ -112,7 +112,7 @@ pub(crate) struct Description {
     pub(crate) verb: Verb,
     pub(crate) summary: &'static str,
     pub(crate) parameters: Vec<Parameter>,
-    /// Media types and shapes of accepted bodies.
+    /// The media type of each accepted body, with its schema if it is JSON.
     pub(crate) bodies: Vec<(&'static str, Option<SchemaSource>)>,
     pub(crate) responses: Vec<ResponseKind>,
     pub(crate) is_deprecated: bool,
@@ -158,18 +158,18 @@ impl Route {
     }
 
     /// Accepts any body of this media type.
-    pub(crate) fn takes_raw(mut self, media: &'static str) -> Self {
-        self.description.bodies.push((media, None));
+    pub(crate) fn takes_raw(mut self, media_type: &'static str) -> Self {
+        self.description.bodies.push((media_type, None));
         self
     }
 
     /// Whether the handler reads the body itself, because it may be a large file.
     pub(crate) fn takes_files(&self) -> bool {
-        self.description.bodies.iter().any(|(media, _)| *media == OCTET_STREAM)
+        self.description.bodies.iter().any(|(media_type, _)| *media_type == OCTET_STREAM)
     }
 
-    fn with_response(mut self, answer: ResponseKind) -> Self {
-        self.description.responses.push(answer);
+    fn with_response(mut self, response_kind: ResponseKind) -> Self {
+        self.description.responses.push(response_kind);
         self
     }
 
@@ -220,8 +220,8 @@ impl Route {
     }
 
     /// Returns a body of this media type, without an envelope.
-    pub(crate) fn returns_raw(self, media: &'static str) -> Self {
-        self.with_response(ResponseKind::Raw(media))
+    pub(crate) fn returns_raw(self, media_type: &'static str) -> Self {
+        self.with_response(ResponseKind::Raw(media_type))
     }
 
     /// Sends a browser to another page.
@@ -235,8 +235,8 @@ impl Route {
     }
 
     /// Sets whether a newer route replaces this one.
-    pub(crate) fn deprecated(mut self, deprecated: bool) -> Self {
-        self.description.is_deprecated = deprecated;
+    pub(crate) fn deprecated(mut self, is_deprecated: bool) -> Self {
+        self.description.is_deprecated = is_deprecated;
         self
     }
 }

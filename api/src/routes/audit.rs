@@ -1,4 +1,4 @@
-//! The audit logs of all members, as one.
+//! The route that reads the audit logs of all members, merged by time.
 
 use basalt_audit::read::{Cursor, MemberPage, Query, ReaderScope, merge};
 use basalt_audit::request::caller;
@@ -32,25 +32,31 @@ async fn get(call: HttpCall) -> Reply {
     }
     let url = call.request.take()?.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
     let members: Vec<&Member> = call.view.members.values().filter(|member| !cursor.has_finished(member.id)).collect();
-    let results = join_all(members.iter().map(|member| read_member_part(&call, member, &url, &query, &cursor))).await;
-    let mut parts = Vec::new();
-    let mut missing = Vec::new();
+    let results = join_all(members.iter().map(|member| read_member_page(&call, member, &url, &query, &cursor))).await;
+    let mut member_pages = Vec::new();
+    let mut missing_members = Vec::new();
     for (member, result) in members.into_iter().zip(results) {
         match result {
-            Ok(part) => parts.push((member.id, part)),
+            Ok(member_page) => member_pages.push((member.id, member_page)),
             Err(error) if is_staff => {
-                missing.push(Missing { member: member.name.to_string(), reason: error.to_string() })
+                missing_members.push(Missing { member: member.name.to_string(), reason: error.to_string() })
             }
-            Err(_) => missing = vec![Missing { member: String::new(), reason: "some records are unavailable".into() }],
+            Err(_) => {
+                missing_members = vec![Missing { member: String::new(), reason: "some records are unavailable".into() }]
+            }
         }
     }
-    let (records, cursor) = merge(parts, cursor, query.limit);
+    let (records, cursor) = merge(member_pages, cursor, query.limit);
     // Members of release 0.1.0 neither search nor describe their records.
     let records = records.into_iter().filter_map(|record| query.describe_and_search(record)).collect();
-    reply::sync(Page { records, cursor: cursor.map(|cursor| cursor.to_string()).unwrap_or_default(), missing })
+    reply::sync(Page {
+        records,
+        cursor: cursor.map(|cursor| cursor.to_string()).unwrap_or_default(),
+        missing: missing_members,
+    })
 }
 
-async fn read_member_part(
+async fn read_member_page(
     call: &HttpCall,
     member: &Member,
     url: &str,

@@ -1,5 +1,5 @@
-//! Groups, identities and permissions. Routes with `Need::Nothing` show each caller only the objects that it owns, or
-//! may manage or inspect.
+//! Routes for groups, identities and permissions. Routes with `Need::Nothing` require no right; they show each caller
+//! only the objects that it owns, or may manage or inspect.
 
 mod credential;
 mod login;
@@ -71,8 +71,10 @@ fn identity_routes(method: Method) -> Vec<Route> {
     let object_path = format!("{collection_path}/{{name}}");
     let list = move |call: Call| identity::list(call, Some(method));
     let get = move |call: Call, name: String| identity::get(call, method, name);
-    let update = |replace| {
-        move |call: Call, name: String, body: wire::IdentityPut| identity::update(call, method, name, body, replace)
+    let update_handler = |replaces_groups| {
+        move |call: Call, name: String, body: wire::IdentityPut| {
+            identity::update(call, method, name, body, replaces_groups)
+        }
     };
     let delete = move |call: Call, name: String| identity::delete(call, method, name);
     // Any caller may delete the API tokens that it created.
@@ -87,7 +89,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             &object_path,
             Access::Admin,
             Need::Tenancy,
-            update(true),
+            update_handler(true),
             "Replaces the groups of an identity, or disables it.",
         )
         .merges_changes()
@@ -97,7 +99,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             &object_path,
             Access::Admin,
             Need::Tenancy,
-            update(false),
+            update_handler(false),
             "Adds an identity to groups, or disables it.",
         )
         .takes::<wire::IdentityPut>()
@@ -115,51 +117,60 @@ fn identity_routes(method: Method) -> Vec<Route> {
 
 fn group_routes() -> Vec<Route> {
     use group::{create, delete, get, list, patch, put, rename};
-    const ONE: &str = "/groups/{name}";
+    const OBJECT_PATH: &str = "/groups/{name}";
     vec![
         Route::get("/groups", Access::Projects, Need::Nothing, list, "Groups of identities.").lists::<wire::Group>(),
         Route::post("/groups", Access::Admin, Need::Tenancy, create, "Creates a group.")
             .takes::<wire::Group>()
             .creates(),
-        Route::get(ONE, Access::Projects, Need::Nothing, get, "A group of identities.")
+        Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A group of identities.")
             .returns_editable::<wire::Group>(),
-        Route::put(ONE, Access::Admin, Need::Tenancy, put, "Replaces the permissions of a group.")
+        Route::put(OBJECT_PATH, Access::Admin, Need::Tenancy, put, "Replaces the permissions of a group.")
             .merges_changes()
             .takes::<wire::GroupPut>()
             .edits(),
-        Route::patch(ONE, Access::Admin, Need::Tenancy, patch, "Adds permissions to a group.")
+        Route::patch(OBJECT_PATH, Access::Admin, Need::Tenancy, patch, "Adds permissions to a group.")
             .takes::<wire::GroupPut>()
             .edits(),
-        Route::post(ONE, Access::Admin, Need::Tenancy, rename, "Renames a group.").takes::<Rename>().creates(),
-        Route::delete(ONE, Access::Admin, Need::Tenancy, delete, "Deletes a group.").returns_nothing(),
+        Route::post(OBJECT_PATH, Access::Admin, Need::Tenancy, rename, "Renames a group.").takes::<Rename>().creates(),
+        Route::delete(OBJECT_PATH, Access::Admin, Need::Tenancy, delete, "Deletes a group.").returns_nothing(),
     ]
 }
 
 fn provider_group_routes() -> Vec<Route> {
     use provider_group::{create, delete, get, list, patch, put, rename};
-    const ALL: &str = "/identity-provider-groups";
-    const ONE: &str = "/identity-provider-groups/{name}";
+    const COLLECTION_PATH: &str = "/identity-provider-groups";
+    const OBJECT_PATH: &str = "/identity-provider-groups/{name}";
     vec![
-        Route::get(ALL, Access::Admin, Need::Inspect, list, "Mapped groups of the identity provider.")
+        Route::get(COLLECTION_PATH, Access::Admin, Need::Inspect, list, "Mapped groups of the identity provider.")
             .lists::<wire::ProviderGroup>(),
-        Route::post(ALL, Access::Admin, Need::Cluster, create, "Maps a group of the identity provider to groups.")
+        Route::post(
+            COLLECTION_PATH,
+            Access::Admin,
+            Need::Cluster,
+            create,
+            "Maps a group of the identity provider to groups.",
+        )
+        .takes::<wire::ProviderGroup>()
+        .creates(),
+        Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A mapping.")
+            .returns_editable::<wire::ProviderGroup>(),
+        Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the groups of a mapping.")
             .takes::<wire::ProviderGroup>()
+            .edits(),
+        Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Adds groups to a mapping.")
+            .takes::<wire::ProviderGroup>()
+            .edits(),
+        Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a mapping.")
+            .takes::<Rename>()
             .creates(),
-        Route::get(ONE, Access::Admin, Need::Inspect, get, "A mapping.").returns_editable::<wire::ProviderGroup>(),
-        Route::put(ONE, Access::Admin, Need::Cluster, put, "Replaces the groups of a mapping.")
-            .takes::<wire::ProviderGroup>()
-            .edits(),
-        Route::patch(ONE, Access::Admin, Need::Cluster, patch, "Adds groups to a mapping.")
-            .takes::<wire::ProviderGroup>()
-            .edits(),
-        Route::post(ONE, Access::Admin, Need::Cluster, rename, "Renames a mapping.").takes::<Rename>().creates(),
-        Route::delete(ONE, Access::Admin, Need::Cluster, delete, "Deletes a mapping.").returns_nothing(),
+        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Deletes a mapping.").returns_nothing(),
     ]
 }
 
 async fn create_tls(call: Call, body: wire::TlsPost) -> Reply {
     match tls::create(call, body).await? {
-        CreatedIdentity::Trusted(done) => reply::from_done(done),
+        CreatedIdentity::Trusted(change) => reply::from_done(change),
         CreatedIdentity::Pending(token) => reply::sync(token),
     }
 }

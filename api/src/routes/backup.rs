@@ -19,13 +19,15 @@ use crate::volume_path::VolumePath;
 
 pub(super) async fn list(call: HttpCall, path: VolumePath) -> Reply {
     let volume = path.find(&call)?;
-    let all = render::backups(&call.view, volume.id);
+    let backups = render::backups(&call.view, volume.id);
     match call.recursion() {
         0 => {
             let suffix = volume.project().query_suffix();
-            reply::sync(all.iter().map(|one| format!("{}/{}{suffix}", call.path, one.name)).collect::<Vec<_>>())
+            reply::sync(
+                backups.iter().map(|backup| format!("{}/{}{suffix}", call.path, backup.name)).collect::<Vec<_>>(),
+            )
         }
-        _ => reply::sync(all),
+        _ => reply::sync(backups),
     }
 }
 

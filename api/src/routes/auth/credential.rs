@@ -9,8 +9,8 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let any = Access::Projects;
-    let nothing = Need::Nothing;
+    let trusted_callers = Access::Projects;
+    let no_right = Need::Nothing;
     vec![
         Route::post(
             "/1.0/auth/identities/local",
@@ -30,21 +30,33 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes::<wire::UserReset>()
         .returns::<wire::Link>(),
-        Route::post("/1.0/auth/identities/bearer", any, nothing, token::create, "Creates an API token.")
+        Route::post("/1.0/auth/identities/bearer", trusted_callers, no_right, token::create, "Creates an API token.")
             .takes::<wire::ApiTokenPost>()
             .returns::<wire::ApiToken>(),
-        Route::get("/1.0/auth/account", any, nothing, get_account, "The credentials of the caller.")
+        Route::get("/1.0/auth/account", trusted_callers, no_right, get_account, "The credentials of the caller.")
             .returns::<wire::Account>(),
-        Route::put("/1.0/auth/account/password", any, nothing, set_password, "Changes the caller's password.")
-            .takes::<wire::PasswordPut>()
-            .returns_nothing(),
-        Route::post("/1.0/auth/account/totp", any, nothing, enable_totp, "Offers a TOTP secret, or enrols it.")
-            .takes::<wire::TotpPost>()
-            .returns::<wire::TotpResult>(),
+        Route::put(
+            "/1.0/auth/account/password",
+            trusted_callers,
+            no_right,
+            set_password,
+            "Changes the caller's password.",
+        )
+        .takes::<wire::PasswordPut>()
+        .returns_nothing(),
+        Route::post(
+            "/1.0/auth/account/totp",
+            trusted_callers,
+            no_right,
+            enable_totp,
+            "Offers a TOTP secret, or enrols it.",
+        )
+        .takes::<wire::TotpPost>()
+        .returns::<wire::TotpResult>(),
         Route::post(
             "/1.0/auth/account/totp/disable",
-            any,
-            nothing,
+            trusted_callers,
+            no_right,
             disable_totp,
             "Removes the caller's second factor.",
         )

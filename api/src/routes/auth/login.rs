@@ -1,4 +1,4 @@
-//! Logins, links and download tickets.
+//! Routes for logins, one-time login links, and tickets (signatures that let a browser download one URL).
 
 use basalt_auth::link;
 use basalt_auth::login::start::{self, AttemptDetails, Cookie};
@@ -14,36 +14,55 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
-/// The routes are `local`, because some changes affect only this member's memory. The handlers ask for a quorum for the
-/// others.
+/// Returns the routes. Those that change something are marked `without_quorum`, because some changes affect only this
+/// member's memory. For other changes, the handlers ask the quorum themselves.
 pub(crate) fn routes() -> Vec<Route> {
-    const LOGINS: &str = "/1.0/auth/logins";
-    const ONE: &str = "/1.0/auth/logins/{id}";
-    let any = Access::Projects;
-    let nothing = Need::Nothing;
+    const COLLECTION_PATH: &str = "/1.0/auth/logins";
+    const OBJECT_PATH: &str = "/1.0/auth/logins/{id}";
+    let trusted_callers = Access::Projects;
+    let no_right = Need::Nothing;
     vec![
-        Route::post(LOGINS, Access::Public, nothing, create, "Logs in with a link or a password, and sets a cookie.")
-            .without_quorum()
-            .takes::<wire::LoginPost>()
-            .returns::<wire::LoginResult>(),
-        Route::get(LOGINS, any, nothing, list, "The caller's logins.")
+        Route::post(
+            COLLECTION_PATH,
+            Access::Public,
+            no_right,
+            create,
+            "Logs in with a link or a password, and sets a cookie.",
+        )
+        .without_quorum()
+        .takes::<wire::LoginPost>()
+        .returns::<wire::LoginResult>(),
+        Route::get(COLLECTION_PATH, trusted_callers, no_right, list, "The caller's logins.")
             .with_parameters(&[Parameter::All])
             .lists::<wire::Login>(),
-        Route::get(ONE, any, nothing, get, "A login; `current` is that of the request.").returns::<wire::Login>(),
-        Route::delete(ONE, any, nothing, delete, "Ends a login; `current` is that of the request.")
-            .without_quorum()
-            .returns_nothing(),
-        Route::post("/1.0/auth/links", any, nothing, create_link, "Creates a link that logs in as the caller, once.")
-            .without_quorum()
-            .returns::<wire::Link>(),
-        Route::post("/1.0/auth/links/inspect", Access::Public, nothing, inspect_link, "Says whom a link logs in.")
+        Route::get(OBJECT_PATH, trusted_callers, no_right, get, "A login; `current` is that of the request.")
+            .returns::<wire::Login>(),
+        Route::delete(
+            OBJECT_PATH,
+            trusted_callers,
+            no_right,
+            delete,
+            "Ends a login; `current` is that of the request.",
+        )
+        .without_quorum()
+        .returns_nothing(),
+        Route::post(
+            "/1.0/auth/links",
+            trusted_callers,
+            no_right,
+            create_link,
+            "Creates a link that logs in as the caller, once.",
+        )
+        .without_quorum()
+        .returns::<wire::Link>(),
+        Route::post("/1.0/auth/links/inspect", Access::Public, no_right, inspect_link, "Says whom a link logs in.")
             .without_quorum()
             .takes::<wire::LinkInspect>()
             .returns::<wire::LinkInfo>(),
         Route::post(
             "/1.0/auth/tickets",
-            any,
-            nothing,
+            trusted_callers,
+            no_right,
             create_ticket,
             "Lets a browser download one URL without the proof.",
         )
@@ -83,9 +102,9 @@ fn parse_login_id(call: &HttpCall, text: &str) -> Result<LoginId, Error> {
 
 async fn get(call: HttpCall, id_text: String) -> Reply {
     let id = parse_login_id(&call, &id_text)?.0.to_string();
-    let all = login::list(&call, &call.api.authenticator, true, browser::unverified_login_id(&call.headers));
-    let found = all.into_iter().find(|(_, login)| login.id == id);
-    reply::sync(found.ok_or_else(|| Error::NotFound("Login".into()))?.1)
+    let logins = login::list(&call, &call.api.authenticator, true, browser::unverified_login_id(&call.headers));
+    let entry = logins.into_iter().find(|(_, login)| login.id == id);
+    reply::sync(entry.ok_or_else(|| Error::NotFound("Login".into()))?.1)
 }
 
 async fn delete(mut call: HttpCall, id_text: String) -> Reply {
