@@ -79,13 +79,13 @@ pub struct Series {
     pub last: Option<Run>,
     /// Time of the last successful backup.
     pub newest: Timestamp,
-    /// Level 10: the last trial restore of one of its backups.
+    /// From feature level 10: the last trial restore of one of its backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Verified>,
-    /// Level 10: end time of the last successful trial restore.
+    /// From feature level 10: end time of the last successful trial restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
-    /// Level 11: result of the last check of the target by the volume's owner.
+    /// From feature level 11: result of the last check of the target by the volume's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
 }

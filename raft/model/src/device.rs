@@ -37,7 +37,8 @@ use basalt_schema::engine::{Ability, Engine};
 use basalt_schema::keys::{self, Entry, InvalidKey, OptionalKey};
 use basalt_schema::level::{LEVEL_9, LEVEL_10};
 
-type Properties = BTreeMap<String, String>;
+/// The keys and values of one device, as the user wrote them.
+type DeviceConfig = BTreeMap<String, String>;
 
 /// A parsed device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,7 +184,7 @@ struct DeviceType {
     name: &'static str,
     /// `None` if any keys are allowed.
     keys: Option<&'static [Entry]>,
-    parse: fn(&Properties) -> Result<Device, InvalidKey>,
+    parse: fn(&DeviceConfig) -> Result<Device, InvalidKey>,
 }
 
 const TYPES: &[DeviceType] = &[
@@ -193,12 +194,12 @@ const TYPES: &[DeviceType] = &[
     DeviceType {
         name: "unix-block",
         keys: Some(keys::unix::TABLE),
-        parse: |properties| unix::parse(FileKind::Block, properties),
+        parse: |device_config| unix::parse(FileKind::Block, device_config),
     },
     DeviceType {
         name: "unix-char",
         keys: Some(keys::unix::TABLE),
-        parse: |properties| unix::parse(FileKind::Character, properties),
+        parse: |device_config| unix::parse(FileKind::Character, device_config),
     },
     DeviceType { name: "tpm", keys: Some(keys::tpm::TABLE), parse: |_| Ok(Device::Tpm) },
     DeviceType { name: "pci", keys: Some(keys::pci::TABLE), parse: passthrough::parse_pci },
@@ -208,8 +209,8 @@ const TYPES: &[DeviceType] = &[
 ];
 
 impl DeviceType {
-    fn of(properties: &Properties) -> Result<&'static DeviceType, InvalidKey> {
-        let name = properties.get("type").ok_or_else(|| key_error("type", "is missing"))?;
+    fn of(device_config: &DeviceConfig) -> Result<&'static DeviceType, InvalidKey> {
+        let name = device_config.get("type").ok_or_else(|| key_error("type", "is missing"))?;
         let device_type = TYPES.iter().find(|device_type| device_type.name == name);
         device_type.ok_or_else(|| key_error("type", format!("device type {name:?} is not supported")))
     }
@@ -226,26 +227,30 @@ impl DeviceType {
 }
 
 /// Parses one device of any feature level. An error names the key that is unknown, missing or invalid.
-pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let kind = DeviceType::of(properties)?;
+pub fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    let kind = DeviceType::of(device_config)?;
     if let Some(table) = kind.keys
-        && let Some(key) = properties.keys().find(|key| kind.entry(key).is_none())
+        && let Some(key) = device_config.keys().find(|key| kind.entry(key).is_none())
     {
         let suggestion = keys::hint(table, key, u32::MAX);
         return Err(key_error(key, format!("is not a key of this kind of device{suggestion}")));
     }
-    (kind.parse)(properties)
+    (kind.parse)(device_config)
 }
 
 /// Parses a device that a user has just written, and checks that all members know it at this feature level.
 /// `old_config` is the device that it replaces, if any. Unchanged values are not validated, because an earlier release
 /// may have accepted values that are invalid in this one.
-pub fn validate(properties: &Properties, old_config: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
-    let device = parse(properties)?;
-    let kind = DeviceType::of(properties)?;
-    let old_config = old_config.filter(|old_config| old_config.get("type") == properties.get("type"));
-    let is_new = |key: &str| old_config.is_none_or(|old_config| old_config.get(key) != properties.get(key));
-    for (key, value) in properties.iter().filter(|(key, _)| is_new(key)) {
+pub fn validate(
+    device_config: &DeviceConfig,
+    old_config: Option<&DeviceConfig>,
+    level: u32,
+) -> Result<Device, InvalidKey> {
+    let device = parse(device_config)?;
+    let kind = DeviceType::of(device_config)?;
+    let old_config = old_config.filter(|old_config| old_config.get("type") == device_config.get("type"));
+    let is_new = |key: &str| old_config.is_none_or(|old_config| old_config.get(key) != device_config.get(key));
+    for (key, value) in device_config.iter().filter(|(key, _)| is_new(key)) {
         if let Some(entry) = kind.entry(key) {
             entry.accepts(value, level).map_err(|why| key_error(key, why))?;
         }
@@ -254,12 +259,12 @@ pub fn validate(properties: &Properties, old_config: Option<&Properties>, level:
         let old_mistakes =
             old_config.and_then(|old_config| Some(legacy_mistakes(&parse(old_config).ok()?, old_config)));
         let old_mistakes = old_mistakes.unwrap_or_default();
-        let mut mistakes = legacy_mistakes(&device, properties).into_iter();
+        let mut mistakes = legacy_mistakes(&device, device_config).into_iter();
         if let Some(mistake) = mistakes.find(|mistake| is_new(&mistake.key) || !old_mistakes.contains(mistake)) {
             return Err(mistake);
         }
     }
-    if bus_since(properties) > level {
+    if bus_since(device_config) > level {
         let why = "some members run a release that does not know this value: upgrade them first";
         return Err(key_error(keys::disk::IO_BUS.name(), why));
     }
@@ -271,37 +276,37 @@ pub fn validate(properties: &Properties, old_config: Option<&Properties>, level:
 }
 
 /// Returns the settings that earlier releases accepted, although they have no effect or break an instance.
-fn legacy_mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
-    disk::legacy_mistakes(device, properties).into_iter().chain(nic::legacy_mistake(device)).collect()
+fn legacy_mistakes(device: &Device, device_config: &DeviceConfig) -> Vec<InvalidKey> {
+    disk::legacy_mistakes(device, device_config).into_iter().chain(nic::legacy_mistake(device)).collect()
 }
 
 /// Whether a device is the root disk.
-pub fn is_root(properties: &Properties) -> bool {
-    parse(properties).is_ok_and(|device| device.root().is_some())
+pub fn is_root(device_config: &DeviceConfig) -> bool {
+    parse(device_config).is_ok_and(|device| device.root().is_some())
 }
 
 /// Returns the priority with which a virtual machine boots from a disk or an interface, if the user has set one.
-pub fn boot_priority(properties: &Properties) -> Option<u32> {
-    match DeviceType::of(properties).ok()?.name {
-        "disk" => keys::disk::BOOT_PRIORITY.of(properties),
-        "nic" => keys::nic::BOOT_PRIORITY.of(properties),
+pub fn boot_priority(device_config: &DeviceConfig) -> Option<u32> {
+    match DeviceType::of(device_config).ok()?.name {
+        "disk" => keys::disk::BOOT_PRIORITY.of(device_config),
+        "nic" => keys::nic::BOOT_PRIORITY.of(device_config),
         _ => None,
     }
 }
 
 /// Returns the lowest feature level at which all members know the bus of a disk or an interface.
-fn bus_since(properties: &Properties) -> u32 {
-    let is_for_old_systems =
-        DiskIo::of(properties).bus == DiskBus::Sata || matches!(NicBus::of(properties), NicBus::E1000 | NicBus::E1000e);
+fn bus_since(device_config: &DeviceConfig) -> u32 {
+    let is_for_old_systems = DiskIo::of(device_config).bus == DiskBus::Sata
+        || matches!(NicBus::of(device_config), NicBus::E1000 | NicBus::E1000e);
     if is_for_old_systems { LEVEL_9 } else { 0 }
 }
 
 /// Returns the lowest feature level at which all members accept these devices.
-pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
-    let level_of = |properties: &Properties| {
-        let kind = DeviceType::of(properties).ok()?;
-        let key_level = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
-        key_level.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
+pub fn since(devices: &BTreeMap<String, DeviceConfig>) -> u32 {
+    let level_of = |device_config: &DeviceConfig| {
+        let kind = DeviceType::of(device_config).ok()?;
+        let key_level = device_config.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
+        key_level.max(parse(device_config).ok().map(|device| device.since().max(bus_since(device_config))))
     };
     devices.values().filter_map(level_of).max().unwrap_or_default()
 }
@@ -311,12 +316,12 @@ fn key_error(key: &str, why: impl ToString) -> InvalidKey {
 }
 
 /// Parses the value of a key whose type does its own validation.
-fn parse_value<T>(properties: &Properties, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
+fn parse_value<T>(device_config: &DeviceConfig, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
 where
     T: FromStr,
     T::Err: ToString,
 {
-    key.text(properties).map(|text| text.parse().map_err(|e: T::Err| key_error(key.name(), e))).transpose()
+    key.text(device_config).map(|text| text.parse().map_err(|e: T::Err| key_error(key.name(), e))).transpose()
 }
 
 #[cfg(test)]

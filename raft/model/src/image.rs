@@ -117,8 +117,8 @@ pub struct Image {
     /// Profiles for instances that specify none; `None` means the default profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profiles: Option<Vec<ProfileName>>,
-    /// Level 10: the project in which a restricted client added the image. It differs from `project` if that project shares
-    /// the images of the default project.
+    /// From feature level 10: the project in which a restricted client added the image. It differs from `project` if
+    /// that project shares the images of the default project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<ProjectName>,
 }

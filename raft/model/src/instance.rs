@@ -85,7 +85,7 @@ pub enum Origin {
     Image(Fingerprint),
     /// A copy of another instance.
     Copy(Box<CopyOf>),
-    /// Level 9: another program or server sends the content to the owner, once.
+    /// From feature level 9: another program or server sends the content to the owner, once.
     External,
 }
 
@@ -186,7 +186,7 @@ pub struct Run {
     pub start: u64,
     /// How to execute the current stop or restart.
     pub stop: StopMode,
-    /// Level 9: whether to save or discard the memory of a virtual machine.
+    /// From feature level 9: whether to save or discard the memory of a virtual machine.
     #[serde(default, skip_serializing_if = "Memory::is_usual")]
     pub memory: Memory,
 }
@@ -346,16 +346,16 @@ pub struct PendingWork {
     /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub abandoned: BTreeSet<Epoch>,
-    /// Level 10: the other instances of its group, while they are moved together.
+    /// From feature level 10: the other instances of its group, while they are moved together.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub moves_with: BTreeSet<InstanceId>,
-    /// Level 10: why the instance is on its member.
+    /// From feature level 10: why the instance is on its member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placed: Option<Box<Placed>>,
-    /// Level 10: why the leader chose the destination of the move in progress.
+    /// From feature level 10: why the leader chose the destination of the move in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chosen: Option<String>,
-    /// Level 11: the resources that the running guest still occupies after its limits were lowered.
+    /// From feature level 11: the resources that the running guest still occupies after its limits were lowered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<Retained>,
 }

@@ -36,13 +36,14 @@ pub struct Announcement {
     /// OVN's name for this host (`system-id` of its switch), if it takes part in logical networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chassis: Option<String>,
-    /// Level 9: whether virtual machines are emulated here, which is about ten times slower.
+    /// From feature level 9: whether virtual machines are emulated here, which is about ten times slower.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub emulates: bool,
-    /// Level 9: the VM capabilities of the member. `None` if it does not announce them; then all are assumed.
+    /// From feature level 9: the VM capabilities of the member. `None` if it does not announce them; then all are
+    /// assumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer: Option<VmCapabilities>,
-    /// Level 10: the best CPU that a virtual machine can have here. `None` without KVM.
+    /// From feature level 10: the best CPU that a virtual machine can have here. `None` without KVM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuModel>,
 }
@@ -126,7 +127,8 @@ pub struct Member {
     /// Evacuation or restore in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
-    /// Level 11: where its instances go in the present evacuation or fence, if the operator has confirmed a plan.
+    /// From feature level 11: where its instances go in the present evacuation or fence, if the operator has confirmed
+    /// a plan.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub planned: PlannedMembers,
     pub health: Health,
@@ -172,7 +174,7 @@ pub const DEFAULT_GROUP: &str = "default";
 pub struct Group {
     pub name: GroupName,
     pub description: String,
-    /// Level 10: keys of this group, as in [`crate::keys::group`].
+    /// From feature level 10: keys of this group, as in [`crate::keys::group`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, String>,
 }

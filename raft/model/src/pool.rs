@@ -23,11 +23,11 @@ pub enum PoolKind {
     Dir,
     /// OpenZFS or zfs-fuse.
     Zfs,
-    /// Level 9: Btrfs subvolumes.
+    /// From feature level 9: Btrfs subvolumes.
     Btrfs,
-    /// Level 10: RBD images in a Ceph cluster.
+    /// From feature level 10: RBD images in a Ceph cluster.
     Ceph,
-    /// Level 10: files in a directory that all members have mounted.
+    /// From feature level 10: files in a directory that all members have mounted.
     Shared,
 }
 

@@ -35,7 +35,9 @@ impl ClusterState {
     /// Returns the project whose profiles `project` uses: itself or the default project.
     pub fn profile_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(record) if !has_own_profiles(project, &record.config) => ProjectName::default_project(),
+            Some(project_record) if !has_own_profiles(project, &project_record.config) => {
+                ProjectName::default_project()
+            }
             Some(_) | None => project.clone(),
         }
     }

@@ -17,7 +17,7 @@ pub struct Project {
     /// same name has a different time.
     pub created_at: Timestamp,
     pub generation: Generation,
-    /// Level 10: set while the project is over its `limits.traffic`.
+    /// From feature level 10: set while the project is over its `limits.traffic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over_traffic: Option<TrafficExcess>,
 }

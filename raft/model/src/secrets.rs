@@ -24,10 +24,11 @@ pub struct Secrets {
     /// Certificate that answers the pending TLS-ALPN-01 challenge. The authority may connect to any member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_challenge: Option<WebCertificate>,
-    /// Level 11: the replacement of the CA, while it is in progress.
+    /// From feature level 11: the replacement of the CA, while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Box<Rotation>>,
-    /// Level 11: the certificates that the API exposed with a private key, each with a string that identifies that key.
+    /// From feature level 11: the certificates that the API exposed with a private key, each with a string that
+    /// identifies that key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed: BTreeMap<ShownCertificate, String>,
 }

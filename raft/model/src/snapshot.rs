@@ -38,7 +38,7 @@ pub enum Stage {
     /// Arrives with the volume of a copy that is being made.
     #[serde(rename = "Coming")]
     Receiving,
-    /// Level 9: obsolete; it is removed if the rebuild or refresh in progress succeeds.
+    /// From feature level 9: obsolete; it is removed if the rebuild or refresh in progress succeeds.
     Former,
 }
 

@@ -85,14 +85,14 @@ pub struct ClusterState {
     /// Copies of instances that are in progress: the id of each copy, and of its source, which must exist until the
     /// copy is complete.
     pub copies: Table<InstanceId, InstanceId>,
-    /// Level 9: members that keep a standby copy of an instance.
+    /// From feature level 9: members that keep a standby copy of an instance.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub standbys: Table<InstanceId, BTreeSet<NodeId>>,
-    /// Level 9: decisions about lost members.
+    /// From feature level 9: decisions about lost members.
     #[serde(skip_serializing_if = "Failover::is_unused")]
     pub failover: Failover,
-    /// Level 9: instances that were deleted while their member was fenced, each with that member and the pool of its
-    /// root disk. The member removes these disks when it returns.
+    /// From feature level 9: instances that were deleted while their member was fenced, each with that member and the
+    /// pool of its root disk. The member removes these disks when it returns.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub leftovers: Table<InstanceId, (NodeId, PoolName)>,
     /// Keyed by instance first, so that snapshots of one instance are adjacent; ids increase with time.
@@ -108,11 +108,12 @@ pub struct ClusterState {
     pub volumes: Table<VolumeId, CustomVolume>,
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
-    /// Level 9: the instance that a volume will move with to another member, and the epoch of that move. It remains
-    /// after an abort, so that the epoch is not reused: see [`ClusterState::instance_moving_volume`].
+    /// From feature level 9: the instance that a volume will move with to another member, and the epoch of that move.
+    /// It remains after an abort, so that the epoch is not reused: see [`ClusterState::instance_moving_volume`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
-    /// Level 10: epochs under which storage volumes were lost with former owners: see [`ClusterState::was_abandoned`].
+    /// From feature level 10: epochs under which storage volumes were lost with former owners: see
+    /// [`ClusterState::was_abandoned`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub abandoned_volumes: Table<VolumeId, BTreeSet<Epoch>>,
     /// Keyed by volume first, like `snapshots`.
@@ -130,13 +131,13 @@ pub struct ClusterState {
     pub backup_targets: Table<BackupTargetName, BackupTarget>,
     /// The status of the scheduled backups of each volume, by target.
     pub series: Table<(VolumeId, BackupTargetName), Series>,
-    /// Level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
+    /// From feature level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub snapshot_groups: Table<(VolumeId, SnapshotId), Vec<GroupVolume>>,
-    /// Level 10: groups, identities and logins.
+    /// From feature level 10: groups, identities and logins.
     #[serde(skip_serializing_if = "Access::is_empty")]
     pub access: Access,
-    /// Level 10: pools and networks that are set up for some members, but not created yet.
+    /// From feature level 10: pools and networks that are set up for some members, but not created yet.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub pending_objects: Table<pending::Object, pending::PendingSettings>,
 }

@@ -21,8 +21,8 @@ impl Change for IdentityCommand {
                 }
             }
             IdentityCommand::RedeemTrust { token, secret_hash, certificate, at: now } => {
-                let existing_record = find_valid_token(state, *token, secret_hash, *now)?;
-                let Grant::Trust { name, kind, restricted, projects } = existing_record.grant.clone() else {
+                let stored_token = find_valid_token(state, *token, secret_hash, *now)?;
+                let Grant::Trust { name, kind, restricted, projects } = stored_token.grant.clone() else {
                     return Err(Rejected::Token("it grants membership, not client trust".into()));
                 };
                 if state.certificates.contains_key(&certificate.fingerprint) {
@@ -74,14 +74,14 @@ impl Change for IdentityCommand {
                 Ok(())
             }
             IdentityCommand::ReplaceCertificate { old, new, certificate } => {
-                let existing_record = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
+                let old_certificate = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
                     return Err(already_exists("certificate", new));
                 }
                 let renewed_certificate = Certificate {
                     fingerprint: new.clone(),
                     certificate: certificate.clone(),
-                    ..existing_record.clone()
+                    ..old_certificate.clone()
                 };
                 state.certificates.remove(old);
                 state.access.replace_certificate(old, new);

@@ -40,12 +40,12 @@ pub enum BackupTargetCommand {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
         verified: Verified,
-        /// Level 10: the id of the backup's series.
+        /// From feature level 10: the id of the backup's series.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
     },
-    /// Level 11: records what the volume's owner found when it checked its series in the target. `None` for `contents`
-    /// means that the series has changed in the target, and makes the owner check it again.
+    /// From feature level 11: records what the volume's owner found when it checked its series in the target. `None`
+    /// for `contents` means that the series has changed in the target, and makes the owner check it again.
     Checked {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,

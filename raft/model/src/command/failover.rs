@@ -25,7 +25,7 @@ pub enum FailoverCommand {
     Fence {
         node: NodeId,
         at: Timestamp,
-        /// Level 11: the members to which a confirmed plan moves the instances.
+        /// From feature level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "PlannedMembers::is_empty")]
         planned: PlannedMembers,
     },

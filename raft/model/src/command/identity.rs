@@ -30,7 +30,7 @@ pub enum IdentityCommand {
         /// The new certificate, as PEM.
         certificate: String,
     },
-    /// Level 11: sets an expiry on tokens that have none, such as those that release 0.1.0 created.
+    /// From feature level 11: sets an expiry on tokens that have none, such as those that release 0.1.0 created.
     LimitTokens {
         expires_at: Timestamp,
     },

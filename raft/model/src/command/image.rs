@@ -38,13 +38,13 @@ pub enum ImageCommand {
         name: AliasKey,
         to: AliasName,
     },
-    /// Level 2: changes the editable fields of an image. Supersedes `Update`.
+    /// From feature level 2: changes the editable fields of an image. Supersedes `Update`.
     Edit {
         #[serde(rename = "fingerprint")]
         image: ImageKey,
         edit: Box<Edit>,
     },
-    /// Level 2: removes a cached image that has not been used since `unused_since`.
+    /// From feature level 2: removes a cached image that has not been used since `unused_since`.
     Expire {
         #[serde(rename = "fingerprint")]
         image: ImageKey,

@@ -112,13 +112,14 @@ pub enum InstanceCommand {
         target_epoch: Epoch,
         reason: Reason,
     },
-    /// Level 2: one step of the evacuation or restore of a member, for one instance.
+    /// From feature level 2: one step of the evacuation or restore of a member, for one instance.
     #[serde(rename = "Trip")]
     Evacuate {
         id: InstanceId,
         step: Box<EvacuationStep>,
     },
-    /// Level 2: rebuilds the root file system in place, from the origin in `spec`. The instance must be stopped.
+    /// From feature level 2: rebuilds the root file system in place, from the origin in `spec`. The instance must be
+    /// stopped.
     #[serde(rename = "Remake")]
     Rebuild {
         id: InstanceId,
@@ -130,19 +131,20 @@ pub enum InstanceCommand {
         /// Generation that `spec` is based on.
         expect: Option<Generation>,
     },
-    /// Level 9: a rebuild has failed, for the reason in `report`, and the instance still has its old root file system.
+    /// From feature level 9: a rebuild has failed, for the reason in `report`, and the instance still has its old root
+    /// file system.
     AbortRebuild {
         id: InstanceId,
         report: Report,
     },
-    /// Level 9: creates an instance whose content comes from another program or server. The proposer chooses the owner,
-    /// which that program or server is connected to.
+    /// From feature level 9: creates an instance whose content comes from another program or server. The proposer
+    /// chooses the owner, which that program or server is connected to.
     Import {
         instance: Box<Instance>,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot>,
     },
-    /// Level 9: overwrites a stopped instance with the current content of another one.
+    /// From feature level 9: overwrites a stopped instance with the current content of another one.
     Refresh {
         id: InstanceId,
         /// What to copy, including only the snapshots that the instance does not have.
@@ -152,7 +154,7 @@ pub enum InstanceCommand {
         /// Generation of the instance that the request is based on.
         expect: Option<Generation>,
     },
-    /// Level 9: overwrites a stopped instance with content from outside the cluster.
+    /// From feature level 9: overwrites a stopped instance with content from outside the cluster.
     Receive {
         id: InstanceId,
         /// Number of this request: one more than the instance's last request.
@@ -162,7 +164,8 @@ pub enum InstanceCommand {
         /// Snapshots of the instance that are deleted once it has the new content.
         obsolete: Vec<SnapshotId>,
     },
-    /// Level 9: moves a running instance to another member. The guest is stopped or paused only for the cutover.
+    /// From feature level 9: moves a running instance to another member. The guest is stopped or paused only for the
+    /// cutover.
     MoveRunning {
         id: InstanceId,
         to: Option<NodeId>,
@@ -175,38 +178,39 @@ pub enum InstanceCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_restart: bool,
     },
-    /// Level 9: advances a live migration to its next stage: the target has nearly all data, or the source has stopped
-    /// or paused the guest.
+    /// From feature level 9: advances a live migration to its next stage: the target has nearly all data, or the source
+    /// has stopped or paused the guest.
     AdvanceMove {
         id: InstanceId,
         target_epoch: Epoch,
         stage: LiveStage,
     },
-    /// Level 9: sets the members that keep a standby copy of the instance.
+    /// From feature level 9: sets the members that keep a standby copy of the instance.
     SetStandbys {
         id: InstanceId,
         nodes: BTreeSet<NodeId>,
     },
-    /// Level 9: like `SetRun`, for a virtual machine whose memory is saved when it stops, or discarded when it starts.
+    /// From feature level 9: like `SetRun`, for a virtual machine whose memory is saved when it stops, or discarded
+    /// when it starts.
     SetRunAndMemory {
         id: InstanceId,
         intent: Intent,
         memory: Memory,
         at: Timestamp,
     },
-    /// Level 9: `Create`, then `Place`. If the member can no longer accept it, the instance waits for placement like
-    /// any other.
+    /// From feature level 9: `Create`, then `Place`. If the member can no longer accept it, the instance waits for
+    /// placement like any other.
     CreateOn {
         instance: Box<Instance>,
         node: NodeId,
     },
-    /// Level 10: like `Import`, for content that is already in a pool. Quotas are not checked.
+    /// From feature level 10: like `Import`, for content that is already in a pool. Quotas are not checked.
     Recover {
         instance: Box<Instance>,
         snapshots: Vec<Snapshot>,
     },
-    /// Level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's explanation in
-    /// `why`.
+    /// From feature level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's
+    /// explanation in `why`.
     Choose {
         id: InstanceId,
         epoch: Epoch,

@@ -28,7 +28,7 @@ pub enum MemberCommand {
         description: String,
         groups: BTreeSet<GroupName>,
         config: BTreeMap<String, String>,
-        /// Level 2. `None` leaves the roles unchanged.
+        /// From feature level 2. `None` leaves the roles unchanged.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         roles: Option<BTreeSet<Role>>,
     },
@@ -56,7 +56,7 @@ pub enum MemberCommand {
         name: GroupName,
         description: String,
         members: Option<BTreeSet<MemberName>>,
-        /// Level 10. `None` keeps the current configuration.
+        /// From feature level 10. `None` keeps the current configuration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         config: Option<BTreeMap<String, String>>,
     },
@@ -65,15 +65,15 @@ pub enum MemberCommand {
         to: GroupName,
     },
     RemoveGroup(GroupName),
-    /// Level 2: orders the evacuation or restore of a member, and marks the member as evacuated or active.
+    /// From feature level 2: orders the evacuation or restore of a member, and marks the member as evacuated or active.
     Order {
         id: NodeId,
         order: Order,
-        /// Level 11: the members to which a confirmed plan moves the instances.
+        /// From feature level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         planned: PlannedMembers,
     },
-    /// Level 2: the leader has completed the evacuation or restore that was ordered at the time `at`.
+    /// From feature level 2: the leader has completed the evacuation or restore that was ordered at the time `at`.
     OrderDone {
         id: NodeId,
         at: Timestamp,

@@ -21,8 +21,8 @@ pub enum ProjectCommand {
         to: ProjectName,
     },
     Remove(ProjectName),
-    /// Level 10: records that a project has reached its traffic limit. A `crossing` of `None` clears that record when
-    /// the month is over.
+    /// From feature level 10: records that a project has reached its traffic limit. A `crossing` of `None` clears that
+    /// record when the month is over.
     SetTraffic {
         name: ProjectName,
         expect: Generation,

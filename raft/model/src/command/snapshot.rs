@@ -52,7 +52,7 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// Level 9: like `Create`, but also saves the memory of the virtual machine, which must be running.
+    /// From feature level 9: like `Create`, but also saves the memory of the virtual machine, which must be running.
     CreateWithMemory {
         instance: InstanceId,
         id: SnapshotId,
@@ -60,14 +60,14 @@ pub enum SnapshotCommand {
         at: Timestamp,
         expires_at: Timestamp,
     },
-    /// Level 9: the file systems of the guest were quiesced while the snapshot was taken.
+    /// From feature level 9: the file systems of the guest were quiesced while the snapshot was taken.
     Quiesced {
         instance: InstanceId,
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// Level 10: like `Create`, but also takes a simultaneous snapshot of the same name of each attached storage
-    /// volume.
+    /// From feature level 10: like `Create`, but also takes a simultaneous snapshot of the same name of each attached
+    /// storage volume.
     CreateWithVolumes {
         instance: InstanceId,
         id: SnapshotId,

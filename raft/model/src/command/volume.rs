@@ -33,7 +33,8 @@ pub enum VolumeCommand {
         work: Work,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot<VolumeSpec>>,
-        /// Level 11: snapshots that are deleted if a refresh succeeds. Incoming snapshots may reuse their names.
+        /// From feature level 11: snapshots that are deleted if a refresh succeeds. Incoming snapshots may reuse their
+        /// names.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         obsolete: Vec<SnapshotId>,
     },
@@ -61,8 +62,8 @@ pub enum VolumeCommand {
         epoch: Epoch,
         report: Report,
     },
-    /// Level 10: hands an unused volume in a shared pool over to the member `to`, which becomes its owner. `epoch` must
-    /// be the volume's current epoch.
+    /// From feature level 10: hands an unused volume in a shared pool over to the member `to`, which becomes its owner.
+    /// `epoch` must be the volume's current epoch.
     Hand {
         id: VolumeId,
         epoch: Epoch,

@@ -5,7 +5,7 @@ use basalt_schema::id::PoolName;
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{BACKUP, PATH, POOL, READONLY, REQUIRED, SIZE, SIZE_STATE, SOURCE};
 
-use super::{Device, MountOptions, Properties, Requirement, disk_io, key_error, parse_value, place, volume};
+use super::{Device, DeviceConfig, MountOptions, Requirement, disk_io, key_error, parse_value, place, volume};
 
 /// The disk at `/`: the instance's own volume in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,24 +70,24 @@ pub(super) const DRIVE_REQUIREMENT: Requirement = Requirement {
     refusal: "is missing: it says where a container mounts the source",
 };
 
-pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let path = PATH.text(properties);
-    let source = SOURCE.text(properties);
-    let options = MountOptions::parse(properties)?;
-    disk_io::check(properties, path)?;
+pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    let path = PATH.text(device_config);
+    let source = SOURCE.text(device_config);
+    let options = MountOptions::parse(device_config)?;
+    disk_io::check(device_config, path)?;
     if path == Some("/") {
         if let Some(source) = source {
             return Err(key_error(PATH.name(), format!("/ is for the root disk: choose another path for {source}")));
         }
-        let pool = parse_value(properties, &POOL)?;
+        let pool = parse_value(device_config, &POOL)?;
         let pool = pool.ok_or_else(|| key_error(POOL.name(), "is missing: the root disk lies in a pool"))?;
-        return Ok(Device::Root(Root { pool, size: SIZE.checked(properties)? }));
+        return Ok(Device::Root(Root { pool, size: SIZE.checked(device_config)? }));
     }
     if path.is_some_and(|path| !is_absolute_without_parent(path)) {
         return Err(key_error(PATH.name(), "must be absolute and free of .."));
     }
-    if let Some(pool) = parse_value(properties, &POOL)? {
-        return volume::parse(properties, pool, path, options);
+    if let Some(pool) = parse_value(device_config, &POOL)? {
+        return volume::parse(device_config, pool, path, options);
     }
     let source = match (source, path) {
         (Some(source), _) => source,
@@ -110,8 +110,8 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     }
     // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();
-    let readonly = READONLY.checked(properties).unwrap_or(true);
-    let required = REQUIRED.checked(properties)?;
+    let readonly = READONLY.checked(device_config).unwrap_or(true);
+    let required = REQUIRED.checked(device_config)?;
     Ok(match path {
         Some(path) => Device::Mount(Mount { source, path: path.to_owned(), readonly, options, required }),
         None => Device::Drive(Drive { source, readonly, required }),
@@ -119,15 +119,15 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
 }
 
 /// Returns the settings that the first releases accepted, although they have no effect or break a container.
-pub(super) fn legacy_mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
-    [check_size(device, properties), check_mount_path(device), check_backup(device, properties)]
+pub(super) fn legacy_mistakes(device: &Device, device_config: &DeviceConfig) -> Vec<InvalidKey> {
+    [check_size(device, device_config), check_mount_path(device), check_backup(device, device_config)]
         .into_iter()
         .filter_map(Result::err)
         .collect()
 }
 
-fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
-    if BACKUP.text(properties).is_some() && device.volume().is_none() {
+fn check_backup(device: &Device, device_config: &DeviceConfig) -> Result<(), InvalidKey> {
+    if BACKUP.text(device_config).is_some() && device.volume().is_none() {
         return Err(key_error(
             BACKUP.name(),
             "is for storage volumes: the root disk is always saved, and host paths never are",
@@ -137,12 +137,12 @@ fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidK
 }
 
 /// Refuses `size` and `size.state` on disks other than the root disk.
-fn check_size(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
+fn check_size(device: &Device, device_config: &DeviceConfig) -> Result<(), InvalidKey> {
     match device {
-        Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE.text(properties).is_some() => {
+        Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE.text(device_config).is_some() => {
             Err(key_error(SIZE.name(), "is for the root disk only: the source of this disk decides on its size"))
         }
-        Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE_STATE.text(properties).is_some() => {
+        Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE_STATE.text(device_config).is_some() => {
             Err(key_error(SIZE_STATE.name(), "is for the root disk only: saved memory lies beside that"))
         }
         Device::Root(_)

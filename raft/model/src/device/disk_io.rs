@@ -6,7 +6,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{IO_BUS, IO_CACHE, TYPE};
 use serde::{Deserialize, Serialize};
 
-use super::{Properties, key_error};
+use super::{DeviceConfig, key_error};
 
 /// Number of ports on a VM's SATA controller.
 pub const SATA_PORTS: usize = 6;
@@ -47,18 +47,18 @@ pub struct DiskIo {
 
 impl DiskIo {
     /// Reads the settings of a device. Only disks have any.
-    pub fn of(properties: &Properties) -> Self {
-        if TYPE.of(properties).is_none() {
+    pub fn of(device_config: &DeviceConfig) -> Self {
+        if TYPE.of(device_config).is_none() {
             return DiskIo::default();
         }
-        let bus = match IO_BUS.of(properties) {
+        let bus = match IO_BUS.of(device_config) {
             "virtio-blk" => DiskBus::VirtioBlk,
             "nvme" => DiskBus::Nvme,
             "usb" => DiskBus::Usb,
             "sata" => DiskBus::Sata,
             _ => DiskBus::VirtioScsi,
         };
-        let cache = match IO_CACHE.of(properties) {
+        let cache = match IO_CACHE.of(device_config) {
             "writeback" => DiskCache::Writeback,
             "unsafe" => DiskCache::Unsafe,
             _ => DiskCache::None,
@@ -76,8 +76,8 @@ pub fn non_raw_image_error(source: &Path) -> Option<String> {
 }
 
 /// Refuses `io.bus` and `io.cache` for a mounted directory or file, which the guest does not see as a block device.
-pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
-    let io_keys = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
+pub(super) fn check(device_config: &DeviceConfig, path: Option<&str>) -> Result<(), InvalidKey> {
+    let io_keys = [(IO_BUS.name(), IO_BUS.text(device_config)), (IO_CACHE.name(), IO_CACHE.text(device_config))];
     match io_keys.into_iter().find(|(_, value)| value.is_some()) {
         Some((key, _)) if path.is_some_and(|path| path != "/") => {
             Err(key_error(key, "is only for disks of virtual machines: they have no path, or /"))

@@ -4,7 +4,7 @@ use basalt_schema::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, TYPE};
 use basalt_schema::limit::DiskRate;
 use serde::{Deserialize, Serialize};
 
-use super::Properties;
+use super::DeviceConfig;
 
 /// Read and write limits of a disk, per second. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -19,13 +19,13 @@ pub struct DiskLimits {
 
 impl DiskLimits {
     /// Reads the limits of a device. Only disks have any.
-    pub fn of(properties: &Properties) -> Self {
-        if TYPE.of(properties).is_none() {
+    pub fn of(device_config: &DeviceConfig) -> Self {
+        if TYPE.of(device_config).is_none() {
             return DiskLimits::default();
         }
-        let max_rate = LIMITS_MAX.of(properties);
-        let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(properties)));
-        let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(properties)));
+        let max_rate = LIMITS_MAX.of(device_config);
+        let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(device_config)));
+        let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(device_config)));
         DiskLimits { read_bytes, reads, written_bytes, writes }
     }
 

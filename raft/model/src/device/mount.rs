@@ -4,7 +4,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{PATH, PROPAGATION, RAW_MOUNT_OPTIONS, RECURSIVE, SHIFT};
 use basalt_schema::mount::MountFlag;
 
-use super::{Properties, key_error};
+use super::{DeviceConfig, key_error};
 
 /// Options for mounting a host directory or file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -21,14 +21,14 @@ pub struct MountOptions {
 
 impl MountOptions {
     /// Reads the options of a disk. Only disks with a mount path other than `/` may have any.
-    pub(super) fn parse(properties: &Properties) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
         let options = MountOptions {
-            propagation: PROPAGATION.checked(properties)?,
-            is_non_recursive: !RECURSIVE.checked(properties)?,
-            flags: RAW_MOUNT_OPTIONS.checked(properties)?.unwrap_or_default(),
-            shift: SHIFT.checked(properties)?,
+            propagation: PROPAGATION.checked(device_config)?,
+            is_non_recursive: !RECURSIVE.checked(device_config)?,
+            flags: RAW_MOUNT_OPTIONS.checked(device_config)?.unwrap_or_default(),
+            shift: SHIFT.checked(device_config)?,
         };
-        let is_mounted = PATH.text(properties).is_some_and(|path| path != "/");
+        let is_mounted = PATH.text(device_config).is_some_and(|path| path != "/");
         if !is_mounted && let Some(key) = options.first_changed_key() {
             return Err(key_error(key, "is only for folders that a container mounts: they have a path other than /"));
         }

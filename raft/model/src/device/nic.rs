@@ -19,7 +19,7 @@ use basalt_schema::keys::{InvalidKey, OptionalKey, nic};
 use basalt_schema::level::{LEVEL_9, LEVEL_10};
 use ipnet::IpNet;
 
-use super::{Device, Properties, Reference, Requirement, key_error, parse_value};
+use super::{Device, DeviceConfig, Reference, Requirement, key_error, parse_value};
 
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,13 +162,13 @@ impl ManagedSettings {
     }
 }
 
-pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let parent = Parent::parse(properties)?;
-    let name = nic::NAME.text(properties).map(str::to_owned);
+pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    let parent = Parent::parse(device_config)?;
+    let name = nic::NAME.text(device_config).map(str::to_owned);
     if let Some(name) = &name {
         NetworkName::new(name.clone()).map_err(|e| key_error(nic::NAME.name(), e.why))?;
     }
-    let filter = parse_filter(properties)?;
+    let filter = parse_filter(device_config)?;
     if !matches!(parent, Parent::Network(_) | Parent::Bridge(_))
         && let Some(key) = filter.disabled_address_key()
     {
@@ -177,14 +177,14 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     Ok(Device::Nic(Box::new(Nic {
         parent,
         name,
-        mtu: nic::MTU.checked(properties)?,
-        mac: parse_value(properties, &nic::HWADDR)?,
-        ipv4: if filter.no_ipv4 { None } else { parse_value(properties, &nic::IPV4_ADDRESS)? },
-        ipv6: if filter.no_ipv6 { None } else { parse_value(properties, &nic::IPV6_ADDRESS)? },
-        rates: parse_rates(properties)?,
+        mtu: nic::MTU.checked(device_config)?,
+        mac: parse_value(device_config, &nic::HWADDR)?,
+        ipv4: if filter.no_ipv4 { None } else { parse_value(device_config, &nic::IPV4_ADDRESS)? },
+        ipv6: if filter.no_ipv6 { None } else { parse_value(device_config, &nic::IPV6_ADDRESS)? },
+        rates: parse_rates(device_config)?,
         filter,
-        vlans: Vlans::parse(properties, filter)?,
-        managed: parse_managed_settings(properties)?,
+        vlans: Vlans::parse(device_config, filter)?,
+        managed: parse_managed_settings(device_config)?,
     })))
 }
 
@@ -195,31 +195,31 @@ pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
         .then(|| key_error(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))
 }
 
-fn parse_rates(properties: &Properties) -> Result<Rates, InvalidKey> {
-    let max_rate = nic::LIMITS_MAX.checked(properties)?;
+fn parse_rates(device_config: &DeviceConfig) -> Result<Rates, InvalidKey> {
+    let max_rate = nic::LIMITS_MAX.checked(device_config)?;
     Ok(Rates {
-        ingress: max_rate.or(nic::LIMITS_INGRESS.checked(properties)?),
-        egress: max_rate.or(nic::LIMITS_EGRESS.checked(properties)?),
-        priority: nic::LIMITS_PRIORITY.checked(properties)?,
+        ingress: max_rate.or(nic::LIMITS_INGRESS.checked(device_config)?),
+        egress: max_rate.or(nic::LIMITS_EGRESS.checked(device_config)?),
+        priority: nic::LIMITS_PRIORITY.checked(device_config)?,
     })
 }
 
-fn parse_filter(properties: &Properties) -> Result<Filter, InvalidKey> {
+fn parse_filter(device_config: &DeviceConfig) -> Result<Filter, InvalidKey> {
     let [no_ipv4, no_ipv6] =
-        [nic::IPV4_ADDRESS.text(properties), nic::IPV6_ADDRESS.text(properties)].map(|text| text == Some("none"));
+        [nic::IPV4_ADDRESS.text(device_config), nic::IPV6_ADDRESS.text(device_config)].map(|text| text == Some("none"));
     Ok(Filter {
-        mac: nic::SECURITY_MAC_FILTERING.checked(properties)?,
-        ipv4: nic::SECURITY_IPV4_FILTERING.checked(properties)? || no_ipv4,
+        mac: nic::SECURITY_MAC_FILTERING.checked(device_config)?,
+        ipv4: nic::SECURITY_IPV4_FILTERING.checked(device_config)? || no_ipv4,
         no_ipv4,
-        ipv6: nic::SECURITY_IPV6_FILTERING.checked(properties)? || no_ipv6,
+        ipv6: nic::SECURITY_IPV6_FILTERING.checked(device_config)? || no_ipv6,
         no_ipv6,
-        isolated: nic::SECURITY_PORT_ISOLATION.checked(properties)?,
+        isolated: nic::SECURITY_PORT_ISOLATION.checked(device_config)?,
     })
 }
 
-fn parse_managed_settings(properties: &Properties) -> Result<ManagedSettings, InvalidKey> {
+fn parse_managed_settings(device_config: &DeviceConfig) -> Result<ManagedSettings, InvalidKey> {
     let parse_subnets = |key: &OptionalKey<Vec<IpNet>>, is_ipv4: bool| {
-        let nets = parse_networks(key.text(properties).unwrap_or_default()).map_err(|e| key_error(key.name(), e))?;
+        let nets = parse_networks(key.text(device_config).unwrap_or_default()).map_err(|e| key_error(key.name(), e))?;
         match nets.iter().find(|net| net.addr().is_ipv4() != is_ipv4 || net.trunc() != **net) {
             Some(net) => {
                 Err(key_error(key.name(), format!("{net} is not a subnet of IPv{}", if is_ipv4 { 4 } else { 6 })))
@@ -229,7 +229,7 @@ fn parse_managed_settings(properties: &Properties) -> Result<ManagedSettings, In
     };
     let parse_routes =
         |ipv4_key, ipv6_key| Ok([parse_subnets(ipv4_key, true)?, parse_subnets(ipv6_key, false)?].concat());
-    let (acls, defaults) = acl::parse_assignment(properties)?;
+    let (acls, defaults) = acl::parse_assignment(device_config)?;
     Ok(ManagedSettings {
         acls,
         defaults,

@@ -5,7 +5,7 @@ use basalt_schema::hardware::{HardwareId, PciAddress};
 use basalt_schema::keys::{InvalidKey, gpu, pci, usb};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, Properties, Requirement, key_error};
+use super::{Device, DeviceConfig, Requirement, key_error};
 
 /// Host hardware that is passed through. Only the member can check that it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,29 +45,29 @@ pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
 };
 
-pub(super) fn parse_pci(properties: &Properties) -> Result<Device, InvalidKey> {
+pub(super) fn parse_pci(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
     let missing_error =
         || key_error(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
-    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(properties)?.ok_or_else(missing_error)?)))
+    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(device_config)?.ok_or_else(missing_error)?)))
 }
 
-pub(super) fn parse_gpu(properties: &Properties) -> Result<Device, InvalidKey> {
-    gpu::GPUTYPE.checked(properties)?;
+pub(super) fn parse_gpu(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    gpu::GPUTYPE.checked(device_config)?;
     Ok(Device::Passthrough(Passthrough::Gpu(GpuFilter {
-        address: gpu::PCI.checked(properties)?,
-        vendor: gpu::VENDORID.checked(properties)?,
-        product: gpu::PRODUCTID.checked(properties)?,
+        address: gpu::PCI.checked(device_config)?,
+        vendor: gpu::VENDORID.checked(device_config)?,
+        product: gpu::PRODUCTID.checked(device_config)?,
     })))
 }
 
-pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
+pub(super) fn parse_usb(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
     let filter = UsbFilter {
-        vendor: usb::VENDORID.checked(properties)?,
-        product: usb::PRODUCTID.checked(properties)?,
-        serial: usb::SERIAL.checked(properties)?,
-        bus: usb::BUSNUM.checked(properties)?,
-        number: usb::DEVNUM.checked(properties)?,
-        required: usb::REQUIRED.checked(properties)?,
+        vendor: usb::VENDORID.checked(device_config)?,
+        product: usb::PRODUCTID.checked(device_config)?,
+        serial: usb::SERIAL.checked(device_config)?,
+        bus: usb::BUSNUM.checked(device_config)?,
+        number: usb::DEVNUM.checked(device_config)?,
+        required: usb::REQUIRED.checked(device_config)?,
     };
     // An empty filter would match every device, including the host's keyboard.
     if filter == (UsbFilter { required: filter.required, ..UsbFilter::default() }) {

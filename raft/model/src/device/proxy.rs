@@ -11,7 +11,7 @@ use basalt_schema::keys::proxy::{
 use basalt_schema::keys::{InvalidKey, OptionalKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, Properties, Reference, Requirement, key_error};
+use super::{Device, DeviceConfig, Reference, Requirement, key_error};
 
 pub use endpoint::{Endpoint, Ports, Socket};
 
@@ -77,43 +77,43 @@ const PROCESS_REQUIREMENT: Requirement = Requirement {
     refusal: "must be true for a virtual machine: only the firewall can reach it",
 };
 
-pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let listen = parse_endpoint(properties, &LISTEN)?;
-    let connect = parse_endpoint(properties, &CONNECT)?;
+pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    let listen = parse_endpoint(device_config, &LISTEN)?;
+    let connect = parse_endpoint(device_config, &CONNECT)?;
     if matches!(listen, Endpoint::Udp(_)) != matches!(connect, Endpoint::Udp(_)) {
         return Err(key_error(CONNECT.name(), "must be udp if listen is, and only then"));
     }
-    let nat = NAT.checked(properties)?;
+    let nat = NAT.checked(device_config)?;
     if nat {
-        check_nat(properties, &listen, &connect)?;
+        check_nat(device_config, &listen, &connect)?;
     }
     check_ports(&listen, &connect, nat)?;
     let is_file = matches!(&listen, Endpoint::Unix(path) if path.starts_with('/'));
-    let file_settings = [UID.text(properties), GID.text(properties), MODE.text(properties)];
+    let file_settings = [UID.text(device_config), GID.text(device_config), MODE.text(device_config)];
     let first_file_setting =
         [UID.name(), GID.name(), MODE.name()].into_iter().zip(file_settings).find(|(_, value)| value.is_some());
     if !is_file && let Some((key, _)) = first_file_setting {
         return Err(key_error(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
     }
-    let uses_proxy_protocol = PROXY_PROTOCOL.checked(properties)?;
+    let uses_proxy_protocol = PROXY_PROTOCOL.checked(device_config)?;
     if uses_proxy_protocol && !matches!(connect, Endpoint::Tcp(_)) {
         return Err(key_error(PROXY_PROTOCOL.name(), "is only for connections to tcp"));
     }
     Ok(Device::Proxy(Proxy {
-        bind: if BIND.checked(properties)? == "host" { Side::Member } else { Side::Instance },
+        bind: if BIND.checked(device_config)? == "host" { Side::Member } else { Side::Instance },
         listen,
         connect,
-        uid: UID.checked(properties)?,
-        gid: GID.checked(properties)?,
-        mode: MODE.checked(properties)?,
-        connects_as: (SECURITY_UID.checked(properties)?, SECURITY_GID.checked(properties)?),
+        uid: UID.checked(device_config)?,
+        gid: GID.checked(device_config)?,
+        mode: MODE.checked(device_config)?,
+        connects_as: (SECURITY_UID.checked(device_config)?, SECURITY_GID.checked(device_config)?),
         tells_client: uses_proxy_protocol,
         nat,
     }))
 }
 
 /// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
-fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
+fn check_nat(device_config: &DeviceConfig, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
     let Some(listen_ip) = listen.ports().map(|ports| ports.ip) else {
         return Err(key_error(LISTEN.name(), "must be tcp or udp with nat=true"));
     };
@@ -129,13 +129,13 @@ fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> 
     if listen_ip.is_ipv4() != connect_ip.is_ipv4() {
         return Err(key_error(CONNECT.name(), format!("must be of the same family as {listen_ip} with nat=true")));
     }
-    if BIND.checked(properties)? != "host" {
+    if BIND.checked(device_config)? != "host" {
         return Err(key_error(BIND.name(), "must be host with nat=true"));
     }
     let ineffective_keys = [
-        PROXY_PROTOCOL.checked(properties)?.then_some(PROXY_PROTOCOL.name()),
-        SECURITY_UID.text(properties).map(|_| SECURITY_UID.name()),
-        SECURITY_GID.text(properties).map(|_| SECURITY_GID.name()),
+        PROXY_PROTOCOL.checked(device_config)?.then_some(PROXY_PROTOCOL.name()),
+        SECURITY_UID.text(device_config).map(|_| SECURITY_UID.name()),
+        SECURITY_GID.text(device_config).map(|_| SECURITY_GID.name()),
     ];
     match ineffective_keys.into_iter().flatten().next() {
         Some(key) => Err(key_error(key, "has no effect with nat=true: the instance sees the client itself")),
@@ -170,9 +170,9 @@ fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), I
     }
 }
 
-fn parse_endpoint(properties: &Properties, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
+fn parse_endpoint(device_config: &DeviceConfig, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
     let text = key
-        .text(properties)
+        .text(device_config)
         .ok_or_else(|| key_error(key.name(), "is missing: it is an address like tcp:0.0.0.0:80"))?;
     text.parse().map_err(|why: String| key_error(key.name(), why))
 }

@@ -5,7 +5,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::unix::{GID, MAJOR, MINOR, MODE, PATH, REQUIRED, SOURCE, TYPE, UID};
 
 use super::disk::is_absolute_without_parent;
-use super::{Device, Properties, Requirement, key_error};
+use super::{Device, DeviceConfig, Requirement, key_error};
 
 /// A device node in a container that gives access to a device of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,15 +38,15 @@ pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
     refusal: "virtual machines cannot use device files of the host: a disk without path can be a block device",
 };
 
-pub(super) fn parse(kind: FileKind, properties: &Properties) -> Result<Device, InvalidKey> {
-    let (source, path) = match (SOURCE.text(properties), PATH.text(properties)) {
+pub(super) fn parse(kind: FileKind, device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+    let (source, path) = match (SOURCE.text(device_config), PATH.text(device_config)) {
         (Some(source), Some(path)) => (source, path),
         (Some(shared_path), None) | (None, Some(shared_path)) => (shared_path, shared_path),
         (None, None) => {
             return Err(key_error(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0"));
         }
     };
-    let number = match (MAJOR.checked(properties)?, MINOR.checked(properties)?) {
+    let number = match (MAJOR.checked(device_config)?, MINOR.checked(device_config)?) {
         (Some(major), Some(minor)) => Some((major, minor)),
         (None, None) => None,
         (Some(_), None) => return Err(key_error(MINOR.name(), "is missing: it goes with major")),
@@ -64,9 +64,9 @@ pub(super) fn parse(kind: FileKind, properties: &Properties) -> Result<Device, I
         source: source.to_owned(),
         path: path.to_owned(),
         number,
-        uid: UID.checked(properties)?,
-        gid: GID.checked(properties)?,
-        mode: MODE.checked(properties)?,
-        required: REQUIRED.checked(properties)?,
+        uid: UID.checked(device_config)?,
+        gid: GID.checked(device_config)?,
+        mode: MODE.checked(device_config)?,
+        required: REQUIRED.checked(device_config)?,
     }))
 }

@@ -4,7 +4,7 @@ use basalt_schema::id::{PoolName, VolumeName};
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{POOL, READONLY, RECURSIVE, REQUIRED, SHIFT, SOURCE, TYPE};
 
-use super::{Device, MountOptions, Properties, key_error};
+use super::{Device, DeviceConfig, MountOptions, key_error};
 
 /// A storage volume, or a directory or file in one. File system volumes are mounted in the guest; block and ISO volumes
 /// are attached to a virtual machine as additional disks.
@@ -24,12 +24,12 @@ pub struct VolumeDisk {
 
 /// Parses a disk that is not the root disk and lies in `pool`.
 pub(super) fn parse(
-    properties: &Properties,
+    device_config: &DeviceConfig,
     pool: PoolName,
     path: Option<&str>,
     options: MountOptions,
 ) -> Result<Device, InvalidKey> {
-    let source = SOURCE.text(properties);
+    let source = SOURCE.text(device_config);
     let source = source.ok_or_else(|| key_error(SOURCE.name(), "is missing: it names a storage volume of the pool"))?;
     if source.starts_with('/') {
         return Err(key_error(SOURCE.name(), "must be the name of a storage volume: paths of the member need no pool"));
@@ -44,7 +44,7 @@ pub(super) fn parse(
             "is for folders of the member: all containers see the same owners in a volume",
         ));
     }
-    if RECURSIVE.text(properties).is_some() && RECURSIVE.checked(properties)? {
+    if RECURSIVE.text(device_config).is_some() && RECURSIVE.checked(device_config)? {
         return Err(key_error(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
     }
     Ok(Device::Volume(VolumeDisk {
@@ -52,8 +52,8 @@ pub(super) fn parse(
         volume: VolumeName::new(name).map_err(|e| key_error(SOURCE.name(), e))?,
         subpath: subpath.trim_matches('/').to_owned(),
         path: path.map(str::to_owned),
-        readonly: READONLY.checked(properties)?,
-        required: REQUIRED.checked(properties)?,
+        readonly: READONLY.checked(device_config)?,
+        required: REQUIRED.checked(device_config)?,
         options,
     }))
 }
@@ -64,20 +64,20 @@ fn split_source(source: &str) -> (&str, &str) {
 }
 
 /// Whether a device refers to this volume, or to a path in it. Much cheaper than parsing the device.
-pub fn is_volume(properties: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
+pub fn is_volume(device_config: &DeviceConfig, pool: &PoolName, volume: &VolumeName) -> bool {
     let has_name = |source: &str| split_source(source).0 == volume.as_str();
-    POOL.text(properties) == Some(pool.as_str())
-        && SOURCE.text(properties).is_some_and(has_name)
-        && TYPE.of(properties).is_some()
+    POOL.text(device_config) == Some(pool.as_str())
+        && SOURCE.text(device_config).is_some_and(has_name)
+        && TYPE.of(device_config).is_some()
 }
 
 /// Points the device to another volume, and keeps the path inside the volume.
-pub fn set_volume(properties: &mut Properties, pool: &PoolName, volume: &VolumeName) {
-    let source = SOURCE.text(properties).unwrap_or_default();
+pub fn set_volume(device_config: &mut DeviceConfig, pool: &PoolName, volume: &VolumeName) {
+    let source = SOURCE.text(device_config).unwrap_or_default();
     let source = match source.split_once('/') {
         Some((_, subpath)) => format!("{volume}/{subpath}"),
         None => volume.to_string(),
     };
-    properties.insert(SOURCE.name().to_owned(), source);
-    properties.insert(POOL.name().to_owned(), pool.to_string());
+    device_config.insert(SOURCE.name().to_owned(), source);
+    device_config.insert(POOL.name().to_owned(), pool.to_string());
 }

@@ -20,7 +20,7 @@ impl ClusterState {
     /// Returns the project whose images and aliases `project` uses: itself, or the default project.
     pub fn image_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(record) if has_own_images(project, &record.config) => project.clone(),
+            Some(project_record) if has_own_images(project, &project_record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }

@@ -33,26 +33,27 @@ const ROUTE_KEYS: &[&str] = &[
 const BRIDGED_KEYS: &[&str] =
     &[nic::LIMITS_PRIORITY.name(), nic::SECURITY_IPV4_FILTERING.name(), nic::SECURITY_IPV6_FILTERING.name()];
 
-type Properties = BTreeMap<String, String>;
+/// The keys and values of one device, as the user wrote them.
+type DeviceConfig = BTreeMap<String, String>;
 
-/// Checks whether an interface, read from `properties`, may be attached to the network.
+/// Checks whether an interface, read from `device_config`, may be attached to the network.
 pub(crate) fn check_on_network(
     state: &ClusterState,
     network: &Network,
-    properties: &Properties,
+    device_config: &DeviceConfig,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let key_error = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
     let name = &network.name;
     match network.kind {
         NetworkKind::Bridge => {
-            check_bridged(state, Some(network), properties, device)?;
+            check_bridged(state, Some(network), device_config, device)?;
             return check_bridge_acls(state, network, device);
         }
         NetworkKind::Physical => {
             return key_error("network", format!("{name} is an uplink: use a network of type ovn on it, or a bridge"));
         }
-        NetworkKind::Ovn => check_keys_unset(BRIDGED_KEYS, properties, "only works on bridges")?,
+        NetworkKind::Ovn => check_keys_unset(BRIDGED_KEYS, device_config, "only works on bridges")?,
     }
     if let Some(key) = device.filter.disabled_address_key() {
         return key_error(key, "none only works on bridges: use a network without such addresses".into());
@@ -101,8 +102,8 @@ fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option
     Ok(())
 }
 
-fn check_keys_unset(keys: &[&str], properties: &Properties, why: &str) -> Result<(), InvalidKey> {
-    match keys.iter().find(|key| properties.get(**key).is_some_and(|v| !v.is_empty())) {
+fn check_keys_unset(keys: &[&str], device_config: &DeviceConfig, why: &str) -> Result<(), InvalidKey> {
+    match keys.iter().find(|key| device_config.get(**key).is_some_and(|v| !v.is_empty())) {
         Some(key) => Err(InvalidKey { key: (*key).into(), why: why.into() }),
         None => Ok(()),
     }
@@ -113,7 +114,7 @@ fn check_keys_unset(keys: &[&str], properties: &Properties, why: &str) -> Result
 pub(crate) fn check_unmanaged(
     state: &ClusterState,
     project: &ProjectName,
-    properties: &Properties,
+    device_config: &DeviceConfig,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     if let Parent::Macvlan(parent) = &device.parent
@@ -123,10 +124,12 @@ pub(crate) fn check_unmanaged(
         let why = format!("{name} is a network of type ovn: use network={name}, without nictype and parent");
         return Err(InvalidKey { key: nic::PARENT.name().into(), why });
     }
-    check_bridged(state, None, properties, device)?;
+    check_bridged(state, None, device_config, device)?;
     match state.network_of_nic(project, device) {
         Some(_) => Ok(()),
-        None => check_keys_unset(ROUTE_KEYS, properties, "only works on managed networks: add the route on the host"),
+        None => {
+            check_keys_unset(ROUTE_KEYS, device_config, "only works on managed networks: add the route on the host")
+        }
     }
 }
 
@@ -135,14 +138,14 @@ pub(crate) fn check_unmanaged(
 fn check_bridged(
     state: &ClusterState,
     network: Option<&Network>,
-    properties: &Properties,
+    device_config: &DeviceConfig,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let filter = device.filter;
     let ovn_only_keys = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
-    check_keys_unset(ovn_only_keys, properties, "only works on networks of type ovn")?;
+    check_keys_unset(ovn_only_keys, device_config, "only works on networks of type ovn")?;
     if network.is_none() {
-        check_keys_unset(&KEYS, properties, "only works on managed networks")?;
+        check_keys_unset(&KEYS, device_config, "only works on managed networks")?;
     }
     let key_error = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
     let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
@@ -248,9 +251,10 @@ mod tests {
         let inner = Network::new(NetworkName::new("inner").unwrap(), NetworkKind::Ovn);
         state.networks.insert(inner.id(), inner);
         let verdict = |parent: &str| {
-            let properties = map(&[("type", "nic"), ("nictype", "macvlan"), ("parent", parent)]);
-            let device = device::parse(&properties).unwrap();
-            let checked = check_unmanaged(&state, &ProjectName::default_project(), &properties, device.nic().unwrap());
+            let device_config = map(&[("type", "nic"), ("nictype", "macvlan"), ("parent", parent)]);
+            let device = device::parse(&device_config).unwrap();
+            let checked =
+                check_unmanaged(&state, &ProjectName::default_project(), &device_config, device.nic().unwrap());
             checked.map_err(|wrong| wrong.key)
         };
         assert_eq!((verdict("inner"), verdict("eth0")), (Err("parent".into()), Ok(())));

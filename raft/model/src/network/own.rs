@@ -23,7 +23,7 @@ impl ClusterState {
     /// project.
     pub fn network_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(record) if has_own_networks(project, &record.config) => project.clone(),
+            Some(project_record) if has_own_networks(project, &project_record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }

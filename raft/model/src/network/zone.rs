@@ -201,7 +201,7 @@ impl ClusterState {
     /// Returns the project whose zones `project` uses: itself or the default project.
     pub fn zone_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(record) if FEATURE.of(&record.config) => project.clone(),
+            Some(project_record) if FEATURE.of(&project_record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }

@@ -75,18 +75,18 @@ pub(super) fn saved_bytes(state: &ClusterState, instance: &Instance) -> u64 {
     if state.feature_level < LEVEL_10 || instance.spec.kind != Kind::VirtualMachine {
         return 0;
     }
-    let size_of = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
+    let memory_size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
     // The id and the size of the saved memory of each snapshot.
     let snapshot_memories = || {
         let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
-        snapshots.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, size_of(&snapshot.spec))))
+        snapshots.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, memory_size(&snapshot.spec))))
     };
     let instance_bytes = match instance.spec.saved_memory() {
-        _ if instance.run.memory == Memory::Save => size_of(&instance.spec),
+        _ if instance.run.memory == Memory::Save => memory_size(&instance.spec),
         // Memory that is shared with a snapshot counts once, so that it never causes a restore to be refused.
         Some(memory_id) => {
             let shared_bytes = snapshot_memories().filter(|(id, _)| *id == memory_id).map(|(_, size)| size).max();
-            size_of(&instance.spec).saturating_sub(shared_bytes.unwrap_or(0))
+            memory_size(&instance.spec).saturating_sub(shared_bytes.unwrap_or(0))
         }
         None => SIZE.of(&instance.spec.config).unwrap_or(0),
     };

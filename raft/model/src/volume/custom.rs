@@ -105,7 +105,7 @@ pub enum Origin {
     External,
     /// Its owner found the complete volume on disk, unknown to the cluster.
     Recovered,
-    /// Level 9: a disk that its owner has kept after another member took over the instance in a failover.
+    /// From feature level 9: a disk that its owner has kept after another member took over the instance in a failover.
     Abandoned,
 }
 

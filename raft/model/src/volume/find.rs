@@ -32,7 +32,7 @@ impl ClusterState {
     /// Returns the project whose storage volumes `project` uses: itself or the default project.
     pub fn volume_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(record) if !has_own_volumes(project, &record.config) => ProjectName::default_project(),
+            Some(project_record) if !has_own_volumes(project, &project_record.config) => ProjectName::default_project(),
             Some(_) | None => project.clone(),
         }
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use basalt_schema::keys::{InvalidKey, Key, nic};
 
-use crate::device::{Properties, key_error};
+use crate::device::{DeviceConfig, key_error};
 
 /// Settings of an ipvlan interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,14 +30,14 @@ pub enum Gateway {
 
 impl Ipvlan {
     /// Parses an interface that is attached to the host interface `parent`.
-    pub(super) fn parse(parent: String, properties: &Properties) -> Result<Self, InvalidKey> {
-        let is_routed = nic::MODE.checked(properties)? == "l3s";
-        let link = super::vlans::host_link_name(parent, properties)?;
-        let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, properties, is_routed)?;
-        let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, properties, is_routed)?;
+    pub(super) fn parse(parent: String, device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+        let is_routed = nic::MODE.checked(device_config)? == "l3s";
+        let link = super::vlans::host_link_name(parent, device_config)?;
+        let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, device_config, is_routed)?;
+        let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, device_config, is_routed)?;
         for (gateway, key, address) in [
-            (ipv4_gateway, nic::IPV4_GATEWAY, nic::IPV4_ADDRESS.text(properties)),
-            (ipv6_gateway, nic::IPV6_GATEWAY, nic::IPV6_ADDRESS.text(properties)),
+            (ipv4_gateway, nic::IPV4_GATEWAY, nic::IPV4_ADDRESS.text(device_config)),
+            (ipv6_gateway, nic::IPV6_GATEWAY, nic::IPV6_ADDRESS.text(device_config)),
         ] {
             if matches!(gateway, Gateway::Address(_)) && address.is_none() {
                 return Err(key_error(key.name(), "needs an address of the instance, too"));
@@ -49,14 +49,14 @@ impl Ipvlan {
 
 impl Gateway {
     /// Reads `key`. The member is a gateway only if it routes the packets of the interface.
-    pub(super) fn parse(key: &Key<String>, properties: &Properties, is_routed: bool) -> Result<Self, InvalidKey> {
-        let text = key.checked(properties)?;
+    pub(super) fn parse(key: &Key<String>, device_config: &DeviceConfig, is_routed: bool) -> Result<Self, InvalidKey> {
+        let text = key.checked(device_config)?;
         let has_key_family = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
         match (text.as_str(), text.parse::<IpAddr>()) {
             ("none", _) => Ok(Gateway::None),
             ("auto", _) if is_routed => Ok(Gateway::Member),
             // `auto` is the default, and means no gateway in mode `l2`.
-            ("auto", _) if key.text(properties).is_none() => Ok(Gateway::None),
+            ("auto", _) if key.text(device_config).is_none() => Ok(Gateway::None),
             (_, Ok(ip)) if !is_routed && has_key_family(ip) => Ok(Gateway::Address(ip)),
             _ if is_routed => {
                 Err(key_error(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2"))
@@ -140,8 +140,8 @@ mod tests {
     #[test]
     fn they_refer_to_the_interface_that_they_share() {
         let tagged = [&BASE[..], &[("vlan", "5")]].concat();
-        for (properties, interface) in [(&BASE[..], "eth0"), (&tagged[..], "eth0.5")] {
-            assert_eq!(parse(&map(properties)).unwrap().references(), [Reference::Interface(interface)]);
+        for (device_config, interface) in [(&BASE[..], "eth0"), (&tagged[..], "eth0.5")] {
+            assert_eq!(parse(&map(device_config)).unwrap().references(), [Reference::Interface(interface)]);
         }
     }
 }

@@ -7,7 +7,7 @@ use basalt_schema::keys::{InvalidKey, nic};
 use basalt_schema::level::LEVEL_9;
 
 use super::{Gateway, Ipvlan, vlans};
-use crate::device::{Properties, Reference, Requirement, key_error, parse_value};
+use crate::device::{DeviceConfig, Reference, Requirement, key_error, parse_value};
 
 /// What an interface is attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,14 +76,14 @@ const NAMESPACE_REQUIREMENT: Requirement = Requirement {
 };
 
 impl Parent {
-    pub(super) fn parse(properties: &Properties) -> Result<Self, InvalidKey> {
-        let network = parse_value(properties, &nic::NETWORK)?;
-        let parent = match (nic::NICTYPE.text(properties), network, nic::PARENT.text(properties)) {
+    pub(super) fn parse(device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+        let network = parse_value(device_config, &nic::NETWORK)?;
+        let parent = match (nic::NICTYPE.text(device_config), network, nic::PARENT.text(device_config)) {
             (None, Some(network), None) => Parent::Network(network),
             (Some(_), Some(_), _) => {
                 return Err(key_error(nic::NICTYPE.name(), "may not be given together with network"));
             }
-            (Some(nictype), None, _) => Parent::of_type(nictype, properties)?,
+            (Some(nictype), None, _) => Parent::of_type(nictype, device_config)?,
             (None, Some(_), Some(_)) => {
                 return Err(key_error(nic::PARENT.name(), "may not be given together with network"));
             }
@@ -92,9 +92,9 @@ impl Parent {
                 return Err(key_error(nic::NETWORK.name(), why));
             }
         };
-        let unsupported_entry = properties.iter().find(|(key, value)| !value.is_empty() && !parent.accepts_key(key));
+        let unsupported_entry = device_config.iter().find(|(key, value)| !value.is_empty() && !parent.accepts_key(key));
         let Some((key, _)) = unsupported_entry else { return Ok(parent) };
-        let why = match nic::NICTYPE.text(properties) {
+        let why = match nic::NICTYPE.text(device_config) {
             Some(nictype) if VLAN_KEYS.contains(&key.as_str()) => {
                 format!("does not work with nictype={nictype}: create the VLAN's interface, and name that as parent")
             }
@@ -104,26 +104,26 @@ impl Parent {
         Err(key_error(key, why))
     }
 
-    fn of_type(nictype: &str, properties: &Properties) -> Result<Self, InvalidKey> {
+    fn of_type(nictype: &str, device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
         match nictype {
-            "bridged" => Ok(Parent::Bridge(parse_parent_interface(properties, "nictype=bridged needs a bridge")?)),
+            "bridged" => Ok(Parent::Bridge(parse_parent_interface(device_config, "nictype=bridged needs a bridge")?)),
             "p2p" => Ok(Parent::PointToPoint),
             "ipvlan" => {
-                let parent = parse_parent_interface(properties, "nictype=ipvlan needs an interface of the member")?;
-                Ok(Parent::Ipvlan(Ipvlan::parse(parent, properties)?))
+                let parent = parse_parent_interface(device_config, "nictype=ipvlan needs an interface of the member")?;
+                Ok(Parent::Ipvlan(Ipvlan::parse(parent, device_config)?))
             }
             "macvlan" => {
-                let parent = parse_parent_interface(properties, "nictype=macvlan needs an interface of the member")?;
-                Ok(Parent::Macvlan(vlans::host_link_name(parent, properties)?))
+                let parent = parse_parent_interface(device_config, "nictype=macvlan needs an interface of the member")?;
+                Ok(Parent::Macvlan(vlans::host_link_name(parent, device_config)?))
             }
             "physical" => Ok(Parent::Physical(parse_parent_interface(
-                properties,
+                device_config,
                 "nictype=physical needs an interface of the member",
             )?)),
             "routed" => Ok(Parent::Routed(Routed {
-                parent: nic::PARENT.text(properties).map(validate_interface_name).transpose()?,
-                ipv4_gateway: Gateway::parse(&nic::IPV4_GATEWAY, properties, true)? == Gateway::Member,
-                ipv6_gateway: Gateway::parse(&nic::IPV6_GATEWAY, properties, true)? == Gateway::Member,
+                parent: nic::PARENT.text(device_config).map(validate_interface_name).transpose()?,
+                ipv4_gateway: Gateway::parse(&nic::IPV4_GATEWAY, device_config, true)? == Gateway::Member,
+                ipv6_gateway: Gateway::parse(&nic::IPV6_GATEWAY, device_config, true)? == Gateway::Member,
             })),
             other => {
                 let why = format!("{other:?} is not supported; use bridged, ipvlan, macvlan, p2p, physical or routed");
@@ -202,8 +202,8 @@ impl Parent {
 }
 
 /// Returns the host interface that the key `parent` names. `explanation` is added to the error if the key is missing.
-fn parse_parent_interface(properties: &Properties, explanation: &str) -> Result<String, InvalidKey> {
-    let name = nic::PARENT.text(properties);
+fn parse_parent_interface(device_config: &DeviceConfig, explanation: &str) -> Result<String, InvalidKey> {
+    let name = nic::PARENT.text(device_config);
     validate_interface_name(name.ok_or_else(|| key_error(nic::PARENT.name(), format!("is missing: {explanation}")))?)
 }
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{Properties, check_fixed_addresses, routed, routes};
+use super::{DeviceConfig, check_fixed_addresses, routed, routes};
 use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
@@ -36,8 +36,13 @@ impl<'a> Interface<'a> {
         Some(Interface { device: device.to_owned(), network, mac: nic.mac, ips })
     }
 
-    fn of_device(state: &'a ClusterState, project: &ProjectName, name: &str, properties: &Properties) -> Option<Self> {
-        let device = device::parse(properties).ok()?;
+    fn of_device(
+        state: &'a ClusterState,
+        project: &ProjectName,
+        name: &str,
+        device_config: &DeviceConfig,
+    ) -> Option<Self> {
+        let device = device::parse(device_config).ok()?;
         Interface::new(state, project, name, device.nic()?)
     }
 
@@ -149,15 +154,15 @@ pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
 impl ClusterState {
     /// Whether a new interface with this configuration could keep the address in `key`: the address fits the network,
     /// and no other interface or profile has it. A hardware address must be free on all networks.
-    pub fn can_keep_fixed_address(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
-        let single_key_config: Properties =
-            properties.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
+    pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &DeviceConfig, key: &str) -> bool {
+        let single_key_config: DeviceConfig =
+            device_config.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
         let Some(address) = in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
             return false;
         }
         let mut holders = self.instances.with_address(address);
-        let (Address::Ip(ip), Some(new_interface)) = (address, Interface::of_device(self, project, "", properties))
+        let (Address::Ip(ip), Some(new_interface)) = (address, Interface::of_device(self, project, "", device_config))
         else {
             return holders.next().is_none();
         };
@@ -205,8 +210,8 @@ pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, old_devices
     if state.feature_level < LEVEL_9 {
         return Ok(());
     }
-    for (name, properties) in &profile.devices {
-        let Some(interface) = Interface::of_device(state, &profile.project, name, properties) else { continue };
+    for (name, device_config) in &profile.devices {
+        let Some(interface) = Interface::of_device(state, &profile.project, name, device_config) else { continue };
         let old_interface = old_devices
             .get(name)
             .and_then(|old_config| Interface::of_device(state, &profile.project, name, old_config));
@@ -224,13 +229,13 @@ pub(crate) fn unusable_address_warnings(state: &ClusterState, instance: &Instanc
     let mut device_configs =
         instance.spec.devices.values().chain(profiles.flat_map(|profile| profile.devices.values()));
     // Most instances have no fixed IP address, so avoid expanding their devices.
-    if !device_configs.any(|properties| in_device(properties).any(|address| matches!(address, Address::Ip(_)))) {
+    if !device_configs.any(|device_config| in_device(device_config).any(|address| matches!(address, Address::Ip(_)))) {
         return Vec::new();
     }
     let devices = state.expanded_devices(&instance.project, &instance.spec);
-    let errors = devices
-        .iter()
-        .filter_map(|(name, properties)| check_device_addresses(state, &instance.project, name, properties).err());
+    let errors = devices.iter().filter_map(|(name, device_config)| {
+        check_device_addresses(state, &instance.project, name, device_config).err()
+    });
     errors.map(|why| format!("{why}; it gets another address")).collect()
 }
 
@@ -246,7 +251,12 @@ pub(crate) fn has_unusable_address(
     interface.is_some_and(|interface| interface.ips.iter().any(|ip| interface.check_in_subnet(*ip).is_err()))
 }
 
-fn check_device_addresses(state: &ClusterState, project: &ProjectName, name: &str, properties: &Properties) -> Outcome {
-    let interface = Interface::of_device(state, project, name, properties);
+fn check_device_addresses(
+    state: &ClusterState,
+    project: &ProjectName,
+    name: &str,
+    device_config: &DeviceConfig,
+) -> Outcome {
+    let interface = Interface::of_device(state, project, name, device_config);
     interface.map_or(Ok(()), |interface| interface.ips.iter().try_for_each(|ip| interface.check_in_subnet(*ip)))
 }

@@ -7,7 +7,7 @@ use std::cell::LazyCell;
 
 use ipnet::IpNet;
 
-use super::{Properties, ROUTE_KEYS};
+use super::{DeviceConfig, ROUTE_KEYS};
 use crate::device::{self, Nic};
 use crate::instance::Instance;
 use crate::keys::nic::{IPV4_ROUTES, IPV6_ROUTES};
@@ -36,8 +36,8 @@ impl ClusterState {
     }
 
     /// Whether a new interface with this configuration could keep the routes in `key`.
-    pub fn can_keep_routes(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
-        let device = device::parse(properties).ok();
+    pub fn can_keep_routes(&self, project: &ProjectName, device_config: &DeviceConfig, key: &str) -> bool {
+        let device = device::parse(device_config).ok();
         let routes = device
             .as_ref()
             .and_then(|device| Some(routes_of_nic(self, project, "", device.nic()?)))
