@@ -1,4 +1,4 @@
-//! Names of our zpools: the default ones, and what they indicate about the state directory that the zpools belong to.
+//! The default names of zpools. Such a name contains the name of the member that created the zpool.
 
 mod label;
 
@@ -12,41 +12,42 @@ use crate::loop_file;
 pub(crate) use label::{labelled_device, name_on};
 
 /// The name of a pool's zpool, unless the operator chose another one.
-pub(crate) fn default_name(owner: &MemberName, pool: &PoolName) -> String {
-    format!("basalt-{owner}-{pool}")
+pub(crate) fn default_name(member: &MemberName, pool: &PoolName) -> String {
+    format!("basalt-{member}-{pool}")
 }
 
 /// The pools whose zpools are on the default files in a state directory.
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
-    let mut found = Vec::new();
+    let mut pools = Vec::new();
     for (pool, path) in loop_file::list_files(state_dir, "img")? {
-        found.extend(name_on(&path)?.map(|_| pool));
+        pools.extend(name_on(&path)?.map(|_| pool));
     }
-    Ok(found)
+    Ok(pools)
 }
 
-/// Names of the members under which the zpools in or linked from a state directory were created, and whether all could
-/// be read: a broken disk must not prevent the use of the other pools.
+/// Returns the names of the members that created the zpools in, or linked from, a state directory. Also returns whether
+/// all labels could be read. An unreadable label is not an error, because a broken disk must not prevent the use of the
+/// other pools.
 pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
     let disks = match fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), true)),
         other => other?,
     };
-    let mut found = Vec::new();
-    let mut complete = true;
+    let mut members = Vec::new();
+    let mut is_complete = true;
     for entry in disks {
         let path = entry?.path();
-        let (Some(pool), Some(kind)) = (path.file_stem(), path.extension()) else { continue };
-        let vdev = if kind == "import" { path.join("vdev") } else { path.clone() };
+        let (Some(pool), Some(extension)) = (path.file_stem(), path.extension()) else { continue };
+        let vdev = if extension == "import" { path.join("vdev") } else { path.clone() };
         let zpool = name_on(&vdev).unwrap_or_else(|error| {
             tracing::error!(vdev = %vdev.display(), %error, "cannot determine which zpool this belongs to");
-            complete = false;
+            is_complete = false;
             None
         });
-        let owner = zpool
+        let member_name = zpool
             .as_deref()
             .and_then(|name| name.strip_prefix("basalt-")?.strip_suffix(pool.to_str()?)?.strip_suffix('-'));
-        found.extend(owner.and_then(|owner| MemberName::new(owner).ok()));
+        members.extend(member_name.and_then(|member_name| MemberName::new(member_name).ok()));
     }
-    Ok((found, complete))
+    Ok((members, is_complete))
 }

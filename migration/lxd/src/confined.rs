@@ -5,8 +5,8 @@
 //!                             /volume   directories of the volume, as the other server expects them
 //!                             /usr ...  the program itself, read-only
 //! ```
-//! A receiving rsync obeys the other server, so it must not be able to read or write anything outside the volume. All
-//! mounts disappear with the process, even if the agent is killed.
+//! A receiving rsync writes whatever the other server (LXD or Incus) sends, so it must not be able to read or write
+//! anything outside the volume. All mounts disappear with the process, even if the agent is killed.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::files;
 
-/// First argument of the program that makes it run rsync.
+/// The first argument that makes `basaltd` run a confined rsync.
 pub const COMMAND: &str = files::PROGRAM;
 /// Where rsync finds the volume.
 pub(super) const VOLUME_PATH: &str = "/volume/";
@@ -40,7 +40,7 @@ const NONE: Option<&str> = None;
 #[derive(Debug, Clone)]
 pub struct Rsync {
     runner: Arc<dyn CommandRunner>,
-    /// `basaltd`.
+    /// Path of `basaltd`.
     program: PathBuf,
     /// An empty directory for the confined root. The mounts there are visible only to the rsync processes.
     root_directory: PathBuf,
@@ -49,16 +49,18 @@ pub struct Rsync {
 /// Mounts and arguments of one rsync process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Job {
-    /// Directories and files of the volume by the names that they have in `/volume`. An empty name is the directory itself.
+    /// The directories and files of the volume: the name in `/volume`, and the path on the host. An empty name stands
+    /// for `/volume` itself.
     pub(super) parts: Vec<(String, PathBuf)>,
+    /// Whether this rsync is the sender.
     pub(super) sends: bool,
     pub(super) arguments: Vec<String>,
 }
 
 impl Rsync {
-    /// Uses the program that runs now, even if an upgrade has replaced its file.
-    pub fn new(runner: Arc<dyn CommandRunner>, scratch: PathBuf) -> Self {
-        Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), root_directory: scratch }
+    /// Uses the running executable, even if an upgrade has replaced its file.
+    pub fn new(runner: Arc<dyn CommandRunner>, root_directory: PathBuf) -> Self {
+        Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), root_directory }
     }
 
     /// Uses another `basaltd` binary. For tests, whose own executable is not `basaltd`.
@@ -69,9 +71,9 @@ impl Rsync {
 
     /// Starts rsync. Its stdin and stdout carry the connection to the remote rsync.
     pub(super) async fn start(&self, job: &Job) -> Result<StreamingCommand, ExecError> {
-        let failed = |source| ExecError::Spawn { program: COMMAND.into(), source };
-        tokio::fs::create_dir_all(&self.root_directory).await.map_err(failed)?;
-        let job = serde_json::to_string(job).map_err(|error| failed(error.into()))?;
+        let spawn_error = |source| ExecError::Spawn { program: COMMAND.into(), source };
+        tokio::fs::create_dir_all(&self.root_directory).await.map_err(spawn_error)?;
+        let job = serde_json::to_string(job).map_err(|error| spawn_error(error.into()))?;
         let invocation = Invocation::new(self.program.to_string_lossy())
             .args([COMMAND.to_owned(), self.root_directory.to_string_lossy().into_owned(), job])
             .directory("/")
@@ -83,7 +85,7 @@ impl Rsync {
 /// Confines this process and executes rsync. Call it before any thread is started: other threads would stay outside the
 /// new namespace.
 pub fn run(arguments: &[String]) -> io::Result<Infallible> {
-    let [scratch, job] = arguments else {
+    let [root_directory, job] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
     };
     let job: Job = serde_json::from_str(job)?;
@@ -92,11 +94,11 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     if job.sends {
         duplicate_connection()?;
     }
-    confine(Path::new(scratch), &job)?;
-    let text = |text: &str| CString::new(text).map_err(io::Error::from);
-    let all = std::iter::once(files::PROGRAM).chain(job.arguments.iter().map(String::as_str));
-    let all = all.map(text).collect::<io::Result<Vec<CString>>>()?;
-    execvp(&all[0], &all).map_err(|error| match error {
+    confine(Path::new(root_directory), &job)?;
+    let to_c_string = |text: &str| CString::new(text).map_err(io::Error::from);
+    let argv = std::iter::once(files::PROGRAM).chain(job.arguments.iter().map(String::as_str));
+    let argv = argv.map(to_c_string).collect::<io::Result<Vec<CString>>>()?;
+    execvp(&argv[0], &argv).map_err(|error| match error {
         nix::errno::Errno::ENOENT => io::Error::other("rsync is not installed on this member"),
         other => other.into(),
     })
@@ -122,8 +124,8 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
         let from = Path::new("/").join(name);
         let to = root.join(name);
         match from.symlink_metadata() {
-            Ok(found) if found.is_symlink() => symlink(std::fs::read_link(&from)?, &to)?,
-            Ok(found) if found.is_dir() => bind(&from, &to, restricted_flags | MsFlags::MS_RDONLY)?,
+            Ok(metadata) if metadata.is_symlink() => symlink(std::fs::read_link(&from)?, &to)?,
+            Ok(metadata) if metadata.is_dir() => bind(&from, &to, restricted_flags | MsFlags::MS_RDONLY)?,
             Ok(_) | Err(_) => {}
         }
     }
@@ -131,9 +133,9 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
     bind(Path::new("/dev/null"), &root.join("dev/null"), MsFlags::MS_NOSUID)?;
     let volume = root.join(VOLUME_PATH.trim_matches('/'));
     std::fs::create_dir(&volume)?;
-    let access = if job.sends { MsFlags::MS_RDONLY } else { MsFlags::empty() };
+    let access_flags = if job.sends { MsFlags::MS_RDONLY } else { MsFlags::empty() };
     for (name, from) in &job.parts {
-        bind(from, &volume.join(name), restricted_flags | MsFlags::MS_NOEXEC | access)?;
+        bind(from, &volume.join(name), restricted_flags | MsFlags::MS_NOEXEC | access_flags)?;
     }
     chdir(root)?;
     // `pivot_root` stacks the old root on top of the new one, from where it is then unmounted.
@@ -145,13 +147,14 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
 
 /// Bind-mounts a directory or file, and creates the mount point if it is missing.
 fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
-    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
-    let make = || if from.metadata()?.is_dir() { std::fs::create_dir(to) } else { File::create_new(to).map(drop) };
-    match make() {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(with_path(error)),
+    let add_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
+    let create_mount_point =
+        || if from.metadata()?.is_dir() { std::fs::create_dir(to) } else { File::create_new(to).map(drop) };
+    match create_mount_point() {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(add_path(error)),
         Ok(()) | Err(_) => {}
     }
-    let bound = mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE)
+    let result = mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE)
         .and_then(|()| mount(NONE, to, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, NONE));
-    bound.map_err(|error| with_path(error.into()))
+    result.map_err(|error| add_path(error.into()))
 }

@@ -6,8 +6,9 @@
 //!   files and their snapshots    quota         reservation
 //!   disk                         its length    refreservation, of the zvol if it is one
 //! ```
-//! A volume has its limit from the start. Space is reserved once it has its content or, if it replaces a volume or
-//! other content, once that has released its reservation: the pool does not need space for both.
+//! A volume's limit is set when the volume is created. Its space is reserved once it has its content. If it replaces
+//! another volume or older content, the old reservation is released first, so that the pool does not need space for
+//! both.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +21,23 @@ use crate::{Accounting, Attached, Error, NewVolume};
 pub(super) const LIMIT_PROPERTIES: [&str; 2] = ["quota", "refquota"];
 /// Properties that reserve space for a dataset, in the same order as [`LIMIT_PROPERTIES`].
 pub(super) const RESERVATION_PROPERTIES: [&str; 2] = ["reservation", "refreservation"];
-/// The part of `used` that is only reserved.
+/// The part of `used` that is reserved but not written.
 pub(super) const UNWRITTEN_PROPERTY: &str = "usedbyrefreservation";
 
-/// Values of these properties in bytes; 0 for none.
+/// The values of `LIMIT_PROPERTIES` and `RESERVATION_PROPERTIES` in bytes, in the same order. 0 means not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Quotas {
     limits: [u64; 2],
     reserved: [u64; 2],
 }
 
-/// A property, and the value that it gets.
+/// The name of a property, and its new value in bytes.
 type Change = (&'static str, u64);
 
 impl Quotas {
     pub(super) fn read(properties: &Properties) -> Self {
-        let read = |names: [&str; 2]| names.map(|name| properties.number(name).unwrap_or(0));
-        Quotas { limits: read(LIMIT_PROPERTIES), reserved: read(RESERVATION_PROPERTIES) }
+        let read_values = |names: [&str; 2]| names.map(|name| properties.number(name).unwrap_or(0));
+        Quotas { limits: read_values(LIMIT_PROPERTIES), reserved: read_values(RESERVATION_PROPERTIES) }
     }
 
     /// Returns the quotas of a volume of files.
@@ -56,28 +57,29 @@ impl Quotas {
         self.limits.into_iter().find(|bytes| *bytes > 0)
     }
 
-    /// The limits, as properties of a new dataset.
+    /// The limits, as names and values of the properties for a new dataset.
     pub(super) fn limit_properties(self) -> Vec<(&'static str, String)> {
-        let set = LIMIT_PROPERTIES.into_iter().zip(self.limits).filter(|(_, bytes)| *bytes > 0);
-        set.map(|(name, bytes)| (name, bytes.to_string())).collect()
+        let nonzero_limits = LIMIT_PROPERTIES.into_iter().zip(self.limits).filter(|(_, bytes)| *bytes > 0);
+        nonzero_limits.map(|(name, bytes)| (name, bytes.to_string())).collect()
     }
 
     /// Returns the changes that lead to `to`, in three steps: shrink reservations, change limits, grow reservations.
     /// ZFS refuses a reservation above a limit. A limit is removed only after its replacement is set.
     fn changes(self, to: Self) -> [Vec<Change>; 3] {
-        let changed = |names: [&'static str; 2], from: [u64; 2], to: [u64; 2]| {
+        let differences = |names: [&'static str; 2], from: [u64; 2], to: [u64; 2]| {
             names.into_iter().zip(from).zip(to).filter(|((_, from), to)| from != to)
         };
-        let (lowered, raised): (Vec<_>, Vec<_>) =
-            changed(RESERVATION_PROPERTIES, self.reserved, to.reserved).partition(|((_, from), to)| to < from);
-        let mut limits: Vec<_> = changed(LIMIT_PROPERTIES, self.limits, to.limits).collect();
+        let (lowered_reservations, raised_reservations): (Vec<_>, Vec<_>) =
+            differences(RESERVATION_PROPERTIES, self.reserved, to.reserved).partition(|((_, from), to)| to < from);
+        let mut limits: Vec<_> = differences(LIMIT_PROPERTIES, self.limits, to.limits).collect();
         limits.sort_by_key(|(_, to)| *to == 0);
-        [lowered, limits, raised].map(|step| step.into_iter().map(|((name, _), to)| (name, to)).collect())
+        [lowered_reservations, limits, raised_reservations]
+            .map(|step| step.into_iter().map(|((name, _), to)| (name, to)).collect())
     }
 }
 
 impl ZfsStore {
-    /// Reserves space for a mounted new volume, if that is wanted.
+    /// Reserves space for a mounted new volume, if its accounting settings ask for that.
     pub(super) async fn reserve(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
         if volume.accounting.reserves_space {
             self.apply_quotas(dataset, Quotas::default(), volume.size, volume.accounting).await
@@ -86,32 +88,32 @@ impl ZfsStore {
         }
     }
 
-    /// Applies the quotas for `size` to a mounted volume whose current quotas are `current`.
+    /// Applies the quotas for `size` to a mounted volume whose current quotas are `current_quotas`.
     pub(super) async fn apply_quotas(
         &self,
         dataset: &Dataset,
-        current: Quotas,
+        current_quotas: Quotas,
         size: Option<u64>,
         accounting: Accounting,
     ) -> Result<(), Error> {
-        let wanted = match self.attach(dataset).await? {
+        let new_quotas = match self.attach(dataset).await? {
             Attached::Directory(_) => Quotas::of_files(size, accounting),
             Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount) => {
                 Quotas::of_disk(size, accounting)
             }
             Attached::Device { .. } => return self.reserve_zvol(dataset, accounting.reserves_space).await,
         };
-        self.set_quotas(&dataset.name, current, wanted).await
+        self.set_quotas(&dataset.name, current_quotas, new_quotas).await
     }
 
     /// Changes the quotas of a dataset.
     pub(super) async fn set_quotas(&self, dataset: &str, from: Quotas, to: Quotas) -> Result<(), Error> {
-        let [lowered, limits, raised] = from.changes(to);
-        self.change_quotas(dataset, lowered).await?;
-        let limited = self.change_quotas(dataset, limits).await;
+        let [lowered_reservations, limits, raised_reservations] = from.changes(to);
+        self.change_quotas(dataset, lowered_reservations).await?;
+        let limit_result = self.change_quotas(dataset, limits).await;
         // Reserve even if the limit was refused: the volume keeps its old limit, and must not lose its reservation.
-        let reserved = self.change_quotas(dataset, raised).await;
-        limited.and(reserved)
+        let reserve_result = self.change_quotas(dataset, raised_reservations).await;
+        limit_result.and(reserve_result)
     }
 
     async fn change_quotas(&self, dataset: &str, changes: Vec<Change>) -> Result<(), Error> {
@@ -120,27 +122,27 @@ impl ZfsStore {
             let step = if RESERVATION_PROPERTIES.contains(&name) { "reserve space" } else { "resize volume" };
             match self.zfs.try_run(argv::set(dataset, (name, &value))).await {
                 Err(error) if error.stderr().contains("less than current used") => {
-                    let counted = if name == LIMIT_PROPERTIES[0] {
+                    let counted_data = if name == LIMIT_PROPERTIES[0] {
                         "the content and its snapshots take"
                     } else {
                         "the content takes"
                     };
-                    return Err(Error::invalid("size", format!("must be at least what {counted}")));
+                    return Err(Error::invalid("size", format!("must be at least what {counted_data}")));
                 }
-                done => done.map_err(|error| self.zfs.command_error(step, error))?,
+                result => result.map_err(|error| self.zfs.command_error(step, error))?,
             }
         }
         Ok(())
     }
 
-    /// Reserves space for all that a zvol can hold, or for nothing.
-    async fn reserve_zvol(&self, dataset: &Dataset, reserves: bool) -> Result<(), Error> {
+    /// Reserves the full size of a zvol, or removes its reservation.
+    async fn reserve_zvol(&self, dataset: &Dataset, should_reserve: bool) -> Result<(), Error> {
         let disk = names::disk(&dataset.name);
-        let found = self.zfs.get(&disk, &RESERVATION_PROPERTIES).await?;
-        if found.is_some_and(|found| Quotas::read(&found) != Quotas::default()) == reserves {
+        let properties = self.zfs.get(&disk, &RESERVATION_PROPERTIES).await?;
+        if properties.is_some_and(|properties| Quotas::read(&properties) != Quotas::default()) == should_reserve {
             return Ok(());
         }
-        let value = if reserves { "auto" } else { "none" };
+        let value = if should_reserve { "auto" } else { "none" };
         self.zfs.run("reserve space", argv::set(&disk, ("refreservation", value))).await
     }
 
@@ -149,35 +151,35 @@ impl ZfsStore {
         if !self.has_zvol(dataset).await? {
             return Ok(0);
         }
-        let found = self.zfs.get(&names::disk(&dataset.name), &[UNWRITTEN_PROPERTY]).await?;
-        Ok(found.and_then(|found| found.number(UNWRITTEN_PROPERTY)).unwrap_or(0))
+        let properties = self.zfs.get(&names::disk(&dataset.name), &[UNWRITTEN_PROPERTY]).await?;
+        Ok(properties.and_then(|properties| properties.number(UNWRITTEN_PROPERTY)).unwrap_or(0))
     }
 
-    /// Releases the reservations of a dataset that is no longer the volume.
+    /// Releases the reservations of a dataset that has been replaced or deleted.
     pub(super) async fn release_reservations(&self, dataset: &str) -> Result<(), Error> {
-        let found = self.zfs.get_all(dataset, &RESERVATION_PROPERTIES).await?;
-        self.transfer_reservations(&found, None).await
+        let datasets = self.zfs.get_all(dataset, &RESERVATION_PROPERTIES).await?;
+        self.transfer_reservations(&datasets, None).await
     }
 
-    /// Releases the reservations of the datasets in `found`, and transfers them to `successor` if there is one.
+    /// Releases the reservations of `datasets`, and transfers them to `successor` if there is one.
     pub(super) async fn transfer_reservations(
         &self,
-        found: &BTreeMap<String, Properties>,
+        datasets: &BTreeMap<String, Properties>,
         successor: Option<&Dataset>,
     ) -> Result<(), Error> {
-        for (old, found) in found {
-            for (name, bytes) in RESERVATION_PROPERTIES.into_iter().zip(Quotas::read(found).reserved) {
+        for (old_name, properties) in datasets {
+            for (name, bytes) in RESERVATION_PROPERTIES.into_iter().zip(Quotas::read(properties).reserved) {
                 if bytes == 0 {
                     continue;
                 }
-                self.zfs.run("release space", argv::set(old, (name, "none"))).await?;
+                self.zfs.run("release space", argv::set(old_name, (name, "none"))).await?;
                 let Some(successor) = successor else { continue };
-                let (new, value) = if names::is_disk(old) {
+                let (new_name, value) = if names::is_disk(old_name) {
                     (names::disk(&successor.name), "auto".to_owned())
                 } else {
                     (successor.name.clone(), bytes.to_string())
                 };
-                self.zfs.run("reserve space", argv::set(&new, (name, &value))).await?;
+                self.zfs.run("reserve space", argv::set(&new_name, (name, &value))).await?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Runs the driver's commands and classifies their failures.
+//! Runs the ZFS driver's commands, retries them while a dataset is busy, and classifies their failures.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,10 +19,10 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Where the kernel lists the imported zpools.
 const ZPOOL_STATS_DIRECTORY: &str = "/proc/spl/kstat/zfs";
 
-/// How long zfs-fuse may hold an unmounted dataset before it is woken, each time.
+/// How often `wake_daemon` is called while zfs-fuse still holds an unmounted dataset.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The commands of one pool.
+/// Runs the `zfs` and `zpool` commands of one pool.
 #[derive(Debug, Clone)]
 pub(super) struct Zfs {
     pub(super) flavour: Flavour,
@@ -44,8 +44,8 @@ impl Zfs {
     async fn output(&self, command: Invocation) -> Result<String, ExecError> {
         let _lock = match self.flavour {
             Flavour::Fuse => {
-                let failed = |source| ExecError::Io { program: command.program.clone(), source };
-                Some(daemon::lock(argv::must_run_alone(&command)).await.map_err(failed)?)
+                let lock_error = |source| ExecError::Io { program: command.program.clone(), source };
+                Some(daemon::lock(argv::must_run_alone(&command)).await.map_err(lock_error)?)
             }
             Flavour::Kernel => None,
         };
@@ -60,7 +60,7 @@ impl Zfs {
         }
     }
 
-    /// The error of a pool that is not there any more.
+    /// The error for a pool whose zpool has been exported or destroyed.
     pub(super) fn pool_gone_error(&self) -> Error {
         Error::Host {
             place: self.error_context.clone(),
@@ -69,7 +69,7 @@ impl Zfs {
         }
     }
 
-    /// Makes sure that the pool is there, after something in it was not found.
+    /// Checks that the pool still exists. Call it after a dataset in the pool was not found.
     pub(super) async fn check_pool(&self) -> Result<(), Error> {
         let zpool = self.names.root.split('/').next().unwrap_or_default();
         let is_imported = self.flavour == Flavour::Kernel && fs::exists(Path::new(ZPOOL_STATS_DIRECTORY).join(zpool));
@@ -84,19 +84,19 @@ impl Zfs {
         snapshot: &str,
         properties: &[argv::Property<'_>],
     ) -> Error {
-        let failed = self.command_error("clone", error);
+        let command_error = self.command_error("clone", error);
         let limit = properties.iter().find(|(name, _)| *name == "refquota").and_then(|(_, limit)| limit.parse().ok());
-        let (ErrorKind::NoSpace, Some(limit)) = (failed.kind(), limit) else { return failed };
-        let found = self.get(snapshot, &["referenced"]).await.ok().flatten();
-        match found.and_then(|found| found.number("referenced")) {
-            Some(content) if content > limit => {
-                Error::invalid("size", format!("must be at least {content} bytes, the size of the content"))
+        let (ErrorKind::NoSpace, Some(limit)) = (command_error.kind(), limit) else { return command_error };
+        let snapshot_properties = self.get(snapshot, &["referenced"]).await.ok().flatten();
+        match snapshot_properties.and_then(|snapshot_properties| snapshot_properties.number("referenced")) {
+            Some(content_bytes) if content_bytes > limit => {
+                Error::invalid("size", format!("must be at least {content_bytes} bytes, the size of the content"))
             }
-            Some(_) | None => failed,
+            Some(_) | None => command_error,
         }
     }
 
-    /// Properties of one dataset; `None` when it is not there.
+    /// Properties of one dataset; `None` if it does not exist.
     pub(super) async fn get(&self, dataset: &str, properties: &[&str]) -> Result<Option<Properties>, Error> {
         match self.output(argv::get(dataset, Scope::One, properties)).await {
             Ok(text) => Ok(self.parse(&text)?.remove(dataset)),
@@ -105,7 +105,7 @@ impl Zfs {
         }
     }
 
-    /// Properties of a dataset and of all below it.
+    /// Properties of a dataset and of all its descendants and snapshots, by name.
     pub(super) async fn get_all(
         &self,
         dataset: &str,
@@ -141,14 +141,14 @@ impl Zfs {
     }
 
     fn parse(&self, text: &str) -> Result<BTreeMap<String, Properties>, Error> {
-        parse::properties(text).map_err(|why| Error::invalid(&self.error_context, why))
+        parse::properties(text).map_err(|reason| Error::invalid(&self.error_context, reason))
     }
 
     pub(super) async fn exists(&self, dataset: &str) -> Result<bool, Error> {
         Ok(self.get(dataset, &["used"]).await?.is_some())
     }
 
-    /// Destroys a dataset with its snapshots. A missing dataset is a success.
+    /// Destroys a dataset with its snapshots. Succeeds if it does not exist.
     pub(super) async fn destroy(&self, step: &str, dataset: &str) -> Result<(), Error> {
         match self.try_destroy(dataset).await {
             Err(error) if !is_missing(&error) => Err(self.command_error(step, error)),
@@ -164,7 +164,7 @@ impl Zfs {
         match self.retry_while_busy(|| argv::rename(from, to)).await {
             // An earlier attempt has succeeded, although it reported a failure.
             Err(error) if is_missing(&error) && self.exists(to).await? => Ok(()),
-            done => done.map_err(|error| self.command_error(step, error)),
+            result => result.map_err(|error| self.command_error(step, error)),
         }
     }
 
@@ -174,41 +174,41 @@ impl Zfs {
     }
 
     /// Runs a command that follows an unmount, and retries it while the dataset is busy. zfs-fuse releases a file
-    /// system some time after it is unmounted, and an indexer may hold it for a moment. A rollback in that time reports
-    /// an I/O error.
+    /// system some time after it is unmounted, and a file indexer may hold it briefly. A rollback during that time
+    /// reports an I/O error.
     async fn retry_while_busy(&self, command: impl Fn() -> Invocation) -> Result<(), ExecError> {
-        let since = Instant::now();
-        let mut woken = since;
+        let started_at = Instant::now();
+        let mut last_woken_at = started_at;
         loop {
             match self.try_run(command()).await {
-                Err(error) if self.is_transient(&error) && since.elapsed() < BUSY_TIMEOUT => {
-                    if self.flavour == Flavour::Fuse && woken.elapsed() > WAKE_INTERVAL {
+                Err(error) if self.is_transient(&error) && started_at.elapsed() < BUSY_TIMEOUT => {
+                    if self.flavour == Flavour::Fuse && last_woken_at.elapsed() > WAKE_INTERVAL {
                         self.wake_daemon().await;
-                        woken = Instant::now();
+                        last_woken_at = Instant::now();
                     }
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
 
-    /// Makes zfs-fuse mount something for a moment. Its threads may all sleep while one of them still has to release a
-    /// file system that was unmounted; a new mount wakes them. It is created as a view: anything left of it is removed
-    /// when the pool is opened.
+    /// Makes zfs-fuse mount a temporary dataset. The daemon's threads may all be asleep while one of them still has to
+    /// release an unmounted file system, and a new mount wakes them. The dataset is created below `views`, so that any
+    /// leftover is removed when the pool is opened.
     async fn wake_daemon(&self) {
-        let view = self.names.new_view();
-        for command in [argv::create(&view, &[]), argv::mount(&view.name)] {
+        let temporary_dataset = self.names.new_view();
+        for command in [argv::create(&temporary_dataset, &[]), argv::mount(&temporary_dataset.name)] {
             if let Err(error) = self.try_run(command).await {
                 tracing::debug!(%error, "zfs-fuse was not woken");
             }
         }
-        let removed = match self.unmount(&view).await {
-            Ok(()) => self.run("destroy", argv::destroy(&view.name)).await,
+        let remove_result = match self.unmount(&temporary_dataset).await {
+            Ok(()) => self.run("destroy", argv::destroy(&temporary_dataset.name)).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = removed {
-            tracing::debug!(%error, dataset = view.name, "cannot remove the dataset that woke zfs-fuse");
+        if let Err(error) = remove_result {
+            tracing::debug!(%error, dataset = temporary_dataset.name, "cannot remove the dataset that woke zfs-fuse");
         }
     }
 
@@ -217,8 +217,8 @@ impl Zfs {
         stderr.contains("busy") || (self.flavour == Flavour::Fuse && stderr.contains("I/O error"))
     }
 
-    /// Mounts a dataset unless it is mounted. The mount must be visible here: zfs-fuse mounts in its daemon's
-    /// namespace.
+    /// Mounts a dataset unless it is mounted. Checks that the mount is visible to this process, because zfs-fuse mounts
+    /// in its daemon's mount namespace.
     pub(super) async fn mount(&self, dataset: &Dataset) -> Result<(), Error> {
         if self.is_mounted(&dataset.mount).await? {
             return Ok(());
@@ -230,7 +230,7 @@ impl Zfs {
         if self.is_mounted(&dataset.mount).await? {
             return Ok(());
         }
-        let why = format!(
+        let reason = format!(
             "{} is mounted, but not visible here: this process is in another mount namespace than {}",
             dataset.name,
             match self.flavour {
@@ -238,7 +238,7 @@ impl Zfs {
                 Flavour::Fuse => "the zfs-fuse daemon",
             }
         );
-        Err(Error::unsupported(&self.error_context, why))
+        Err(Error::unsupported(&self.error_context, reason))
     }
 
     /// Unmounts a dataset if it is mounted, and removes the directory that it was mounted on.
@@ -259,8 +259,8 @@ impl Zfs {
 
     /// Removes an empty directory that was a mount point.
     pub(super) async fn remove_directory(&self, directory: &Path) -> Result<(), Error> {
-        let removed = directory.to_owned();
-        ignore_missing(spawn_blocking("remove mount point", move || std::fs::remove_dir(removed)).await?)
+        let path = directory.to_owned();
+        ignore_missing(spawn_blocking("remove mount point", move || std::fs::remove_dir(path)).await?)
             .map_err(|error| Error::io(&self.error_context, format!("remove {}", names::path_text(directory)), error))
     }
 
@@ -268,11 +268,11 @@ impl Zfs {
     async fn is_mounted(&self, path: &Path) -> Result<bool, Error> {
         let owned_path = path.to_owned();
         let check = spawn_blocking("look at mount", move || filesystem::is_mount_point(&owned_path));
-        let found = match tokio::time::timeout(BUSY_TIMEOUT, check).await {
-            Ok(found) => found?,
+        let result = match tokio::time::timeout(BUSY_TIMEOUT, check).await {
+            Ok(result) => result?,
             Err(_) => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the file system is not responding")),
         };
-        found.map_err(|error| Error::io(&self.error_context, format!("look at {}", names::path_text(path)), error))
+        result.map_err(|error| Error::io(&self.error_context, format!("look at {}", names::path_text(path)), error))
     }
 }
 
@@ -281,7 +281,7 @@ impl Zfs {
 pub(super) fn is_missing(error: &ExecError) -> bool {
     const MESSAGES: [&str; 4] =
         ["does not exist", "no such pool", "no such dataset", "could not find any snapshots to destroy"];
-    MESSAGES.iter().any(|words| error.stderr().contains(words))
+    MESSAGES.iter().any(|message| error.stderr().contains(message))
 }
 
 #[cfg(test)]

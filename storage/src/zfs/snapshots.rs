@@ -1,4 +1,8 @@
-//! Snapshots of a ZFS pool. The documentation of the `zfs` module describes how a volume is restored.
+//! Takes, restores, removes and reads the snapshots of a ZFS pool.
+//!
+//! Restoring any snapshot but the newest makes the volume a clone of that snapshot. The clone is prepared as the next
+//! branch, and the old dataset is kept as a branch for its snapshots. Snapshots are read through views, which are
+//! temporary clones.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,14 +23,15 @@ use crate::changed_blocks::ChangedBlocks;
 use crate::shift::{self, IdMap};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem};
 
-/// The longest time in seconds that a transaction of the pool may take, and with it a snapshot.
+/// Assumed maximum duration in seconds of a ZFS transaction group, and therefore of taking a snapshot.
 const MAX_TRANSACTION_SECS: i64 = 60;
 
-/// Keeps the dataset of a view or of a volume under construction. After the lease is dropped, the dataset is destroyed
-/// by the next call that it could affect, if only by its use of space.
+/// Keeps a temporary dataset alive: a view or a volume under construction. After this guard is dropped, the dataset is
+/// destroyed by the next call that it could affect, for example by using space.
 #[derive(Debug)]
 pub(super) struct Lease {
     dataset: Option<Dataset>,
+    /// The pool's list of datasets to destroy.
     released: Arc<Mutex<Vec<Dataset>>>,
 }
 
@@ -47,7 +52,7 @@ impl Drop for Lease {
 impl Snapshots for ZfsStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.require_volume(id).await?;
-        if self.user_snapshots(id).await?.iter().any(|taken| taken.id == snapshot) {
+        if self.user_snapshots(id).await?.iter().any(|existing_snapshot| existing_snapshot.id == snapshot) {
             return Ok(());
         }
         self.finish_id_shift_and_sync(id).await?;
@@ -61,7 +66,7 @@ impl Snapshots for ZfsStore {
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         match self.read_stamp(id).await? {
-            Some(found) if found.complete => Ok(self
+            Some(stamp) if stamp.complete => Ok(self
                 .user_snapshots(id)
                 .await?
                 .into_iter()
@@ -74,14 +79,14 @@ impl Snapshots for ZfsStore {
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         self.destroy_released_views().await;
         self.require_volume(id).await?;
-        // Release the bases first: a newer snapshot would prevent a rollback.
+        // Release the snapshots kept for incremental backups first, because a newer snapshot would prevent a rollback.
         self.release_bases_of(id).await;
         let user_snapshot = self.find_snapshot(id, snapshot).await?;
         let dataset = self.names.volume(id);
         self.zfs.unmount(&dataset).await?;
-        // A volume and its disk cannot be rolled back at once.
-        let rolls_back = user_snapshot.is_newest && !user_snapshot.has_zvol;
-        let restored = if rolls_back {
+        // A dataset and its zvol cannot be rolled back atomically.
+        let can_roll_back = user_snapshot.is_newest && !user_snapshot.has_zvol;
+        let result = if can_roll_back {
             self.zfs.rollback("roll back", &user_snapshot.name()).await.inspect_err(|error| {
                 tracing::warn!(volume = %id, %error, "rollback failed, restoring through a clone");
             })
@@ -89,10 +94,10 @@ impl Snapshots for ZfsStore {
             self.restore_by_clone(id, &user_snapshot).await
         };
         // If the rollback failed, fall back to a clone, which works whatever state the rollback has left.
-        if restored.is_err() && rolls_back {
+        if result.is_err() && can_roll_back {
             self.restore_by_clone(id, &user_snapshot).await?;
         } else {
-            restored?;
+            result?;
         }
         self.attach(&dataset).await
     }
@@ -127,9 +132,9 @@ impl Snapshots for ZfsStore {
         if let Some(length) = length {
             return Ok(length);
         }
-        let found = self.zfs.get(&self.find_snapshot(id, snapshot).await?.name(), &["referenced"]).await?;
-        found
-            .and_then(|found| found.number("referenced"))
+        let properties = self.zfs.get(&self.find_snapshot(id, snapshot).await?.name(), &["referenced"]).await?;
+        properties
+            .and_then(|properties| properties.number("referenced"))
             .ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
@@ -138,9 +143,9 @@ impl Snapshots for ZfsStore {
         self.require_volume(id).await?;
         match point {
             Point::Now => {
-                let map = self.finish_id_shift_and_sync(id).await?;
+                let id_map = self.finish_id_shift_and_sync(id).await?;
                 let dataset = self.names.volume(id);
-                self.add_disk_to_view(TreeView::new(dataset.mount.clone(), map, None), &dataset).await
+                self.add_disk_to_view(TreeView::new(dataset.mount.clone(), id_map, None), &dataset).await
             }
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
         }
@@ -175,42 +180,46 @@ impl ZfsStore {
         }
     }
 
-    /// Finishes an interrupted move of ids, and syncs the volume to the pool.
+    /// Completes an interrupted shift of user and group ids, and syncs the volume to the pool. Returns the volume's id
+    /// map.
     pub(super) async fn finish_id_shift_and_sync(&self, id: VolumeId) -> Result<Option<IdMap>, Error> {
         let dataset = self.names.volume(id);
         self.zfs.mount(&dataset).await?;
         self.sync_zvol(&dataset).await?;
-        let settle = move || {
-            let map = shift::finish_interrupted(&dataset.rootfs())?;
+        let finish_and_sync = move || {
+            let id_map = shift::finish_interrupted(&dataset.rootfs())?;
             filesystem::sync(&dataset.mount)
-                .map(|()| map)
+                .map(|()| id_map)
                 .map_err(|error| Error::io(names::path_text(&dataset.mount), "sync", error))
         };
-        spawn_blocking("settle ids", settle).await?
+        spawn_blocking("settle ids", finish_and_sync).await?
     }
 
     /// Makes the volume a clone of one of its snapshots. The new dataset is complete before the old one is moved away.
     async fn restore_by_clone(&self, id: VolumeId, user_snapshot: &UserSnapshot) -> Result<(), Error> {
-        const COPIED: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
+        const COPIED_PROPERTIES: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
         let origins_guard = self.origins_lock.read().await;
         let volume = self.names.volume(id);
-        let next = self.names.next_branch(id);
-        let unfinished = self.begin_exchange(id).await;
-        self.remove(&next).await?;
-        let found = self.zfs.get(&volume.name, &[&COPIED[..], &LIMIT_PROPERTIES].concat()).await?;
-        let found = found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))?;
-        let mut properties: Vec<_> = COPIED.iter().filter_map(|name| Some((*name, found.local(name)?))).collect();
-        let limits = Quotas::read(&found).limit_properties();
+        let next_branch = self.names.next_branch(id);
+        let change = self.begin_exchange(id).await;
+        self.remove(&next_branch).await?;
+        let volume_properties =
+            self.zfs.get(&volume.name, &[&COPIED_PROPERTIES[..], &LIMIT_PROPERTIES].concat()).await?;
+        let volume_properties =
+            volume_properties.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))?;
+        let mut properties: Vec<_> =
+            COPIED_PROPERTIES.iter().filter_map(|name| Some((*name, volume_properties.local(name)?))).collect();
+        let limits = Quotas::read(&volume_properties).limit_properties();
         properties.extend(limits.iter().map(|(name, bytes)| (*name, bytes.as_str())));
         if let Err(error) =
-            self.zfs.try_run(argv::clone_unmounted(&user_snapshot.name(), &next.name, &properties)).await
+            self.zfs.try_run(argv::clone_unmounted(&user_snapshot.name(), &next_branch.name, &properties)).await
         {
             return Err(self.zfs.clone_error(error, &user_snapshot.name(), &properties).await);
         }
         if user_snapshot.has_zvol {
-            self.clone_zvol(&user_snapshot.name(), &next.name).await?;
+            self.clone_zvol(&user_snapshot.name(), &next_branch.name).await?;
         }
-        self.replace_by_next_branch(id, unfinished, origins_guard).await
+        self.replace_by_next_branch(id, change, origins_guard).await
     }
 
     /// Makes a complete, unmounted dataset of `views` the content of a volume, which keeps its snapshots.
@@ -218,31 +227,31 @@ impl ZfsStore {
         self.release_bases_of(id).await;
         let origins_guard = self.origins_lock.read().await;
         let volume = self.names.volume(id);
-        let next = self.names.next_branch(id);
+        let next_branch = self.names.next_branch(id);
         self.unmount_when_idle(&volume).await?;
-        let unfinished = self.begin_exchange(id).await;
-        self.remove(&next).await?;
-        self.move_into_place(new_dataset, &next).await?;
-        self.replace_by_next_branch(id, unfinished, origins_guard).await
+        let change = self.begin_exchange(id).await;
+        self.remove(&next_branch).await?;
+        self.move_into_place(new_dataset, &next_branch).await?;
+        self.replace_by_next_branch(id, change, origins_guard).await
     }
 
-    /// Makes the next branch the volume. The old one stays as a branch, for its snapshots.
+    /// Makes the next branch the volume's dataset. The old dataset stays as a branch, for its snapshots.
     async fn replace_by_next_branch(
         &self,
         id: VolumeId,
-        unfinished: UnfinishedChange<'_>,
+        change: UnfinishedChange<'_>,
         origins_guard: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
         let volume = self.names.volume(id);
-        let old = self.names.branch(id, self.unused_branch_number(id).await?);
-        self.zfs.rename("move old volume to branches", &volume.name, &old.name).await?;
+        let old_dataset = self.names.branch(id, self.unused_branch_number(id).await?);
+        self.zfs.rename("move old volume to branches", &volume.name, &old_dataset.name).await?;
         // A file read may have mounted the old dataset again.
-        self.unmount_when_idle(&old).await?;
+        self.unmount_when_idle(&old_dataset).await?;
         self.install_next_branch(id).await?;
-        unfinished.finish();
+        change.finish();
         drop(origins_guard);
-        // The change is done; space that is not freed now will be when the pool is opened next.
-        if let Err(error) = self.shrink_branch(id, &old).await.and(self.collect_garbage().await) {
+        // The change is complete. After a failure here, the space is freed when the pool is next opened.
+        if let Err(error) = self.shrink_branch(id, &old_dataset).await.and(self.collect_garbage().await) {
             tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
         }
         Ok(())
@@ -250,33 +259,36 @@ impl ZfsStore {
 
     /// Frees the data that a branch holds beyond its snapshots, and transfers its reservation to the volume.
     pub(super) async fn shrink_branch(&self, id: VolumeId, branch: &Dataset) -> Result<(), Error> {
-        let all = self
+        let datasets = self
             .zfs
             .get_all(&branch.name, &["createtxg", RESERVATION_PROPERTIES[0], RESERVATION_PROPERTIES[1]])
             .await?;
-        let snapshots = all.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
-        if let Some((newest, _)) = snapshots.max_by_key(|(_, found)| found.number("createtxg")) {
-            let disk = names::disk(newest);
-            for snapshot in [Some(newest), all.contains_key(&disk).then_some(&disk)].into_iter().flatten() {
+        let snapshots = datasets.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
+        if let Some((newest_snapshot, _)) = snapshots.max_by_key(|(_, properties)| properties.number("createtxg")) {
+            let disk = names::disk(newest_snapshot);
+            for snapshot in [Some(newest_snapshot), datasets.contains_key(&disk).then_some(&disk)].into_iter().flatten()
+            {
                 self.zfs.rollback("shrink branch", snapshot).await?;
             }
         }
-        self.transfer_reservations(&all, Some(&self.names.volume(id))).await
+        self.transfer_reservations(&datasets, Some(&self.names.volume(id))).await
     }
 
     async fn view_snapshot(&self, user_snapshot: &UserSnapshot) -> Result<TreeView, Error> {
-        let found = self.zfs.get(&user_snapshot.name(), &["creation"]).await?;
-        let created = found.and_then(|found| found.number("creation")).and_then(|second| i64::try_from(second).ok());
+        let properties = self.zfs.get(&user_snapshot.name(), &["creation"]).await?;
+        let created_at = properties
+            .and_then(|properties| properties.number("creation"))
+            .and_then(|seconds| i64::try_from(seconds).ok());
         let view = self.view_clone(&user_snapshot.name(), self.origins_lock.read().await).await?;
-        Ok(view.with_start_time(created.map(|second| second - MAX_TRANSACTION_SECS)))
+        Ok(view.with_start_time(created_at.map(|seconds| seconds - MAX_TRANSACTION_SECS)))
     }
 
-    /// Has a dataset of `views` destroyed once the lease is dropped.
+    /// Returns a guard that has the temporary `dataset` destroyed after it is dropped.
     pub(super) fn lease(&self, dataset: Dataset) -> Lease {
         Lease { dataset: Some(dataset), released: self.released_views.clone() }
     }
 
-    /// A clone of a snapshot, mounted.
+    /// Clones a snapshot and mounts the clone, for reading.
     async fn view_clone(&self, snapshot: &str, origins_guard: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
         let dataset = self.names.new_view();
         // From here on the clone is cleaned up, whatever happens.
@@ -288,28 +300,30 @@ impl ZfsStore {
         }
         drop(origins_guard);
         let directory: PathBuf = dataset.mount.clone();
-        let map = spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
-        self.add_disk_to_view(TreeView::new(dataset.mount.clone(), map, Some(Box::new(lease))), &dataset).await
+        let id_map =
+            spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
+        self.add_disk_to_view(TreeView::new(dataset.mount.clone(), id_map, Some(Box::new(lease))), &dataset).await
     }
 
-    /// Destroys released views. A busy one is left for the next call: it takes space, but blocks nothing.
+    /// Destroys the temporary datasets whose guards were dropped. A busy dataset is left for the next call: it uses
+    /// space, but blocks nothing.
     pub(super) async fn destroy_released_views(&self) {
-        let released = || self.released_views.lock();
-        let views = released().clone();
+        let lock_released_views = || self.released_views.lock();
+        let views = lock_released_views().clone();
         for view in views {
             match self.remove(&view).await {
                 // Remove the entry only after the dataset, so that a cancelled call does not forget the view.
-                Ok(()) => released().retain(|other| other.name != view.name),
+                Ok(()) => lock_released_views().retain(|other| other.name != view.name),
                 Err(error) => tracing::warn!(view = view.name, %error, "cannot remove the view yet"),
             }
         }
     }
 
-    /// Destroys the views of an earlier run.
+    /// Destroys the temporary datasets that an earlier run of the agent has left.
     pub(super) async fn sweep_views(&self) -> Result<(), Error> {
         let directory = self.names.directory("views");
-        let all = self.zfs.get_children(&directory, &["used"]).await?;
-        for (name, _) in parse::children(&all, &directory) {
+        let datasets = self.zfs.get_children(&directory, &["used"]).await?;
+        for (name, _) in parse::children(&datasets, &directory) {
             self.remove(&self.names.child("views", name)).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The volumes of a ZFS pool.
+//! Creates, finds, resizes, measures and destroys the volumes of a ZFS pool.
 
 use std::path::Path;
 
@@ -30,12 +30,14 @@ const STAMP_PROPERTIES: [&str; 10] = [
     RESERVATION_PROPERTIES[1],
 ];
 
-/// A volume's stamps.
+/// What a volume's ZFS properties say about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) epoch: Epoch,
     pub(super) complete: bool,
+    /// Whether this is a storage volume, as opposed to the root volume of an instance.
     custom: bool,
+    /// Bytes in use, excluding space that is only reserved.
     used: Option<u64>,
     quotas: Quotas,
 }
@@ -57,8 +59,9 @@ impl ZfsStore {
     }
 
     fn parse_stamp(id: VolumeId, properties: &Properties) -> Stamp {
-        let ours = properties.local(INSTANCE) == Some(id.to_string().as_str());
-        let epoch = if ours { properties.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
+        let has_matching_id = properties.local(INSTANCE) == Some(id.to_string().as_str());
+        let epoch =
+            if has_matching_id { properties.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
         Stamp {
             epoch: epoch.unwrap_or_default(),
             complete: epoch.is_some() && properties.local(READY).is_some(),
@@ -72,17 +75,17 @@ impl ZfsStore {
 
     pub(super) async fn read_stamp(&self, id: VolumeId) -> Result<Option<Stamp>, Error> {
         self.recover_unfinished_change(id).await?;
-        let found = self.zfs.get(&self.names.volume(id).name, &STAMP_PROPERTIES).await?;
-        if found.is_none() {
+        let properties = self.zfs.get(&self.names.volume(id).name, &STAMP_PROPERTIES).await?;
+        if properties.is_none() {
             // Do not report the volume as missing if the whole zpool is unavailable.
             self.zfs.check_pool().await?;
         }
-        Ok(found.map(|found| Self::parse_stamp(id, &found)))
+        Ok(properties.map(|properties| Self::parse_stamp(id, &properties)))
     }
 
     pub(super) async fn require_volume(&self, id: VolumeId) -> Result<Stamp, Error> {
-        let found = self.read_stamp(id).await?.filter(|stamp| stamp.complete);
-        found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))
+        let stamp = self.read_stamp(id).await?.filter(|stamp| stamp.complete);
+        stamp.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))
     }
 
     pub(super) async fn attach(&self, dataset: &Dataset) -> Result<Attached, Error> {
@@ -113,9 +116,11 @@ impl ZfsStore {
         if self.has_zvol(dataset).await? {
             disk::check_content(Content::Block, volume.content, origin)?;
             let device = self.wait_for_device(dataset).await?;
-            let found = spawn_blocking("measure disk", move || disk::length(&device)).await?;
-            let found = found.map_err(|error| self.io_error("measure disk", error))?;
-            return self.grow_zvol(dataset, found, disk::new_size(found, volume.size, min_bytes, origin)?).await;
+            let size_result = spawn_blocking("measure disk", move || disk::length(&device)).await?;
+            let current_size = size_result.map_err(|error| self.io_error("measure disk", error))?;
+            return self
+                .grow_zvol(dataset, current_size, disk::new_size(current_size, volume.size, min_bytes, origin)?)
+                .await;
         }
         let volume = *volume;
         let directory = dataset.mount.clone();
@@ -172,21 +177,21 @@ impl ZfsStore {
         if is_ready_at_once { Ok(()) } else { self.mark_complete(volume, dataset).await }
     }
 
-    /// Moves the mount points of volumes to the current path of the state directory: each dataset keeps the path with
-    /// which it was created. Only call this while nobody opens a volume.
+    /// Moves the mount points of volumes to the current path of the state directory, because each dataset keeps the
+    /// path with which it was created. Must not run concurrently with calls that open a volume.
     pub(super) async fn update_mount_points(&self) -> Result<(), Error> {
         let directory = self.names.directory("instances");
-        let all = self.zfs.get_children(&directory, &["mountpoint"]).await?;
-        for (name, found) in parse::children(&all, &directory) {
+        let datasets = self.zfs.get_children(&directory, &["mountpoint"]).await?;
+        for (name, properties) in parse::children(&datasets, &directory) {
             let dataset = self.names.child("instances", name);
-            let current_mount = found.local("mountpoint");
+            let current_mount = properties.local("mountpoint");
             let mount = names::path_text(&dataset.mount);
             if current_mount.is_none_or(|current_mount| current_mount == mount) {
                 continue;
             }
             // This fails while the volume's guest runs, and is retried when the pool is opened next.
-            let moved = self.zfs.run("move mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await;
-            if let Err(error) = moved {
+            let result = self.zfs.run("move mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await;
+            if let Err(error) = result {
                 tracing::warn!(dataset = dataset.name, %error, "volume is still mounted at its previous path");
             }
         }
@@ -199,7 +204,7 @@ impl ZfsStore {
     }
 }
 
-/// Closes the volume's own directory to everybody but the agent.
+/// Makes the volume's own directory accessible only to the agent (mode 0700).
 pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
 }
@@ -214,8 +219,8 @@ fn found_volume(id: VolumeId, stamp: Stamp) -> FoundVolume {
 impl Volumes for ZfsStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
         let directory = self.names.directory("instances");
-        let all = self.zfs.get_children(&directory, &STAMP_PROPERTIES).await?;
-        let volumes = parse::children(&all, &directory).filter_map(|(name, properties)| {
+        let datasets = self.zfs.get_children(&directory, &STAMP_PROPERTIES).await?;
+        let volumes = parse::children(&datasets, &directory).filter_map(|(name, properties)| {
             let id = name.parse().ok()?;
             Some(found_volume(id, Self::parse_stamp(id, properties)))
         });
@@ -240,7 +245,7 @@ impl Volumes for ZfsStore {
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
         match self.read_stamp(id).await? {
-            Some(found) if found.complete => self.attach(&self.names.volume(id)).await.map(Some),
+            Some(stamp) if stamp.complete => self.attach(&self.names.volume(id)).await.map(Some),
             Some(_) | None => Ok(None),
         }
     }
@@ -250,13 +255,13 @@ impl Volumes for ZfsStore {
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error> {
-        let Stamp { quotas: current, custom, .. } = self.require_volume(id).await?;
+        let Stamp { quotas: current_quotas, custom: is_custom, .. } = self.require_volume(id).await?;
         // Skip unchanged quotas: setting a property is slow, even to its current value. A disk has no limit.
-        if current == Quotas::of_files(size, accounting) {
+        if current_quotas == Quotas::of_files(size, accounting) {
             return Ok(());
         }
         let dataset = self.names.volume(id);
-        let has_size = match (self.attach(&dataset).await?, size) {
+        let is_size_unchanged = match (self.attach(&dataset).await?, size) {
             (Attached::Device { disk, size: length, .. }, Some(size)) if disk.starts_with(&dataset.mount) => {
                 self.grow(id, size).await?;
                 disk::aligned_size(size) == length
@@ -269,38 +274,38 @@ impl Volumes for ZfsStore {
                 }
             },
             (Attached::Device { .. }, None) => true,
-            (Attached::Directory(_), _) => current.size() == size,
+            (Attached::Directory(_), _) => current_quotas.size() == size,
         };
-        match self.apply_quotas(&dataset, current, size, accounting).await {
+        match self.apply_quotas(&dataset, current_quotas, size, accounting).await {
             // A root volume follows the defaults of its pool. If these have changed and do not fit, its instance must
             // still start.
-            Err(error) if has_size && !custom => {
+            Err(error) if is_size_unchanged && !is_custom => {
                 tracing::warn!(volume = %id, %error, "the pool's new defaults were not applied to the volume");
                 Ok(())
             }
-            done => done,
+            result => result,
         }
     }
 
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
         self.destroy_released_views().await;
         let dataset = self.names.volume(id);
-        let found = self.zfs.get(&dataset.name, &["origin"]).await?;
+        let properties = self.zfs.get(&dataset.name, &["origin"]).await?;
         let has_deferred = self.remove_datasets(id).await?;
         self.unfinished_volumes.lock().remove(&id);
-        let image = format!("{}/", self.names.directory("images"));
-        let origin = found.as_ref().and_then(|found| found.get("origin"));
-        // Images are removed on request. Any other origin may have been kept only for this clone.
-        if has_deferred || origin.is_some_and(|origin| !origin.starts_with(&image)) {
+        let images_prefix = format!("{}/", self.names.directory("images"));
+        let origin = properties.as_ref().and_then(|properties| properties.get("origin"));
+        // An image is removed only on request. Any other origin snapshot may have been kept only for this clone.
+        if has_deferred || origin.is_some_and(|origin| !origin.starts_with(&images_prefix)) {
             self.collect_garbage().await?;
         }
         Ok(())
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let used = self.require_volume(id).await?.used.unwrap_or(0);
-        let unwritten = self.unwritten_zvol_bytes(&self.names.volume(id)).await?;
-        Ok(used.saturating_sub(unwritten).saturating_sub(self.used_by_bases(id).await?))
+        let used_bytes = self.require_volume(id).await?.used.unwrap_or(0);
+        let unwritten_bytes = self.unwritten_zvol_bytes(&self.names.volume(id)).await?;
+        Ok(used_bytes.saturating_sub(unwritten_bytes).saturating_sub(self.used_by_bases(id).await?))
     }
 
     async fn limited_bytes(&self, id: VolumeId, accounting: Accounting) -> Result<u64, Error> {
@@ -309,16 +314,16 @@ impl Volumes for ZfsStore {
         if accounting.counts_snapshots {
             return self.usage(id).await;
         }
-        let found = self.zfs.get(&dataset.name, &["referenced"]).await?;
-        Ok(found.and_then(|found| found.number("referenced")).unwrap_or(0))
+        let properties = self.zfs.get(&dataset.name, &["referenced"]).await?;
+        Ok(properties.and_then(|properties| properties.number("referenced")).unwrap_or(0))
     }
 
     async fn space(&self) -> Result<Space, Error> {
         self.destroy_released_views().await;
-        let found = self.zfs.get(&self.names.root, &["used", "available"]).await?;
-        let found = found.ok_or_else(|| self.zfs.pool_gone_error())?;
-        let used = found.number("used").unwrap_or(0);
-        let space = Space { total: used.saturating_add(found.number("available").unwrap_or(0)), used };
+        let properties = self.zfs.get(&self.names.root, &["used", "available"]).await?;
+        let properties = properties.ok_or_else(|| self.zfs.pool_gone_error())?;
+        let used = properties.number("used").unwrap_or(0);
+        let space = Space { total: used.saturating_add(properties.number("available").unwrap_or(0)), used };
         self.release_bases_if_full(space).await;
         Ok(space)
     }
@@ -326,9 +331,9 @@ impl Volumes for ZfsStore {
     async fn fault(&self) -> Result<Option<String>, Error> {
         let root = &self.names.root;
         let zpool = root.split_once('/').map_or(root.as_str(), |(zpool, _)| zpool);
-        let found = self.zfs.runner.run(argv::health(zpool)).await;
-        let found = found.map_err(|error| self.zfs.command_error("look at health", error))?.text();
-        let health = found.trim();
+        let result = self.zfs.runner.run(argv::health(zpool)).await;
+        let output = result.map_err(|error| self.zfs.command_error("look at health", error))?.text();
+        let health = output.trim();
         Ok((health != "ONLINE").then(|| format!("zpool {zpool} is {health}: see `zpool status {zpool}`")))
     }
 }

@@ -1,4 +1,6 @@
-//! Copies within a ZFS pool, through clones, and the start of builds.
+//! The `Streams` trait for ZFS pools: copies volumes within the pool through clones, and starts builds, in which the
+//! caller writes a volume's content. Each copied snapshot is held by an extra dataset of the new volume, called a
+//! branch.
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
@@ -25,13 +27,13 @@ impl Streams for ZfsStore {
         };
         self.require_volume(from).await?;
         // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
-        let unfinished = (dataset == self.names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
+        let change = (dataset == self.names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
         if let Err(error) = self.clone_all(from, selection, new_volume, &dataset).await {
             self.remove_incomplete(new_volume.id, &dataset).await;
             return Err(error);
         }
-        if let Some(unfinished) = unfinished {
-            unfinished.finish();
+        if let Some(change) = change {
+            change.finish();
         }
         self.activate(new_volume, &dataset).await
     }
@@ -42,7 +44,8 @@ impl Streams for ZfsStore {
 }
 
 impl ZfsStore {
-    /// Clones the selected snapshots, and then the volume. The volume is last, because it makes the branches valid.
+    /// Clones the selected snapshots, and then the volume. The volume is last, because branches count as garbage until
+    /// their volume exists.
     async fn clone_all(
         &self,
         from: VolumeId,
@@ -50,15 +53,16 @@ impl ZfsStore {
         new_volume: &NewVolume,
         dataset: &Dataset,
     ) -> Result<(), Error> {
-        let _reading = self.origins_lock.read().await;
+        let _origins_guard = self.origins_lock.read().await;
         let stamps = self.new_stamps(new_volume);
         let mut properties = stamps.properties();
         // The volume that is replaced may already have branches.
-        let first = if selection.snapshots.is_empty() { 1 } else { self.unused_branch_number(new_volume.id).await? };
-        for (number, (old, new)) in (first..).zip(&selection.snapshots) {
-            let source = self.find_snapshot(from, *old).await?;
+        let first_number =
+            if selection.snapshots.is_empty() { 1 } else { self.unused_branch_number(new_volume.id).await? };
+        for (number, (old_id, new_id)) in (first_number..).zip(&selection.snapshots) {
+            let source = self.find_snapshot(from, *old_id).await?;
             let branch = self.names.branch(new_volume.id, number);
-            let name = names::user_snapshot(&branch.name, *new);
+            let name = names::user_snapshot(&branch.name, *new_id);
             let guid = source.guid.to_string();
             let clone = argv::clone_unmounted(&source.name(), &branch.name, &properties[..2]);
             self.zfs.run("clone snapshot", clone).await?;
@@ -71,9 +75,9 @@ impl ZfsStore {
             Point::Snapshot(snapshot) => self.find_snapshot(from, snapshot).await?.name(),
             Point::Now => {
                 self.finish_id_shift_and_sync(from).await?;
-                let hidden = names::hidden_snapshot(&self.names.volume(from).name);
-                self.zfs.run("take snapshot", argv::snapshot(&hidden)).await?;
-                hidden
+                let hidden_snapshot = names::hidden_snapshot(&self.names.volume(from).name);
+                self.zfs.run("take snapshot", argv::snapshot(&hidden_snapshot)).await?;
+                hidden_snapshot
             }
         };
         // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
@@ -94,8 +98,8 @@ impl ZfsStore {
     /// Syncs a mounted dataset to the pool.
     pub(super) async fn sync(&self, dataset: &Dataset) -> Result<(), Error> {
         self.sync_zvol(dataset).await?;
-        let mount = dataset.mount.clone();
-        let synced = spawn_blocking("sync dataset", move || filesystem::sync(&mount));
-        synced.await?.map_err(|error| self.io_error("sync", error))
+        let mount_point = dataset.mount.clone();
+        let sync_task = spawn_blocking("sync dataset", move || filesystem::sync(&mount_point));
+        sync_task.await?.map_err(|error| self.io_error("sync", error))
     }
 }

@@ -1,4 +1,4 @@
-//! Location of a pool's data: the configured one, or the default file.
+//! The storage below a ZFS pool: the configured file, device or dataset, or the default loop file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,7 +16,8 @@ use crate::{Error, StorageHost, loop_file};
 /// Storage of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A sparse file. `own` if it is at our default path, so that we may remove it.
+    /// A sparse file. `is_default_path` is set if the file is at the default path in the state directory, so that the
+    /// agent may remove it.
     File { path: PathBuf, size: Option<u64>, own: bool },
     /// A whole disk or partition.
     Device(PathBuf),
@@ -28,9 +29,9 @@ pub(super) enum Source {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PoolStorage {
     pub(super) source: Source,
-    /// The zpool; for an existing dataset the one that contains it.
+    /// Name of the zpool. For an existing dataset, the zpool that contains it.
     pub(super) zpool: String,
-    /// Directory with a link to the vdev for the import; for our own file the directory that contains it.
+    /// The directory that `zpool import` searches. It holds a link to the vdev, or the default file itself.
     pub(super) import_directory: PathBuf,
 }
 
@@ -40,11 +41,11 @@ pub(super) fn read_storage(
     pool: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<PoolStorage, Error> {
-    let invalid_error = |why: String| Error::invalid(format!("pool {pool}"), why);
-    let disks = host.state_dir.join("disks");
+    let invalid_error = |reason: String| Error::invalid(format!("pool {pool}"), reason);
+    let disks_directory = host.state_dir.join("disks");
     let size = loop_file::configured_size(pool, config)?;
     let source = match keys::pool::SOURCE.text(config) {
-        None => Source::File { path: disks.join(format!("{pool}.img")), size, own: true },
+        None => Source::File { path: disks_directory.join(format!("{pool}.img")), size, own: true },
         Some(path) if path.split('/').any(|part| part == "..") => {
             return Err(invalid_error(format!("source {path:?} contains ..")));
         }
@@ -65,18 +66,18 @@ pub(super) fn read_storage(
         }
         (Source::File { .. } | Source::Device(_), None) => default_name(&host.member, pool),
         (Source::File { .. } | Source::Device(_), Some(name)) => {
-            let letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
-            if !letter || name.contains('/') || !names::is_dataset(name) {
+            let starts_with_letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
+            if !starts_with_letter || name.contains('/') || !names::is_dataset(name) {
                 return Err(invalid_error(format!("zfs.pool_name {name:?} cannot name a zpool")));
             }
             name.to_owned()
         }
     };
-    let import = match &source {
-        Source::File { own: true, .. } => disks,
-        Source::File { .. } | Source::Device(_) | Source::Existing(_) => disks.join(format!("{pool}.import")),
+    let import_directory = match &source {
+        Source::File { own: true, .. } => disks_directory,
+        Source::File { .. } | Source::Device(_) | Source::Existing(_) => disks_directory.join(format!("{pool}.import")),
     };
-    Ok(PoolStorage { source, zpool, import_directory: import })
+    Ok(PoolStorage { source, zpool, import_directory })
 }
 
 impl PoolStorage {
@@ -93,7 +94,7 @@ impl PoolStorage {
         matches!(self.source, Source::File { own: true, .. })
     }
 
-    /// The dataset that contains all of ours.
+    /// The dataset that contains all datasets of the pool.
     pub(super) fn root_dataset(&self) -> &str {
         match &self.source {
             Source::File { .. } | Source::Device(_) => &self.zpool,
@@ -123,20 +124,22 @@ impl PoolStorage {
         self.import_directory.join(format!("{}.making", self.zpool))
     }
 
-    /// Creates the sparse file if the source is a file. An existing file of the operator keeps its length. The default
-    /// file is always truncated, as ZFS would take the remains of an earlier attempt for another pool.
+    /// Creates the sparse file if the source is a file. An existing file that the operator supplied keeps its length.
+    /// The default file is always truncated, because ZFS would mistake the remains of an earlier attempt for another
+    /// pool.
     pub(super) fn make_file(&self) -> io::Result<()> {
         let Source::File { path, size, own } = &self.source else { return Ok(()) };
         if *own {
             make_directory(path.parent().unwrap_or(path), 0o700)?;
         }
         match fs::metadata(path) {
-            Ok(found) if !own && found.len() > 0 => Ok(()),
+            Ok(metadata) if !own && metadata.len() > 0 => Ok(()),
             Ok(_) | Err(_) => loop_file::create(path, *size),
         }
     }
 
-    /// Prepares the directory from which the pool is imported: searching `/dev` or a directory of others would be slow.
+    /// Prepares the directory from which the pool is imported. Searching `/dev`, or a directory with unrelated files,
+    /// would be slow.
     pub(super) fn prepare_import_directory(&self, vdev: &Path) -> io::Result<()> {
         block_in_place(|| {
             make_directory(&self.import_directory, 0o700)?;
@@ -156,27 +159,28 @@ impl PoolStorage {
 
     /// Whether the pool's zpool is on a disk. An unreadable disk, such as a drive without a medium, does not match.
     fn is_on(&self, disk: &Path) -> bool {
-        zpool::name_on(disk).is_ok_and(|found| found.as_ref() == Some(&self.zpool))
+        zpool::name_on(disk).is_ok_and(|name| name.as_ref() == Some(&self.zpool))
     }
 
-    /// The link that [`Self::remember_disk`] has chosen, if it still leads to our zpool. Disks are not searched by
-    /// their labels, which clones have too, and which guests can write.
+    /// The link that [`Self::remember_disk`] has chosen, if it still leads to the pool's zpool. Disks are not searched
+    /// by their ZFS labels, because clones of a disk have the same label, and guests can write labels.
     pub(super) fn remembered_disk(&self) -> Option<PathBuf> {
         let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)
     }
 
-    /// Remembers one of udev's links to the source device. They are in `links` (`/dev/disk`).
-    pub(super) fn remember_disk(&self, links: &Path) -> io::Result<()> {
+    /// Records one of udev's stable links to the source device. `links_directory` is `/dev/disk`, except in tests.
+    pub(super) fn remember_disk(&self, links_directory: &Path) -> io::Result<()> {
         let Source::Device(source) = &self.source else { return Ok(()) };
         if self.remembered_disk().is_some() || !self.is_on(source) {
             return Ok(());
         }
         let device = fs::canonicalize(source)?;
         // A disk without a serial number has only a `by-path` link.
-        let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links.join(kind)).ok());
-        let mut all = directories.flatten().flatten().map(|entry| entry.path());
-        match all.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {
+        let directories =
+            ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links_directory.join(kind)).ok());
+        let mut candidate_links = directories.flatten().flatten().map(|entry| entry.path());
+        match candidate_links.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {
             Some(link) => {
                 basalt_runtime::replace_file(&self.stable_link_file(), names::path_text(&link).as_bytes(), 0o644)
             }
@@ -184,7 +188,7 @@ impl PoolStorage {
         }
     }
 
-    /// Removes what we created around the vdev, and the file itself if it is at our default path.
+    /// Removes the helper files for the vdev, and the loop file itself if it is at the default path.
     pub(super) fn remove(&self) -> io::Result<()> {
         ignore_missing(fs::remove_file(self.creation_mark_path()))?;
         match &self.source {

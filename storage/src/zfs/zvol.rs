@@ -1,15 +1,16 @@
-//! Disks that are volumes of ZFS (zvols), which only ZFS in the kernel has.
+//! Disks that are ZFS block volumes (zvols). Only ZFS in the kernel supports them.
 //!
 //! ```text
-//!   instances/<id>          the small files of the engine, as for any other volume
+//!   instances/<id>          the small files of the VM driver, as for any other volume
 //!   instances/<id>/disk     the disk, as /dev/zvol/<root>/instances/<id>/disk
 //! ```
 //!
-//! As a child of its volume, a disk is renamed, destroyed and restored together with it, and one snapshot covers both.
-//! Only clones are made separately, so a volume is marked as complete, or replaces another, only once it has both.
+//! A zvol is a child of its volume's dataset, so it is renamed, destroyed and restored together with that dataset, and
+//! one recursive snapshot covers both. Only clones are made separately, so a volume is marked as complete, or replaces
+//! another volume, only once both clones exist.
 //!
 //! An existing disk is not converted: disks of earlier releases stay files, and so do all disks on zfs-fuse. A disk
-//! that arrives as a file, because its size is unknown, becomes a zvol when its state is complete.
+//! that is received as a file, because its size is unknown, is moved to a zvol once it has been received completely.
 
 mod device;
 
@@ -26,7 +27,7 @@ use crate::{Attached, Content, Error, TreeView, disk, filesystem};
 
 /// How long udev may take to announce a device.
 const UDEV_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this time, udev is asked again.
+/// After this time, udev is asked to create the link again.
 const UDEV_RETRIGGER_DELAY: Duration = Duration::from_secs(5);
 
 impl ZfsStore {
@@ -48,29 +49,31 @@ impl ZfsStore {
     /// The device of a volume's zvol, as soon as it can be used.
     pub(super) async fn wait_for_device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
         let name = names::disk(&dataset.name);
-        let since = Instant::now();
+        let started_at = Instant::now();
         let mut dataset_exists = false;
-        let mut has_asked = false;
+        let mut has_retriggered_udev = false;
         loop {
-            let looked_for = name.clone();
-            let ready = spawn_blocking("look for device", move || device::is_ready(&looked_for)).await?;
-            if ready.map_err(|error| self.io_error("look for device", error))? {
+            let zvol_name = name.clone();
+            let is_ready = spawn_blocking("look for device", move || device::is_ready(&zvol_name)).await?;
+            if is_ready.map_err(|error| self.io_error("look for device", error))? {
                 return Ok(device::link_path(&name));
             }
             if !dataset_exists && !self.zfs.exists(&name).await? {
                 return Err(Error::not_found(format!("disk {name}, which another program may have destroyed,")));
             }
             dataset_exists = true;
-            if !has_asked && since.elapsed() > UDEV_RETRIGGER_DELAY {
-                has_asked = true;
-                let missing = name.clone();
-                if let Err(error) = spawn_blocking("announce device", move || device::retrigger_udev(&missing)).await? {
+            if !has_retriggered_udev && started_at.elapsed() > UDEV_RETRIGGER_DELAY {
+                has_retriggered_udev = true;
+                let zvol_name = name.clone();
+                if let Err(error) =
+                    spawn_blocking("announce device", move || device::retrigger_udev(&zvol_name)).await?
+                {
                     tracing::warn!(disk = name, %error, "cannot ask udev for the link to a zvol");
                 }
             }
-            if since.elapsed() > UDEV_TIMEOUT {
-                let why = format!("{} did not appear: is udev running?", device::link_path(&name).display());
-                return Err(self.io_error("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));
+            if started_at.elapsed() > UDEV_TIMEOUT {
+                let reason = format!("{} did not appear: is udev running?", device::link_path(&name).display());
+                return Err(self.io_error("look for device", io::Error::new(io::ErrorKind::TimedOut, reason)));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -84,7 +87,7 @@ impl ZfsStore {
         attach.await?.map_err(|error| self.io_error("attach disk", error))
     }
 
-    /// Adds the disk to a view of a mounted volume.
+    /// Adds the zvol device of a mounted volume to `view`, if the volume has a zvol.
     pub(super) async fn add_disk_to_view(&self, view: TreeView, dataset: &Dataset) -> Result<TreeView, Error> {
         if self.has_zvol(dataset).await? {
             Ok(view.with_device(self.wait_for_device(dataset).await?))
@@ -93,7 +96,7 @@ impl ZfsStore {
         }
     }
 
-    /// Clones the disk of a snapshot for the clone of its volume, if it is a zvol.
+    /// Clones the zvol of `snapshot`, if it has one, as a child of `dataset`, which is a clone of that snapshot.
     pub(super) async fn clone_zvol(&self, snapshot: &str, dataset: &str) -> Result<(), Error> {
         let from = names::disk(snapshot);
         if self.zfs.flavour == Flavour::Fuse || !self.zfs.exists(&from).await? {
@@ -119,25 +122,25 @@ impl ZfsStore {
         spawn_blocking("grow disk", extend).await?.map_err(|error| self.io_error("grow disk", error))
     }
 
-    /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol of this size, or
-    /// that of the file. `block` is the wanted size of its blocks.
+    /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol. `size` defaults
+    /// to the size of the file. `block_size` is the requested block size in bytes.
     pub(super) async fn move_to_zvol(
         &self,
         dataset: &Dataset,
         size: Option<u64>,
-        block: Option<u64>,
+        block_size: Option<u64>,
     ) -> Result<(), Error> {
         let file = dataset.mount.join(disk::DISK_FILE);
         let length = match fs::symlink_metadata(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            found => found.map_err(|error| self.io_error("look for disk", error))?.len(),
+            metadata => metadata.map_err(|error| self.io_error("look for disk", error))?.len(),
         };
         let size = size.unwrap_or(length);
         if self.zfs.exists(&names::disk(&dataset.name)).await? {
             self.empty_zvol(dataset, size).await?
         } else {
-            let block = self.block_size(Content::Block, block);
-            let command = argv::create_disk(&names::disk(&dataset.name), disk::aligned_size(size), block);
+            let block_size = self.block_size(Content::Block, block_size);
+            let command = argv::create_disk(&names::disk(&dataset.name), disk::aligned_size(size), block_size);
             self.zfs.run("create disk", command).await?;
         }
         let device = self.wait_for_device(dataset).await?;
@@ -156,7 +159,7 @@ impl ZfsStore {
         spawn_blocking("write disk", copy).await?.map_err(|error| self.io_error("write disk", error))
     }
 
-    /// Empties a zvol that holds an earlier state.
+    /// Discards the data of a zvol, and gives it `size` bytes.
     async fn empty_zvol(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
         // Shrinking frees the data, except for the one block that a zvol must keep.
         self.set_zvol_size(dataset, disk::SIZE_ALIGNMENT).await?;

@@ -1,5 +1,5 @@
-//! Reads the name of the zpool on a file or device from its first label: `zpool` only reports it for pools that are not
-//! imported.
+//! Reads the name of the zpool on a file or device from its first vdev label. The `zpool` command reports that name
+//! only for pools that are not imported.
 
 use std::fs::File;
 use std::io;
@@ -8,42 +8,44 @@ use std::path::{Path, PathBuf};
 
 use basalt_runtime::block_in_place;
 
-/// Offset of the label's list of names and values, and the length that is read: the name is the second entry.
+/// Offset of the label's name-value list (nvlist).
 const NVLIST_OFFSET: u64 = 16 << 10;
+/// Bytes that are read from the list. The pool's name is its second entry.
 const READ_BYTES: usize = 1 << 10;
-/// The list's encoding (XDR), and the length of its head: four bytes for the encoding, a version and flags.
+/// The first byte of an nvlist in XDR encoding.
 const XDR: u8 = 1;
+/// Four bytes each for the encoding, the version and the flags.
 const NVLIST_HEADER_BYTES: usize = 12;
 const STRING_TYPE: usize = 9;
 
-/// The name of the zpool on a file or device. `None` if that does not exist or has no label.
+/// The name of the zpool on a file or device. `None` if `vdev` does not exist or has no label.
 pub(crate) fn name_on(vdev: &Path) -> io::Result<Option<String>> {
     Ok(find_label(vdev)?.map(|(_, name)| name))
 }
 
 /// Returns the file, device or partition that has the zpool's label, or `vdev` itself if there is no label yet.
 pub(crate) fn labelled_device(vdev: &Path) -> io::Result<PathBuf> {
-    Ok(find_label(vdev)?.map_or_else(|| vdev.to_owned(), |(labelled, _)| labelled))
+    Ok(find_label(vdev)?.map_or_else(|| vdev.to_owned(), |(device_path, _)| device_path))
 }
 
 /// Returns the path of the label and the zpool's name. On a whole disk, OpenZFS writes the label to the first
 /// partition.
 fn find_label(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
     for path in std::iter::once(vdev.to_owned()).chain(first_partition(vdev)) {
-        if let Some(name) = read(&path)? {
+        if let Some(name) = read_label(&path)? {
             return Ok(Some((path, name)));
         }
     }
     Ok(None)
 }
 
-/// The first partition of a disk, as udev and ZFS call it.
+/// The path of the first partition of a disk, as udev and ZFS name it.
 fn first_partition(disk: &Path) -> Option<PathBuf> {
     if !disk.starts_with("/dev") {
         return None;
     }
     let name = disk.to_str()?;
-    let separator = match name.ends_with(|last: char| last.is_ascii_digit()) {
+    let separator = match name.ends_with(|c: char| c.is_ascii_digit()) {
         _ if disk.starts_with("/dev/disk") || disk.starts_with("/dev/zvol") => "-part",
         true => "p",
         false => "",
@@ -51,7 +53,7 @@ fn first_partition(disk: &Path) -> Option<PathBuf> {
     Some(format!("{name}{separator}1").into())
 }
 
-fn read(vdev: &Path) -> io::Result<Option<String>> {
+fn read_label(vdev: &Path) -> io::Result<Option<String>> {
     block_in_place(|| {
         let file = match File::open(vdev) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

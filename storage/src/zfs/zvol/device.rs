@@ -1,5 +1,5 @@
-//! Finds the device of a zvol. The links in `/dev/zvol` are made by udev some time after ZFS has created or renamed the
-//! volume; until then, a link may lead to another one.
+//! Finds the device of a zvol. udev creates the links in `/dev/zvol` some time after ZFS has created or renamed a zvol.
+//! Until then, a link may lead to the device of another zvol.
 
 #![expect(unsafe_code, reason = "there is no safe function that returns the name of a zvol")]
 
@@ -13,6 +13,7 @@ use rustix::ioctl::{self, Getter, Opcode, opcode};
 const LINKS_DIRECTORY: &str = "/dev/zvol";
 /// Size of the buffer in which the kernel returns a name.
 const NAME_BUFFER_BYTES: usize = 256;
+/// `BLKZNAME`, which returns the name of a zvol.
 const GET_NAME: Opcode = opcode::read::<[u8; NAME_BUFFER_BYTES]>(0x12, 125);
 
 /// The link to the device of a zvol, whether it exists or not.
@@ -45,14 +46,14 @@ fn is_device_of(path: &Path, name: &str) -> io::Result<bool> {
         Err(error) => return Err(error),
     };
     // SAFETY: this operation writes at most 256 bytes, the size of the buffer.
-    let found: [u8; NAME_BUFFER_BYTES] =
+    let name_buffer: [u8; NAME_BUFFER_BYTES] =
         match unsafe { ioctl::ioctl(&device, Getter::<GET_NAME, [u8; NAME_BUFFER_BYTES]>::new()) } {
-            Ok(found) => found,
+            Ok(name_buffer) => name_buffer,
             // The device is not a zvol.
             Err(Errno::NOTTY) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-    Ok(found.split(|byte| *byte == 0).next() == Some(name.as_bytes()))
+    Ok(name_buffer.split(|byte| *byte == 0).next() == Some(name.as_bytes()))
 }
 
 #[cfg(test)]
