@@ -18,7 +18,7 @@ use crate::{Error, StorageHost, loop_file};
 pub(super) enum Source {
     /// A sparse file. `is_default_path` is set if the file is at the default path in the state directory, so that the
     /// agent may remove it.
-    File { path: PathBuf, size: Option<u64>, own: bool },
+    File { path: PathBuf, size: Option<u64>, is_default_path: bool },
     /// A whole disk or partition.
     Device(PathBuf),
     /// A dataset, or a whole zpool, that the operator has created.
@@ -45,12 +45,12 @@ pub(super) fn read_storage(
     let disks_directory = host.state_dir.join("disks");
     let size = loop_file::configured_size(pool, config)?;
     let source = match keys::pool::SOURCE.text(config) {
-        None => Source::File { path: disks_directory.join(format!("{pool}.img")), size, own: true },
+        None => Source::File { path: disks_directory.join(format!("{pool}.img")), size, is_default_path: true },
         Some(path) if path.split('/').any(|part| part == "..") => {
             return Err(invalid_error(format!("source {path:?} contains ..")));
         }
         Some(path) if path.starts_with("/dev/") => Source::Device(path.into()),
-        Some(path) if path.starts_with('/') => Source::File { path: path.into(), size, own: false },
+        Some(path) if path.starts_with('/') => Source::File { path: path.into(), size, is_default_path: false },
         Some(name) if names::is_dataset(name) => Source::Existing(name.to_owned()),
         Some(other) => return Err(invalid_error(format!("source {other:?} is neither a path nor a dataset"))),
     };
@@ -59,7 +59,7 @@ pub(super) fn read_storage(
         (Source::Existing(_), Some(_)) => {
             return Err(invalid_error("zfs.pool_name and a dataset source are mutually exclusive".into()));
         }
-        (Source::File { path, own: true, .. }, None) => {
+        (Source::File { path, is_default_path: true, .. }, None) => {
             let existing_name =
                 zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
             existing_name.unwrap_or_else(|| default_name(&host.member, pool))
@@ -74,7 +74,7 @@ pub(super) fn read_storage(
         }
     };
     let import_directory = match &source {
-        Source::File { own: true, .. } => disks_directory,
+        Source::File { is_default_path: true, .. } => disks_directory,
         Source::File { .. } | Source::Device(_) | Source::Existing(_) => disks_directory.join(format!("{pool}.import")),
     };
     Ok(PoolStorage { source, zpool, import_directory })
@@ -91,7 +91,7 @@ impl PoolStorage {
 
     /// Whether the pool's data is in the state directory.
     pub(super) fn is_in_state_dir(&self) -> bool {
-        matches!(self.source, Source::File { own: true, .. })
+        matches!(self.source, Source::File { is_default_path: true, .. })
     }
 
     /// The dataset that contains all datasets of the pool.
@@ -128,12 +128,12 @@ impl PoolStorage {
     /// The default file is always truncated, because ZFS would mistake the remains of an earlier attempt for another
     /// pool.
     pub(super) fn make_file(&self) -> io::Result<()> {
-        let Source::File { path, size, own } = &self.source else { return Ok(()) };
-        if *own {
+        let Source::File { path, size, is_default_path } = &self.source else { return Ok(()) };
+        if *is_default_path {
             make_directory(path.parent().unwrap_or(path), 0o700)?;
         }
         match fs::metadata(path) {
-            Ok(metadata) if !own && metadata.len() > 0 => Ok(()),
+            Ok(metadata) if !is_default_path && metadata.len() > 0 => Ok(()),
             Ok(_) | Err(_) => loop_file::create(path, *size),
         }
     }
@@ -192,7 +192,7 @@ impl PoolStorage {
     pub(super) fn remove(&self) -> io::Result<()> {
         ignore_missing(fs::remove_file(self.creation_mark_path()))?;
         match &self.source {
-            Source::File { path, own: true, .. } => ignore_missing(fs::remove_file(path)),
+            Source::File { path, is_default_path: true, .. } => ignore_missing(fs::remove_file(path)),
             Source::File { .. } | Source::Device(_) | Source::Existing(_) => {
                 ignore_missing(fs::remove_file(self.stable_link_file()))?;
                 ignore_missing(fs::remove_file(self.import_directory.join("vdev")))?;
@@ -224,11 +224,11 @@ mod tests {
 
     #[test]
     fn sources() {
-        let own = |size| Source::File { path: "/s/disks/fast.img".into(), size, own: true };
+        let is_default_path = |size| Source::File { path: "/s/disks/fast.img".into(), size, is_default_path: true };
         let found = read(&[]).unwrap();
-        assert_eq!((found.source, found.zpool.as_str()), (own(None), "basalt-n1-fast"));
+        assert_eq!((found.source, found.zpool.as_str()), (is_default_path(None), "basalt-n1-fast"));
         assert_eq!(found.import_directory, Path::new("/s/disks"));
-        assert_eq!(read(&[("size", "2GiB"), ("source", "")]).unwrap().source, own(Some(2 << 30)));
+        assert_eq!(read(&[("size", "2GiB"), ("source", "")]).unwrap().source, is_default_path(Some(2 << 30)));
         let found = read(&[("source", "/dev/vdb"), ("zfs.pool_name", "tank")]).unwrap();
         assert_eq!((found.source, found.zpool.as_str()), (Source::Device("/dev/vdb".into()), "tank"));
         let found = read(&[("source", "/srv/x.img")]).unwrap();

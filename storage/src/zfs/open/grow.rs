@@ -12,7 +12,7 @@ use crate::{Error, StorageHost, loop_file};
 pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     // Only the default file can grow, because the zpool may refer to a file that the operator supplied by another path.
-    let Source::File { path, size: Some(size), own: true } = &setup.storage.source else {
+    let Source::File { path, size: Some(size), is_default_path: true } = &setup.storage.source else {
         return Err(loop_file::cannot_grow_error(&setup.zfs.error_context));
     };
     if setup.zfs.flavour == Flavour::Fuse {
