@@ -23,19 +23,24 @@ pub mod volumes;
 use std::fmt::Display;
 
 // Routes of the cluster port, in addition to those of Raft and the API. Members of the previous release call them too.
+
 const BACKUP_TARGET: &str = "/internal/vaults/{target}";
 const HEARTBEAT: &str = "/internal/heartbeat";
 const HISTORY: &str = "/internal/history/{id}";
 const IMAGE_FILE: &str = "/internal/images/{fingerprint}/{part}";
+/// The live states, such as resource usage, of a member's guests.
 const LIVE: &str = "/internal/live";
+/// The number of precopy passes of each volume that a member sends.
 const ROUNDS: &str = "/internal/rounds";
 const STANDBYS: &str = "/internal/standbys";
+/// Takes the snapshots of an instance group for the next update of its standby copies.
 const STANDBY_STATES: &str = "/internal/standbys/states";
 const STREAMS: &str = "/internal/streams";
 const TRAFFIC: &str = "/internal/traffic/{month}";
 const TRANSFERS: &str = "/internal/transfers";
 const VM_DESCRIPTION: &str = "/internal/machines/{id}/{epoch}";
 const VM_HARDWARE: &str = "/internal/machines/{id}/{epoch}/hardware";
+/// Opens one connection of a live migration; `{line}` names what it carries, such as the memory or a disk.
 const VM_LINE: &str = "/internal/machines/{id}/{epoch}/{line}";
 const VOLUME_COPY: &str = "/internal/volumes/{id}/copy/{pool}";
 const VOLUME_ESTIMATE: &str = "/internal/volumes/{id}/estimate/{to}/{pool}";

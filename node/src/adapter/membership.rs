@@ -26,7 +26,7 @@ pub struct NodeMembership {
     pub raft: Arc<RaftCluster>,
     pub peers: Arc<PeerClient>,
     pub clock: Clock,
-    pub abilities: HostCapabilities,
+    pub capabilities: HostCapabilities,
     pub facts: HostFacts,
     pub identity_dir: PathBuf,
     /// Where this node listens for clients.
@@ -68,7 +68,7 @@ impl NodeMembership {
     fn announcement(&self, api_address: &str) -> Result<Announcement, PortError> {
         let (host, port) = split_address(api_address)?;
         Ok(self
-            .abilities
+            .capabilities
             .announcement(format!("{host}:{port}"), cluster_address(&host, self.listen, self.cluster_listen)))
     }
 

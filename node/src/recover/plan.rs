@@ -57,7 +57,7 @@ enum Verdict {
 #[derive(Debug, Clone, Copy)]
 struct ChosenCopy<'a> {
     node: NodeId,
-    find: &'a UnknownVolume,
+    volume: &'a UnknownVolume,
     record: &'a Record,
 }
 
@@ -134,7 +134,7 @@ impl Planner {
             let why = match &volume.reported {
                 _ if self.is_known(volume.id) => "the cluster continues with an older copy",
                 RecordStatus::Record(record) => {
-                    copies_by_volume.entry(volume.id).or_default().push(ChosenCopy { node, find: volume, record });
+                    copies_by_volume.entry(volume.id).or_default().push(ChosenCopy { node, volume, record });
                     continue;
                 }
                 RecordStatus::Nothing { why } => why.as_str(),
@@ -144,12 +144,12 @@ impl Planner {
         }
         let mut chosen_copies = Vec::new();
         for mut copies in copies_by_volume.into_values() {
-            copies.sort_by_key(|copy| copy.find.epoch);
+            copies.sort_by_key(|copy| copy.volume.epoch);
             let Some(newest_copy) = copies.pop() else { continue };
             let subject = describe_subject(&newest_copy.record.of);
-            let location = self.location_text(newest_copy.node, &newest_copy.find.pool);
+            let location = self.location_text(newest_copy.node, &newest_copy.volume.pool);
             for older_copy in copies {
-                let older_location = self.location_text(older_copy.node, &older_copy.find.pool);
+                let older_location = self.location_text(older_copy.node, &older_copy.volume.pool);
                 self.plan.notes.push(format!(
                     "{subject}: the copy {older_location} is not recovered, because the one {location} is newer"
                 ));
@@ -180,9 +180,9 @@ impl Planner {
             project: copy.record.of.project().to_string(),
             kind: kind.to_owned(),
             name,
-            pool: copy.find.pool.to_string(),
+            pool: copy.volume.pool.to_string(),
             location: self.member_name(copy.node),
-            snapshots: copy.find.snapshots.len(),
+            snapshots: copy.volume.snapshots.len(),
         }
     }
 

@@ -31,6 +31,7 @@ pub struct Record {
     format: u32,
     /// The id of the cluster that the volume belongs to.
     pub(super) cluster: Uuid,
+    /// The instance or storage volume that this is the record of.
     pub(super) of: Subject,
     pub(super) project: Project,
     /// The pool, with the keys of this member only.

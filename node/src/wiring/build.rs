@@ -80,7 +80,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
     let pools = engine.pools(storage);
-    let (abilities, facts) = engine::probe_capabilities(config, &engine, &runner).await;
+    let (capabilities, facts) = engine::probe_capabilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
@@ -91,14 +91,14 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
     let backup_targets = backup_targets(config, &cluster, &peers, &clock);
     let samples = Arc::new(Samples::default());
-    let paused = Arc::new(PauseLocks::default());
+    let pause_locks = Arc::new(PauseLocks::default());
     let heartbeats = Arc::new(Heartbeats::default());
     let space = Arc::new(PoolSpace::default());
 
     let peer_live_states = Arc::new(PeerLiveStates::new(peers.clone()));
     let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let telemetry = telemetry(config, peer_live_states, standbys, &networks, &samples, &heartbeats, &space);
-    let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
+    let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &capabilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
     let corrector = Arc::new(CorrectedCluster::new(cluster.clone()));
@@ -107,13 +107,13 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let corrected_cluster: Arc<dyn Cluster> = corrector;
     let tasks = tasks(&corrected_cluster, &pools, &peers, &image_cache, &remotes, shutdown);
     let ports = Ports {
-        guests: guests(&cluster, &engine.drivers, &paused),
+        guests: guests(&cluster, &engine.drivers, &pause_locks),
         image_parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened_directory: None }),
         volumes: volumes(&volume_sender, &peers, &clock, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, &volume_sender, &incoming_volumes),
         backup_targets: stored_backups(&backup_targets, &pools, &incoming_volumes),
-        files: files(&cluster, &pools, &engine.drivers, &paused),
+        files: files(&cluster, &pools, &engine.drivers, &pause_locks),
         telemetry: telemetry.clone(),
         diagnostics: Arc::new(diagnostics),
         doctor: Arc::new(NodeDoctor::new(&config.state_dir, &networks, &backup_targets)),
@@ -142,7 +142,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         samples,
         heartbeats,
         leases,
-        paused,
+        pause_locks,
         guard_settings: engine::guard_settings(config),
         space,
         telemetry,
@@ -151,9 +151,9 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         records_shutdown: Shutdown::new(),
         clock,
         boot: engine.boot,
-        host_info: abilities.host_info.clone(),
+        host_info: capabilities.host_info.clone(),
         registry,
-        abilities,
+        capabilities,
         missing_facilities,
         https: remotes,
         ovn_connections,
@@ -202,7 +202,7 @@ fn membership(
     peers: &Arc<PeerClient>,
     clock: &Clock,
     facts: HostFacts,
-    abilities: &HostCapabilities,
+    capabilities: &HostCapabilities,
 ) -> (Arc<NodeMembership>, IdentityReceiver) {
     let (identity_sender, identity_receiver) = tokio::sync::watch::channel(raft.identity());
     let membership = NodeMembership {
@@ -210,7 +210,7 @@ fn membership(
         peers: peers.clone(),
         clock: clock.clone(),
         facts,
-        abilities: abilities.clone(),
+        capabilities: capabilities.clone(),
         identity_dir: config.state_dir.join("identity"),
         listen: config.listen,
         cluster_listen: config.cluster_listen,
@@ -277,14 +277,19 @@ fn migrations(
     Arc::new(NodeMigrations { remotes, sender, incoming_volumes, rsync })
 }
 
-fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, paused: &Arc<PauseLocks>) -> Arc<NodeGuests> {
-    Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), paused: paused.clone() })
+fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, pause_locks: &Arc<PauseLocks>) -> Arc<NodeGuests> {
+    Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), paused: pause_locks.clone() })
 }
 
-fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers, paused: &Arc<PauseLocks>) -> Arc<AllFiles> {
+fn files(
+    cluster: &Arc<dyn Cluster>,
+    pools: &Arc<Pools>,
+    drivers: &Drivers,
+    pause_locks: &Arc<PauseLocks>,
+) -> Arc<AllFiles> {
     let cluster = cluster.clone();
     let pools = pools.clone();
-    Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }, paused.clone()))
+    Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }, pause_locks.clone()))
 }
 
 fn volume_sender(

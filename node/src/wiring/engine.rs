@@ -138,7 +138,7 @@ pub(super) async fn probe_capabilities(
     let drivers = available_engines.map(|(engine, version)| (announced_name(engine).to_owned(), version)).collect();
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
     let vm_driver = engine.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
-    let abilities = HostCapabilities {
+    let capabilities = HostCapabilities {
         host_info: HostInfo::read(),
         drivers,
         storage_drivers,
@@ -146,12 +146,12 @@ pub(super) async fn probe_capabilities(
         vm_driver,
         discards_soft_limits,
     };
-    let facts = host_facts(&abilities, probes);
-    (abilities, facts)
+    let facts = host_facts(&capabilities, probes);
+    (capabilities, facts)
 }
 
-fn host_facts(abilities: &HostCapabilities, probes: BTreeMap<instance::Engine, Probe>) -> HostFacts {
-    let host_info = &abilities.host_info;
+fn host_facts(capabilities: &HostCapabilities, probes: BTreeMap<instance::Engine, Probe>) -> HostFacts {
+    let host_info = &capabilities.host_info;
     let mut facts = HostFacts {
         kernel: host_info.kernel.clone(),
         kernel_version: host_info.kernel_version.clone(),
@@ -159,7 +159,7 @@ fn host_facts(abilities: &HostCapabilities, probes: BTreeMap<instance::Engine, P
         os_name: host_info.os_name.clone(),
         os_version: host_info.os_version.clone(),
         hostname: host_info.hostname.clone(),
-        storage_drivers: abilities.storage_drivers.clone(),
+        storage_drivers: capabilities.storage_drivers.clone(),
         cpus: host_info.cpus,
         memory_total: host_info.memory,
         ..HostFacts::default()

@@ -34,8 +34,12 @@ pub(super) fn start(api: &Arc<Api>, services: &Services) {
             }
         });
     }
-    let notifier =
-        notify_vms(Arc::clone(&services.cluster), services.drivers.clone(), services.paused.clone(), spawner.clone());
+    let notifier = notify_vms(
+        Arc::clone(&services.cluster),
+        services.drivers.clone(),
+        services.pause_locks.clone(),
+        spawner.clone(),
+    );
     spawner.spawn("events for virtual machines", notifier);
 }
 
@@ -50,7 +54,7 @@ async fn serve_call(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, s
 
 /// Notifies this member's VMs when their configuration keys or devices change. Only the guest agent inside a VM knows
 /// which programs listen for events.
-async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<PauseLocks>, spawner: Spawner) {
+async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, pause_locks: Arc<PauseLocks>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut previous_states = BTreeMap::<InstanceId, guest::VisibleState>::new();
     loop {
@@ -66,7 +70,7 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<Pau
             {
                 spawner.spawn(
                     "events for a virtual machine",
-                    deliver_events(Arc::clone(driver), paused.clone(), *id, events),
+                    deliver_events(Arc::clone(driver), pause_locks.clone(), *id, events),
                 );
             }
         }
@@ -76,10 +80,15 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<Pau
     }
 }
 
-async fn deliver_events(driver: Arc<dyn InstanceDriver>, paused: Arc<PauseLocks>, id: InstanceId, events: Vec<Value>) {
+async fn deliver_events(
+    driver: Arc<dyn InstanceDriver>,
+    pause_locks: Arc<PauseLocks>,
+    id: InstanceId,
+    events: Vec<Value>,
+) {
     let Some(guest_calls) = driver.guest_calls() else { return };
     for event in events {
-        if let Err(error) = paused.retry_after_pause(id, || guest_calls.notify(id, event.clone())).await {
+        if let Err(error) = pause_locks.retry_after_pause(id, || guest_calls.notify(id, event.clone())).await {
             tracing::debug!(instance = %id, %error, "cannot deliver events to the guest");
             return;
         }

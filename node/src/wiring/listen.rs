@@ -71,21 +71,21 @@ pub(super) async fn open(
     });
 
     let public_listener = bind(config.listen).await?;
-    let reception = AcceptSettings::default();
+    let accept_settings = AcceptSettings::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
     let with_console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
     let router = with_console(routes.clone().merge(guard.protect(join::routes(admission))));
     supervisor.spawn("api tls", OnPanic::Fatal, {
         let stop_token = stop_token.clone();
-        let reception = reception.clone();
-        async move { basalt_api::serve_tls(public_listener, reception, router, limits, stop_token).await }
+        let accept_settings = accept_settings.clone();
+        async move { basalt_api::serve_tls(public_listener, accept_settings, router, limits, stop_token).await }
     });
     let web_tls = TlsSlot::default();
     supervisor.spawn(
         "api certificate",
         OnPanic::Fatal,
         follow_certificates(
-            reception.clone(),
+            accept_settings.clone(),
             web_tls.clone(),
             services.cluster.clone(),
             supervisor.shutdown().clone(),
@@ -95,8 +95,11 @@ pub(super) async fn open(
     let cluster_listener = bind(config.cluster_listen).await?;
     // Start these last, so that an address for browsers or metrics cannot take the ports bound above.
     for (name, service) in [
-        ("web port", web::service(with_console(routes.clone()), web_tls, services.cluster.clone(), &reception, limits)),
-        ("metrics port", metrics::service(routes.clone(), reception, limits)),
+        (
+            "web port",
+            web::service(with_console(routes.clone()), web_tls, services.cluster.clone(), &accept_settings, limits),
+        ),
+        ("metrics port", metrics::service(routes.clone(), accept_settings, limits)),
     ] {
         let listener_task = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
         supervisor.spawn(name, OnPanic::Fatal, listener_task);
@@ -104,9 +107,9 @@ pub(super) async fn open(
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
     let router = cluster_router(routes, &guard, api, raft, services);
     supervisor.spawn("cluster port", OnPanic::Fatal, {
-        let reception =
+        let accept_settings =
             AcceptSettings { other_protocol: Some(raft_frame_protocol(raft.clone())), ..cluster_tls.clone().into() };
-        async move { basalt_api::serve_cluster(cluster_listener, reception, router, limits, stop_token).await }
+        async move { basalt_api::serve_cluster(cluster_listener, accept_settings, router, limits, stop_token).await }
     });
     Ok(Listeners { cluster_tls, socket })
 }
@@ -117,7 +120,7 @@ async fn bind(address: std::net::SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Keeps the served certificates and the trusted proxies equal to those in the replicated state.
 async fn follow_certificates(
-    reception: AcceptSettings,
+    accept_settings: AcceptSettings,
     web_tls: TlsSlot,
     cluster: Arc<dyn Cluster>,
     shutdown: Shutdown,
@@ -128,7 +131,7 @@ async fn follow_certificates(
         let secrets = &view.secrets;
         if !secrets.api_certificate.is_empty() && *secrets != served_secrets {
             match basalt_api::serve::tls::public_config(&secrets.api_certificate, &secrets.api_key) {
-                Ok(config) => reception.tls.store(Some(config)),
+                Ok(config) => accept_settings.tls.store(Some(config)),
                 Err(error) => tracing::error!(%error, "cannot serve the cluster's API certificate"),
             }
             if let Some(config) = web::config(secrets) {
@@ -137,8 +140,8 @@ async fn follow_certificates(
             served_secrets = secrets.clone();
         }
         let proxies = keys::cluster::CORE_HTTPS_TRUSTED_PROXY.of(&view.config).unwrap_or_default();
-        if **reception.trusted_proxies.load() != proxies {
-            reception.trusted_proxies.store(Arc::new(proxies));
+        if **accept_settings.trusted_proxies.load() != proxies {
+            accept_settings.trusted_proxies.store(Arc::new(proxies));
         }
         tokio::select! {
             () = shutdown.cancelled() => return,

@@ -76,7 +76,7 @@ pub(super) struct Services {
     pub(super) samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) leases: Arc<Leases>,
-    pub(super) paused: Arc<PauseLocks>,
+    pub(super) pause_locks: Arc<PauseLocks>,
     pub(super) guard_settings: guard::Settings,
     pub(super) space: Arc<PoolSpace>,
     pub(super) telemetry: Arc<NodeTelemetry>,
@@ -88,7 +88,7 @@ pub(super) struct Services {
     pub(super) boot: HostBoot,
     pub(super) host_info: HostInfo,
     pub(super) registry: prometheus::Registry,
-    pub(super) abilities: HostCapabilities,
+    pub(super) capabilities: HostCapabilities,
     /// Capabilities that the host is missing, each with its remedy.
     pub(super) missing_facilities: Vec<String>,
     pub(super) https: Arc<dyn basalt_port::https::Https>,
@@ -177,7 +177,7 @@ fn build_agent(services: &Services, local_member: NodeId) -> anyhow::Result<Arc<
         incoming_volumes: services.incoming_volumes.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
-        paused_guests: services.paused.clone(),
+        paused_guests: services.pause_locks.clone(),
         guard: Arc::new(Guard::new(services.guard_settings.clone(), Arc::new(HostRunner))),
         supervisor: services.supervisor.clone(),
         clock: services.clock.clone(),
@@ -248,12 +248,12 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
 fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
     let Services { cluster, supervisor, records_shutdown, pools, space, clock, .. } = services;
-    let Services { abilities, image_cache, missing_facilities, overlay, ovn_connections, telemetry, .. } = services;
+    let Services { capabilities, image_cache, missing_facilities, overlay, ovn_connections, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis =
         overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_chassis_name());
-    let discards_soft_limits = abilities.discards_soft_limits;
-    let announce_task = announce::run(cluster.clone(), local_member, abilities, chassis, shutdown.clone());
+    let discards_soft_limits = capabilities.discards_soft_limits;
+    let announce_task = announce::run(cluster.clone(), local_member, capabilities, chassis, shutdown.clone());
     supervisor.spawn("announce", OnPanic::Log, announce_task);
     let warnings = HostWarnings {
         cluster: cluster.clone(),

@@ -16,12 +16,12 @@ const METRICS_PATH: &str = "/1.0/metrics";
 const MAX_CONNECTIONS: usize = 64;
 
 /// Returns the service for the metrics page of `router`.
-pub(super) fn service(router: Router, reception: AcceptSettings, limits: Limits) -> Service {
+pub(super) fn service(router: Router, accept_settings: AcceptSettings, limits: Limits) -> Service {
     Service {
         key: &CORE_METRICS_ADDRESS,
         default_port: METRICS_PORT,
         router: router.layer(middleware::from_fn(only_metrics)),
-        reception,
+        accept_settings,
         limits: Limits { max_connections: MAX_CONNECTIONS, ..limits },
     }
 }

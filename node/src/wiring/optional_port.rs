@@ -27,7 +27,7 @@ pub(super) struct Service {
     /// The port if the key names none.
     pub(super) default_port: u16,
     pub(super) router: Router,
-    pub(super) reception: AcceptSettings,
+    pub(super) accept_settings: AcceptSettings,
     pub(super) limits: Limits,
 }
 
@@ -75,7 +75,7 @@ async fn listen(address: Option<SocketAddr>, service: Service, stop_token: Cance
             () = tokio::time::sleep(RETRY_DELAY) => {}
         }
     };
-    basalt_api::serve_tls(listener, service.reception, service.router, service.limits, stop_token).await;
+    basalt_api::serve_tls(listener, service.accept_settings, service.router, service.limits, stop_token).await;
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
             key: &keys::member::CORE_METRICS_ADDRESS,
             default_port: 1,
             router: Router::new(),
-            reception: AcceptSettings::default(),
+            accept_settings: AcceptSettings::default(),
             limits: Limits { drain_timeout: Duration::ZERO, ..Limits::default() },
         };
         let serving = basalt_runtime::spawn("metrics", serve(cluster.clone(), service, shutdown.clone()));

@@ -40,7 +40,7 @@ pub(super) fn service(
         key: &CORE_WEB_ADDRESS,
         default_port: WEB_PORT,
         router,
-        reception: AcceptSettings {
+        accept_settings: AcceptSettings {
             tls,
             trusted_proxies: public_settings.trusted_proxies.clone(),
             other_protocol: Some(acme_protocol),

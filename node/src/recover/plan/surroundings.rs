@@ -68,8 +68,10 @@ impl Planner {
                         PoolCommand::SetMemberConfig { name, node: *node, config }
                     }
                     None => {
-                        let recorded_pool =
-                            chosen_copies.iter().find(|copy| copy.find.pool == pool.name).map(|copy| &copy.record.pool);
+                        let recorded_pool = chosen_copies
+                            .iter()
+                            .find(|copy| copy.volume.pool == pool.name)
+                            .map(|copy| &copy.record.pool);
                         let mut config = recorded_pool.map(|record| record.config.clone()).unwrap_or_default();
                         config.retain(|key, _| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local));
                         let member_pools = new_pools
@@ -89,7 +91,7 @@ impl Planner {
                     }
                 };
             if let Err(why) = self.try_add_command(Command::Pool(command)) {
-                self.plan.notes.push(format!("{what} stays behind: {why}"));
+                self.plan.notes.push(format!("{label} stays behind: {why}"));
             }
         }
         self.plan.steps.extend(new_pools.into_iter().map(|(node, pool)| Step::Pool(pool.name.clone(), node)));

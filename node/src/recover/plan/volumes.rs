@@ -23,18 +23,19 @@ impl Planner {
     ) {
         let description = describe_subject(&copy.record.of);
         let recovered_volume = CustomVolume {
-            pool: copy.find.pool.clone(),
+            pool: copy.volume.pool.clone(),
             owner: copy.node,
-            epoch: copy.find.epoch,
+            epoch: copy.volume.epoch,
             origin: volume::Origin::Recovered,
             config: self.without_invalid_keys(&description, keys::volume::TABLE, &volume.config),
             ..volume.clone()
         };
         let existing_snapshots =
-            snapshots.iter().filter(|s| s.volume == volume.id && copy.find.snapshots.contains(&s.id));
+            snapshots.iter().filter(|s| s.volume == volume.id && copy.volume.snapshots.contains(&s.id));
         let (remaining_snapshots, included_snapshots) = split_by_command_size(existing_snapshots.cloned().collect());
-        let create = VolumeCommand::Create { volume: Box::new(recovered_volume), snapshots: included_snapshots };
-        if !self.plan_recovery(copy, Command::Volume(create)) {
+        let create_command =
+            VolumeCommand::Create { volume: Box::new(recovered_volume), snapshots: included_snapshots };
+        if !self.plan_recovery(copy, Command::Volume(create_command)) {
             return;
         }
         let remaining_snapshots =
@@ -44,7 +45,7 @@ impl Planner {
 
     pub(super) fn plan_instance(&mut self, copy: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
         let description = describe_subject(&copy.record.of);
-        let root_volume = copy.find;
+        let root_volume = copy.volume;
         let should_run = root_volume.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
         let target = match &instance.target {
@@ -87,7 +88,7 @@ impl Planner {
     /// Gives the instance its own root disk device if its current profiles put the root disk in another pool, or have
     /// none.
     fn pin_root_device(&self, copy: ChosenCopy<'_>, project: &ProjectName, spec: &mut Spec) {
-        if self.state.root_pool(project, spec).as_ref() == Some(&copy.find.pool) {
+        if self.state.root_pool(project, spec).as_ref() == Some(&copy.volume.pool) {
             return;
         }
         let recorded_devices = copy.record.profiles.iter().rev().flat_map(|profile| &profile.devices);
@@ -100,7 +101,7 @@ impl Planner {
             let device = [(keys::disk::TYPE.name(), "disk"), (keys::disk::PATH.name(), "/")];
             ("root".to_owned(), device.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
         });
-        device.insert(keys::disk::POOL.name().to_owned(), copy.find.pool.to_string());
+        device.insert(keys::disk::POOL.name().to_owned(), copy.volume.pool.to_string());
         spec.devices.insert(name.unwrap_or(recorded_name), device);
     }
 }
