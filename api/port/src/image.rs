@@ -1,4 +1,4 @@
-//! Image files of this member.
+//! The port for the image files of this member: uploads, downloads and images made from instances.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -68,10 +68,12 @@ pub trait Images: Send + Sync {
         report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageFacts, PortError>;
     async fn begin_upload(&self) -> Result<Box<dyn ImageUpload>, PortError>;
-    /// Makes sure that this member has the files of an image, and keeps them until another project has the image too.
+    /// Fetches the files of an image if this member lacks them, and protects them from removal until the image has been
+    /// added to another project.
     async fn fetch_and_protect(&self, image: &Image) -> Result<(), PortError>;
-    /// Releases files that were received, or kept, for an image that was not added to the cluster after all.
+    /// Ends the protection of files that were received or fetched for an image that was not added to the cluster after
+    /// all.
     fn release(&self, fingerprint: &Fingerprint);
-    /// Returns the files of an image, fetched from another holder if this member has none.
+    /// Returns the files of an image. If this member lacks them, they are fetched from another member.
     async fn files(&self, image: &Image) -> Result<ImageFiles, PortError>;
 }

@@ -4,7 +4,7 @@
 //!   basalt_api, basalt_service --call--> ports <--implement-- basaltd and its crates, or fakes in tests
 //! ```
 //!
-//! **Invariants.** This crate has no logic of either side, so that both are built in parallel.
+//! **Invariants.** This crate has no logic of either side, so that the compiler can build both sides in parallel.
 //!
 //! **Failure.** Ports return a [`PortError`], whose text is shown to users.
 
@@ -71,6 +71,7 @@ pub trait Guests: Send + Sync {
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveInterface {
     pub name: String,
+    /// Name of the interface's end on the host.
     pub host_name: String,
     pub mac: Option<Mac>,
     pub mtu: u32,
@@ -126,7 +127,7 @@ impl Downtime {
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveCpuTime {
     pub cpu: u32,
-    /// As in `user` or `steal`.
+    /// The mode, such as `user` or `steal`.
     pub mode: String,
     pub ns: u64,
 }
@@ -135,7 +136,7 @@ pub struct LiveCpuTime {
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveFileSystem {
     pub device: String,
-    /// As in `ext4`.
+    /// The file system's type, such as `ext4`.
     pub kind: String,
     pub path: String,
     pub size: u64,
@@ -144,7 +145,7 @@ pub struct LiveFileSystem {
     pub available: u64,
 }
 
-/// Live state of a running guest, from memory.
+/// The latest measurements of a running guest. They are kept in memory and are not replicated. Sizes are in bytes.
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveState {
     pub pid: u32,
@@ -152,7 +153,7 @@ pub struct LiveState {
     pub cpu_ns: u64,
     pub cpu_user_ns: u64,
     pub cpu_system_ns: u64,
-    /// Time for which the CPUs of a virtual machine waited for one of the host.
+    /// Time for which the virtual CPUs of a VM waited for a CPU of the host.
     pub steal_ns: u64,
     /// CPU times as reported by the guest; empty if it reports none.
     pub cpu_times: Vec<LiveCpuTime>,
@@ -212,28 +213,28 @@ impl HostPart {
 
     /// Returns the part of that name.
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = [HostPart::Networks, HostPart::Tunnels, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
-        all.into_iter().find(|part| part.as_str() == name)
+        let parts = [HostPart::Networks, HostPart::Tunnels, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
+        parts.into_iter().find(|part| part.as_str() == name)
     }
 }
 
 /// Live state of guests, updated by events and a sampler.
 #[async_trait]
 pub trait Telemetry: Send + Sync {
-    /// Returns the live states of running guests in the whole cluster, as far as this member knows them: its own from
-    /// memory, others as last reported by their owners. Guests that are not running have none.
+    /// Returns the live states of running guests in the whole cluster: those of this member's guests from memory, and
+    /// the others as last reported by their owners. Guests that are not running have no live state.
     async fn live_states(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Returns live states of this member's own guests from memory, without asking other members.
     fn local_live_states(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Measures one guest of this member now.
     async fn measure(&self, id: InstanceId) -> Option<LiveState>;
-    /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as reported.
+    /// Returns, for each instance, the members that report a standby copy, each with the copy's age in seconds.
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
-    /// Returns what guests have sent this month in the whole cluster, as far as members report it.
+    /// Returns the bytes that guests have sent this month in the whole cluster, as far as members report them.
     async fn traffic(&self) -> Traffic;
     /// Returns free and total bytes of this member's share of each pool.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;
-    /// Returns the device number of each pool that is a directory. Pools with the same one report the same space.
+    /// Returns the device number of each pool that is a directory. Pools with the same device number share their space.
     fn pool_device_numbers(&self) -> BTreeMap<String, u64> {
         BTreeMap::new()
     }
@@ -245,19 +246,19 @@ pub trait Telemetry: Send + Sync {
     }
     /// Returns the DHCP leases that this member has given out for a network: MAC, address, host name.
     async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)>;
-    /// Has this member's dnsmasq check the `raw.dnsmasq` of a network that is not saved yet. [`PortError::Invalid`] has
-    /// its reason for rejecting the lines.
+    /// Has this member's dnsmasq check the `raw.dnsmasq` of a network that is not saved yet. If dnsmasq rejects the
+    /// lines, the error is [`PortError::Invalid`] with its reason.
     async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError>;
-    /// Returns the packets on this member that matched logged rules of an access control list, oldest first. `list` is
-    /// the number of the access control list.
-    async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError>;
+    /// Returns the packets on this member that matched logged rules of an access control list, oldest first.
+    async fn acl_log(&self, acl_number: u32) -> Result<Vec<LogEntry>, PortError>;
     /// Waits until this member has applied `version` of the replicated state to `part`. Returns the networks that it
-    /// cannot set up, each with the reason. [`PortError::Unavailable`] if it cannot apply anything at the moment. For
-    /// guests, it waits for those that this version has changed; their errors are in the instance reports.
+    /// cannot set up, each with the reason. Fails with [`PortError::Unavailable`] if it cannot apply anything at the
+    /// moment. For `HostPart::Guests`, it waits for the guests that this version has changed; their errors are in the
+    /// instance reports.
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
 }
 
-/// Bytes that guests have sent, by the creation time of their project.
+/// Bytes that guests have sent, by project. A project is identified by its creation time.
 pub type Traffic = BTreeMap<Timestamp, u64>;
 
 /// Facts about this host for `GET /1.0` and `/1.0/resources`.
@@ -273,7 +274,7 @@ pub struct HostFacts {
     pub drivers: BTreeMap<String, String>,
     /// Storage driver versions by name (`zfs`).
     pub storage_drivers: BTreeMap<String, String>,
-    /// Facts about the kernel and the engines.
+    /// Whether each feature of the kernel and the engines is available, by name.
     pub features: BTreeMap<String, bool>,
     /// Missing features of the host, each with a remedy.
     pub missing_facilities: Vec<String>,
@@ -289,7 +290,7 @@ pub struct Bootstrap {
     pub api_address: String,
 }
 
-/// Decoded join token (`lxd-incus-api` contract: base64 of JSON).
+/// A decoded join token. As in LXD and Incus, the token is JSON in base64.
 #[derive(Debug, Clone)]
 pub struct JoinTicket {
     pub name: MemberName,
@@ -305,11 +306,11 @@ pub struct JoinTicket {
 pub trait Membership: Send + Sync {
     /// Creates a cluster with this node as its only member.
     async fn bootstrap(&self, settings: Bootstrap) -> Result<(), PortError>;
-    /// Joins the cluster of `ticket` with the settings in `settings`.
+    /// Joins the cluster that issued `ticket`.
     async fn join(&self, ticket: JoinTicket, settings: Bootstrap) -> Result<(), PortError>;
     /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are forgotten.
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError>;
-    /// Makes a CA that can replace the cluster's.
+    /// Generates a CA that can replace the cluster's CA.
     fn new_authority(&self) -> Result<Authority, PortError>;
     /// Returns facts about this host.
     fn host_facts(&self) -> HostFacts;

@@ -31,14 +31,15 @@ pub enum PayloadKind {
     Disk,
 }
 
-/// An operation of another server that waits for this one.
+/// An operation on another server that waits for this server to connect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteOperation {
-    /// Its URL: `https://host:port/1.0/operations/ID`.
+    /// The operation's URL: `https://host:port/1.0/operations/ID`.
     pub url: String,
-    /// PEM of the only certificate accepted from the server; empty to trust authorities.
+    /// PEM of the only certificate accepted from the server; if empty, any certificate of a trusted authority is
+    /// accepted.
     pub certificate: String,
-    /// Secrets of its two websockets.
+    /// Secrets of the operation's two websockets.
     pub control_secret: String,
     pub files_secret: String,
     pub policy: ServerPolicy,
@@ -49,7 +50,7 @@ pub struct RemoteOperation {
 pub enum Transport {
     /// The other server, or its client, connects to an operation of this member.
     Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
-    /// This member connects.
+    /// This member connects to an operation of the other server.
     Dialled(RemoteOperation),
 }
 
@@ -62,7 +63,7 @@ pub struct Payload {
     pub pool: PoolName,
     /// Snapshot that is sent as the volume itself; `None` for its present state.
     pub source_snapshot: Option<SnapshotId>,
-    /// Snapshots that are sent along, oldest first, as the configuration names them.
+    /// Snapshots that are sent with the volume, oldest first, in the order of `config`.
     pub snapshots: Vec<SnapshotId>,
     /// Configuration for the other server.
     pub config: Config,
@@ -74,7 +75,7 @@ pub struct Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OfferedSnapshot {
     pub name: String,
-    /// Creation time. Other programs give it in whole seconds for instances. `NEVER` if the server omits it.
+    /// Creation time. For instances, LXD and Incus give it in whole seconds. `NEVER` if the server omits it.
     pub created_at: Timestamp,
 }
 
@@ -83,13 +84,14 @@ pub struct OfferedSnapshot {
 pub trait IncomingCopy: Send {
     /// Returns the snapshots that the other server offers, oldest first.
     fn snapshots(&self) -> &[OfferedSnapshot];
-    /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus has neither.
+    /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus preserves neither.
     fn keeps_hard_links(&self) -> bool;
-    /// Makes the transfer fail if the pool cannot store an attribute, because the original is about to be deleted.
+    /// Declares the copy part of a move, after which the original is deleted. The transfer then fails if the pool
+    /// cannot store a file attribute.
     fn mark_as_move(&mut self);
-    /// Requests the named snapshots. `refresh` means that an earlier copy exists here. Returns the configuration of the
-    /// instance or volume and of these snapshots, which is not validated.
-    async fn request_snapshots(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
+    /// Requests the named snapshots. `is_refresh` means that an earlier copy exists here. Returns the unvalidated
+    /// configuration of the instance or volume and of these snapshots.
+    async fn request_snapshots(&mut self, names: &[String], is_refresh: bool) -> Result<Config, PortError>;
     /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
     fn receive_as(
         &self,
@@ -105,7 +107,8 @@ pub trait IncomingCopy: Send {
 /// Callback for progress messages during a transfer.
 pub type ProgressSink = dyn Fn(String) + Send + Sync;
 
-/// Callback that records data that the copy omits. The transfer continues only if the callback succeeds.
+/// Callback that records a description of data that the copy omits. The transfer continues only if the callback
+/// succeeds.
 pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(), PortError>> + Send + Sync);
 
 /// Copies between servers. The API calls it only on the volume's owner.
@@ -114,13 +117,13 @@ pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
     fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError>;
     /// Sends a volume, and returns once the other server has received it. If the server's protocol cannot represent
-    /// some data, such as hard links, `omits` is called before the other server can finish.
+    /// some data, such as hard links, `report_omission` is called before the other server can finish.
     async fn send(
         &self,
         transport: Transport,
         payload: Payload,
         notify: ProgressCallback<'_>,
-        omits: OmissionSink<'_>,
+        report_omission: OmissionSink<'_>,
     ) -> Result<(), PortError>;
     /// Waits for the sending server to connect and to describe its payload.
     async fn open(&self, transport: Transport, payload_kind: PayloadKind) -> Result<Box<dyn IncomingCopy>, PortError>;

@@ -1,4 +1,5 @@
-//! Parts of an image that an instance has besides its root: `metadata.yaml`, and the templates for files in the guest.
+//! The port for the parts of an image that an instance keeps besides its root file system: `metadata.yaml`, and the
+//! templates for files in the guest.
 
 use async_trait::async_trait;
 use basalt_model::InstanceId;
@@ -26,6 +27,6 @@ pub trait ImageParts: Send + Sync {
 
 /// Whether a template name is valid: one path component of plain characters.
 pub fn is_template_name(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | '+');
-    !name.is_empty() && name.len() <= 128 && !name.starts_with('.') && name.chars().all(plain)
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | '+');
+    !name.is_empty() && name.len() <= 128 && !name.starts_with('.') && name.chars().all(is_allowed_char)
 }

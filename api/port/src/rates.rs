@@ -14,7 +14,8 @@ pub struct Counters {
     pub sent: u64,
 }
 
-/// CPUs kept busy, and bytes per second.
+/// The rates at which `Counters` grow: `cpu` is the number of CPUs kept busy, and the other fields are in bytes per
+/// second.
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Rates {
     pub cpu: f32,
@@ -25,9 +26,11 @@ pub struct Rates {
 }
 
 impl Counters {
-    /// Returns the average rates since `earlier`. A counter that has restarted counts as idle.
+    /// Returns the average rates since `earlier`. A counter that has been reset yields a rate of zero.
     pub fn rates_since(self, earlier: Counters, elapsed: Duration) -> Option<Rates> {
-        let rate = |now: u64, then: u64| now.saturating_sub(then) as f32 / elapsed.as_secs_f32();
+        let rate = |current_value: u64, earlier_value: u64| {
+            current_value.saturating_sub(earlier_value) as f32 / elapsed.as_secs_f32()
+        };
         (!elapsed.is_zero()).then(|| Rates {
             cpu: rate(self.cpu_ns, earlier.cpu_ns) / 1e9,
             read: rate(self.read, earlier.read),

@@ -32,12 +32,13 @@ pub struct ServerPolicy {
 }
 
 impl ServerPolicy {
-    /// Returns the policy of a project. `by_tenant` says that a restricted client has chosen the server.
-    pub fn of_project(state: &ClusterState, project: &ProjectName, by_tenant: bool) -> Self {
+    /// Returns the policy of a project. `is_chosen_by_tenant` is true if a restricted client has chosen the server.
+    pub fn of_project(state: &ClusterState, project: &ProjectName, is_chosen_by_tenant: bool) -> Self {
         match state.projects.get(project).filter(|project| restriction::is_restricted(project)) {
-            Some(project) => {
-                ServerPolicy { allowed_servers: restriction::allowed_image_servers(project), public_only: by_tenant }
-            }
+            Some(project) => ServerPolicy {
+                allowed_servers: restriction::allowed_image_servers(project),
+                public_only: is_chosen_by_tenant,
+            },
             None => ServerPolicy::default(),
         }
     }
@@ -47,7 +48,7 @@ impl ServerPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OfferedFile {
     pub url: String,
-    /// Stated by the server, like `size`; both are verified.
+    /// The hash and the size in bytes, if the server states them. The download is verified against both.
     pub sha256: Option<Fingerprint>,
     pub size: Option<u64>,
 }

@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-/// Says how much of `what` is done, and how fast it goes: `rootfs: 42% (3.40MB/s)`. Without a total, it says how many
-/// bytes are done.
-pub fn progress_text(what: &str, done: u64, total: Option<u64>, elapsed: Duration) -> String {
-    let rate = size(done as f64 / elapsed.as_secs_f64().max(0.001));
-    match total {
-        Some(total) => format!("{what}: {}% ({rate}/s)", (done.saturating_mul(100) / total.max(1)).min(100)),
-        None => format!("{what}: {} ({rate}/s)", size(done as f64)),
+/// Formats the progress and speed of a transfer: `rootfs: 42% (3.40MB/s)`. Without a total, it shows the transferred
+/// bytes instead of a percentage.
+pub fn progress_text(label: &str, done_bytes: u64, total_bytes: Option<u64>, elapsed: Duration) -> String {
+    let rate = size(done_bytes as f64 / elapsed.as_secs_f64().max(0.001));
+    match total_bytes {
+        Some(total_bytes) => {
+            format!("{label}: {}% ({rate}/s)", (done_bytes.saturating_mul(100) / total_bytes.max(1)).min(100))
+        }
+        None => format!("{label}: {} ({rate}/s)", size(done_bytes as f64)),
     }
 }
 
 /// Estimates the remaining time at the current rate; `None` if there is no estimate yet.
-pub fn time_left_text(done: u64, total: u64, elapsed: Duration) -> Option<String> {
-    if done == 0 || total == 0 {
+pub fn time_left_text(done_bytes: u64, total_bytes: u64, elapsed: Duration) -> Option<String> {
+    if done_bytes == 0 || total_bytes == 0 {
         return None;
     }
-    let seconds = elapsed.as_secs_f64() * total.saturating_sub(done) as f64 / done as f64;
+    let seconds = elapsed.as_secs_f64() * total_bytes.saturating_sub(done_bytes) as f64 / done_bytes as f64;
     let seconds = Duration::try_from_secs_f64(seconds).ok()?.as_secs();
     Some(match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
         (0, 0, seconds) => format!("{seconds}s left"),

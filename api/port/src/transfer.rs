@@ -1,4 +1,4 @@
-//! Volumes that members are receiving.
+//! The port for the progress of volume transfers between members.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,12 +11,13 @@ use basalt_model::{NodeId, VolumeId};
 pub struct Transfer {
     /// Bytes of the volume that the target has, including those that did not have to be sent.
     pub done: u64,
-    /// 0 while unknown.
+    /// Total bytes of the volume; 0 while unknown.
     pub total: u64,
     pub elapsed: Duration,
 }
 
-/// Precopy rounds of a running guest's volume during a migration.
+/// Precopy rounds of a running guest's volume during a migration. Each round sends the data that has changed since the
+/// previous round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rounds {
     /// Number of rounds that have ended.
@@ -32,7 +33,7 @@ pub trait Transfers: Debug + Send + Sync {
     /// neither, or is unreachable.
     async fn progress(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
 
-    /// Returns the rounds of a move to member `node`, also for a while after it has ended. `None` if there are none, or if the
-    /// member cannot be asked.
+    /// Returns the rounds of a move to member `node`. They remain available for a while after the move has ended.
+    /// `None` if there are none, or if the member is unreachable.
     async fn rounds(&self, node: NodeId, volume: VolumeId) -> Option<Rounds>;
 }

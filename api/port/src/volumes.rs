@@ -43,30 +43,31 @@ pub trait VolumeUpload: Send {
 /// Storage volumes of this member. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Volumes: Send + Sync {
-    /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if it is not
-    /// there.
+    /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if the volume does
+    /// not exist on this member.
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
     /// Estimates the bytes that moving a volume to the given member and pool would send. The volume may be on any
     /// member; `None` if its owner does not answer.
-    async fn bytes_to_move(&self, id: VolumeId, to: basalt_model::NodeId, pool: &PoolName) -> Option<u64>;
-    /// Returns the minimum size of an instance's root disk. The instance may be on any member; `None` if its owner does
-    /// not answer.
+    async fn bytes_to_move(&self, id: VolumeId, target: basalt_model::NodeId, pool: &PoolName) -> Option<u64>;
+    /// Returns the minimum size in bytes of an instance's root disk. The instance may be on any member; `None` if its
+    /// owner does not answer.
     async fn minimum_size(&self, id: VolumeId) -> Option<u64>;
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived here.
     fn flattened_subvolumes(&self, id: VolumeId) -> u64;
-    /// Says why a detached volume of this member is still in use, if a running VM is known to hold it.
+    /// Returns why a detached volume of this member is still in use, if a running VM is known to have it open.
     async fn in_use_reason(&self, id: VolumeId) -> Option<String>;
-    /// Whether the pool can limit the size of file systems here. Disks always have a size.
+    /// Whether the pool can limit the size of file system volumes on this member. Block volumes always have a size.
     fn can_limit_files(&self, pool: &PoolName) -> bool;
-    /// Starts receiving an ISO image that will become this volume. It has no record yet.
+    /// Starts receiving an ISO image that will become `volume`, which is not in the replicated state yet.
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError>;
     /// Returns the images that are unpacked in `pool` here.
     async fn unpacked_images(&self, pool: &PoolName) -> Vec<Fingerprint>;
     /// Removes an unpacked image from `pool`. It is unpacked again when the next instance is created from it.
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError>;
-    /// Enlarges the loop file that holds this member's part of `pool`. A repeated call completes one that was interrupted.
+    /// Enlarges the loop file that holds this member's part of `pool` to `size` bytes. A repeated call completes an
+    /// interrupted call.
     async fn grow_pool(&self, pool: &PoolName, size: u64) -> Result<(), PortError>;
-    /// Mounts this member's part of `pool` with other options, if it is open. [`PortError::Invalid`] if the host
-    /// refuses them.
+    /// Remounts this member's part of `pool` with other options, if the pool is open. Fails with [`PortError::Invalid`]
+    /// if the host refuses the options.
     async fn remount_pool(&self, pool: &PoolName, options: &str) -> Result<(), PortError>;
 }

@@ -10,11 +10,12 @@ use crate::error::Error;
 use crate::identity;
 use crate::outcome::{self, ObjectResult};
 
-/// Returns the highest role that an identity has in the project now. Tenants do not learn who administers the server.
+/// Returns an entry with the highest role that an identity has in the project. Administrators of the server are hidden
+/// from callers without full access.
 fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
-    let is_staff = rights.has_on_server(Need::View) || rights.has_anywhere(Need::Tenancy);
-    if is_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
+    let is_server_staff = rights.has_on_server(Need::View) || rights.has_anywhere(Need::Tenancy);
+    if is_server_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
         return None;
     }
     let mut roles = [Role::Admin, Role::ProjectManager].into_iter().chain(Role::ON_PROJECT);
@@ -34,11 +35,11 @@ pub async fn list_for_instance(call: Call, name: String) -> ObjectResult<Vec<Ent
 }
 
 pub async fn list_for_project(call: Call, name: String) -> ObjectResult<Vec<Entry>> {
-    let missing = || Error::NotFound("Project".into());
-    let name = ProjectName::new(name).map_err(|_| missing())?;
+    let not_found = || Error::NotFound("Project".into());
+    let name = ProjectName::new(name).map_err(|_| not_found())?;
     if call.view.projects.contains_key(&name) && call.caller.is_allowed_in(&name) {
         list_entries(&call, &name)
     } else {
-        Err(missing())
+        Err(not_found())
     }
 }

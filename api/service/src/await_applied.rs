@@ -1,4 +1,4 @@
-//! Responses to changes wait until the members have applied the change.
+//! Delays the response to a change until the members have applied the change.
 //!
 //! ```text
 //!  committed --> pools, instances: what each member reports to the cluster
@@ -8,7 +8,7 @@
 //!                  |-- applied everywhere ----------------> success
 //!                  |-- a member is offline or too slow ---> success, with a `Warning` header that names it
 //!                  '-- a member cannot apply it ----------> error with its reason; a new object is removed again, and
-//!                                                           the change of an instance taken back; others stay saved
+//!                                                           the change of an instance reverted; others stay saved
 //! ```
 
 mod instance;
@@ -36,7 +36,7 @@ use crate::members;
 use crate::outcome::{self, Outcome};
 use crate::service::Service;
 
-/// Time that a response waits for members to apply a change to their networks or zones, or to revert one.
+/// Time that a response waits for members to apply or revert a change to their networks or zones.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a response waits for a change to be applied to running guests. Hot-plug is slow in a busy VM, and a client
 /// that continues before a volume is mounted writes to the root disk. Including a revert, this stays below the 60 s
@@ -52,7 +52,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Errors of a member, by network key or instance id in text form.
 type ErrorsByObject = BTreeMap<String, String>;
 
-/// A member's answer: the error says why it has not applied the change yet.
+/// A member's answer to the question whether it has applied a change. `Err` says why it has not applied the change yet.
 type ApplyResponse = Result<ErrorsByObject, String>;
 
 /// Members that have not applied a change yet, each with the reason.
@@ -66,15 +66,15 @@ impl PendingMembers {
     }
 
     /// Adds a warning that names the pending members to the response.
-    pub(crate) fn add_warning(&self, done: Outcome) -> Outcome {
-        let pending = || format!("saved, but not yet applied on {}", self.0.join(", "));
-        outcome::with_warnings(done, (!self.0.is_empty()).then(pending))
+    pub(crate) fn add_warning(&self, response: Outcome) -> Outcome {
+        let format_warning = || format!("saved, but not yet applied on {}", self.0.join(", "));
+        outcome::with_warnings(response, (!self.0.is_empty()).then(format_warning))
     }
 }
 
 impl Call {
-    /// Checks, before a change of bridges or of their rules is saved, that no member would leave it without effect. A member
-    /// that does not answer applies the change when it is back.
+    /// Checks, before a change of bridges or of their firewall rules is saved, that no member would leave it without
+    /// effect. A member that does not answer applies the change when it is back.
     ///
     /// # Errors
     /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
@@ -82,12 +82,12 @@ impl Call {
         let members =
             self.view.members.values().filter(|member| is_affected(member.id) && self.can_query_member(member));
         let members: Vec<&Member> = members.filter(|member| self.view.is_online(member.id)).collect();
-        // Every member has the first version, so it answers at once.
+        // Ask for the initial state version, which every member has applied, so that the members answer at once.
         let requests =
             members.iter().map(|member| self.wait_for_member(member.id, HostPart::Networks, Version::default()));
-        let responses = join_all(requests.map(|answer| timeout(READINESS_TIMEOUT, answer))).await;
-        for (member, answer) in members.into_iter().zip(responses) {
-            if let Ok(Some(Err(why))) = answer {
+        let responses = join_all(requests.map(|request| timeout(READINESS_TIMEOUT, request))).await;
+        for (member, response) in members.into_iter().zip(responses) {
+            if let Ok(Some(Err(why))) = response {
                 let name = &member.name;
                 return Err(Error::Refused(format!("nothing was changed, as member {name} cannot apply it: {why}")));
             }
@@ -102,8 +102,8 @@ impl Call {
         self.check_members_can_apply(|_| is_on_hosts).await
     }
 
-    /// Waits until every member has applied `version`, which created `network` or added to it. Proposes `removal` if
-    /// one of them cannot set up the network.
+    /// Waits until every member has applied `version`, which created `network` or added an object to it. Proposes
+    /// `removal` if a member cannot set up the network.
     ///
     /// # Errors
     /// A member cannot set up the network.
@@ -120,12 +120,12 @@ impl Call {
         let call = self.clone();
         run_to_completion(&self.service, async move {
             match call.wait_for_networks(version, &BTreeSet::from([network])).await {
-                Ok(pending) => Ok(pending),
+                Ok(pending_members) => Ok(pending_members),
                 Err(why) => {
-                    let (removed, error) = call.undo_creation(removal, why).await;
-                    if let Some(version) = removed {
+                    let (removal_version, error) = call.undo_creation(removal, why).await;
+                    if let Some(version) = removal_version {
                         // Wait for the removal, but report only the original error to the client.
-                        let _late = call.wait_for_all(host_part_for(kind), version).await;
+                        let _pending_members = call.wait_for_all(host_part_for(kind), version).await;
                     }
                     Err(error)
                 }
@@ -161,7 +161,7 @@ impl Call {
 
     /// Waits for a limited time until the members that are online have set up their tunnels to all present members.
     pub async fn await_tunnels(&self) {
-        let _late = self.wait_for_all(HostPart::Tunnels, self.view.version).await;
+        let _pending_members = self.wait_for_all(HostPart::Tunnels, self.view.version).await;
     }
 
     /// Waits until this member has applied `version`. Fails with the reason if it cannot apply anything at the moment.
@@ -177,18 +177,18 @@ impl Call {
 
     /// Returns the networks in `part` that a change of `networks` concerns, including those that use them as uplinks.
     fn affected_networks(&self, part: HostPart, networks: &BTreeSet<NetworkKey>) -> BTreeSet<String> {
-        let changed = |network: &&Network| {
-            let uplink = || network.uplink().is_some_and(|uplink| networks.contains(&uplink));
-            host_part_for(network.kind) == part && (networks.contains(&network.id()) || uplink())
+        let is_affected = |network: &&Network| {
+            let has_changed_uplink = || network.uplink().is_some_and(|uplink| networks.contains(&uplink));
+            host_part_for(network.kind) == part && (networks.contains(&network.id()) || has_changed_uplink())
         };
-        self.latest_view().networks.values().filter(changed).map(|network| network.id().to_string()).collect()
+        self.latest_view().networks.values().filter(is_affected).map(|network| network.id().to_string()).collect()
     }
 
     /// Removes an object that a member could not create. Returns the version that removed it, and the error for the
     /// client.
     async fn undo_creation(&self, removal: Command, why: String) -> (Option<Version>, Error) {
         match self.propose(removal).await {
-            Ok(removed) => (Some(removed.version), Error::Refused(why)),
+            Ok(applied_removal) => (Some(applied_removal.version), Error::Refused(why)),
             Err(error) => (None, Error::Internal(format!("{why}; cannot undo the change: {error}"))),
         }
     }
@@ -201,18 +201,18 @@ impl Call {
         networks: &BTreeSet<NetworkKey>,
     ) -> Result<PendingMembers, String> {
         let mut failures = Vec::new();
-        let mut pending = PendingMembers::default();
+        let mut pending_members = PendingMembers::default();
         for part in [HostPart::Networks, HostPart::Northbound] {
-            let affected = self.affected_networks(part, networks);
-            if affected.is_empty() {
+            let affected_networks = self.affected_networks(part, networks);
+            if affected_networks.is_empty() {
                 continue;
             }
             let (errors, pending_for_part) = self.wait_for_all(part, version).await;
-            pending.0.extend(pending_for_part.0);
+            pending_members.0.extend(pending_for_part.0);
             let view = self.latest_view();
             for (node, errors) in errors {
-                let failed = errors.into_iter().filter(|(network, _)| affected.contains(network));
-                failures.extend(failed.map(|(_, why)| match part {
+                let relevant_errors = errors.into_iter().filter(|(network, _)| affected_networks.contains(network));
+                failures.extend(relevant_errors.map(|(_, why)| match part {
                     HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Guests => {
                         with_member_name(&view, node, &why)
                     }
@@ -221,18 +221,19 @@ impl Call {
                 }));
             }
         }
-        if failures.is_empty() { Ok(pending) } else { Err(failures.join("; ")) }
+        if failures.is_empty() { Ok(pending_members) } else { Err(failures.join("; ")) }
     }
 
-    /// Waits until every member that sets up `part` has applied `version` to it.
+    /// Waits until every member that sets up `part` has applied `version` to it. Returns the errors that each member
+    /// has reported, and the members that have not applied it yet.
     async fn wait_for_all(&self, part: HostPart, version: Version) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
         match part {
             HostPart::Networks | HostPart::Tunnels | HostPart::Guests => {
                 self.wait_for_members(part, version, |_| true).await
             }
             HostPart::Zones => {
-                let serves = |member: &Member| CORE_DNS_ADDRESS.text(&member.config).is_some();
-                self.wait_for_members(part, version, serves).await
+                let serves_zones = |member: &Member| CORE_DNS_ADDRESS.text(&member.config).is_some();
+                self.wait_for_members(part, version, serves_zones).await
             }
             HostPart::Northbound => self.wait_for_leader(version).await,
         }
@@ -245,62 +246,63 @@ impl Call {
         version: Version,
         is_selected: impl Fn(&Member) -> bool,
     ) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
-        let me = self.local_member_id();
+        let local_member = self.local_member_id();
         let view = self.latest_view();
-        let concerned = view.members.values().filter(|member| is_selected(member) && self.can_query_member(member));
-        let (online, offline): (Vec<&Member>, Vec<&Member>) =
-            concerned.partition(|member| member.id == me || view.is_online(member.id));
-        let requests = online.iter().map(|member| self.wait_for_member(member.id, part, version));
+        let selected_members =
+            view.members.values().filter(|member| is_selected(member) && self.can_query_member(member));
+        let (online_members, offline_members): (Vec<&Member>, Vec<&Member>) =
+            selected_members.partition(|member| member.id == local_member || view.is_online(member.id));
+        let requests = online_members.iter().map(|member| self.wait_for_member(member.id, part, version));
         let responses = join_all(requests).await;
         let mut errors = Vec::new();
-        let mut pending = PendingMembers::default();
-        offline.into_iter().for_each(|member| pending.add(member, "offline"));
-        for (member, answer) in online.into_iter().zip(responses) {
-            match answer {
-                Some(Ok(found)) => errors.push((member.id, found)),
-                Some(Err(why)) => pending.add(member, &why),
-                None => pending.add(member, "no answer"),
+        let mut pending_members = PendingMembers::default();
+        offline_members.into_iter().for_each(|member| pending_members.add(member, "offline"));
+        for (member, response) in online_members.into_iter().zip(responses) {
+            match response {
+                Some(Ok(member_errors)) => errors.push((member.id, member_errors)),
+                Some(Err(why)) => pending_members.add(member, &why),
+                None => pending_members.add(member, "no answer"),
             }
         }
-        (errors, pending)
+        (errors, pending_members)
     }
 
-    /// Waits until the leader has written `version` to the northbound database. If another member takes over, that one
-    /// writes it.
+    /// Waits until the leader has written `version` to the northbound database. If the leader changes meanwhile, waits
+    /// for the new leader.
     async fn wait_for_leader(&self, version: Version) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
-        let leader = || self.tasks.cluster.raft_status().leader;
+        let current_leader = || self.tasks.cluster.raft_status().leader;
         let view = self.latest_view();
-        let answered = async {
+        let leader_response = async {
             loop {
-                let Some(member) = leader().and_then(|node| view.members.get(&node)) else {
+                let Some(member) = current_leader().and_then(|node| view.members.get(&node)) else {
                     sleep(LEADER_POLL_INTERVAL).await;
                     continue;
                 };
                 if !self.can_query_member(member) {
                     return (member, Ok(ErrorsByObject::new()));
                 }
-                let replaced = async {
-                    while leader() == Some(member.id) {
+                let leader_change = async {
+                    while current_leader() == Some(member.id) {
                         sleep(LEADER_POLL_INTERVAL).await;
                     }
                 };
                 tokio::select! {
-                    // A leader that does not answer may have failed: then another one takes over.
-                    Some(answer) = self.wait_for_member(member.id, HostPart::Northbound, version) => {
-                        return (member, answer);
+                    // A leader that does not answer may have failed, so keep waiting for its successor.
+                    Some(response) = self.wait_for_member(member.id, HostPart::Northbound, version) => {
+                        return (member, response);
                     }
-                    () = replaced => {}
+                    () = leader_change => {}
                 }
             }
         };
         let mut errors = Vec::new();
-        let mut pending = PendingMembers::default();
-        match timeout(APPLY_TIMEOUT, answered).await {
-            Ok((member, Ok(found))) => errors.push((member.id, found)),
-            Ok((member, Err(why))) => pending.add(member, &why),
-            Err(_) => pending.0.push("OVN (no answer)".into()),
+        let mut pending_members = PendingMembers::default();
+        match timeout(APPLY_TIMEOUT, leader_response).await {
+            Ok((member, Ok(member_errors))) => errors.push((member.id, member_errors)),
+            Ok((member, Err(why))) => pending_members.add(member, &why),
+            Err(_) => pending_members.0.push("OVN (no answer)".into()),
         }
-        (errors, pending)
+        (errors, pending_members)
     }
 
     /// Whether a member can report what it has applied. A request from another member is not forwarded again.
@@ -310,7 +312,7 @@ impl Call {
 
     /// Waits until a member has applied `version`; `None` if it does not answer in time.
     async fn wait_for_member(&self, node: NodeId, part: HostPart, version: Version) -> Option<ApplyResponse> {
-        let waited = async {
+        let request = async {
             if node == self.local_member_id() {
                 return Ok(self.await_applied_locally(part, version).await);
             }
@@ -323,8 +325,8 @@ impl Call {
                 (status, _) => Err(members::unexpected_status_error(status)),
             }
         };
-        match timeout(apply_timeout(part), waited).await {
-            Ok(Ok(answer)) => Some(answer),
+        match timeout(apply_timeout(part), request).await {
+            Ok(Ok(response)) => Some(response),
             Ok(Err(error)) => {
                 tracing::warn!(%node, %error, "cannot determine whether a member has applied a change");
                 None
@@ -351,8 +353,9 @@ fn host_part_for(kind: NetworkKind) -> HostPart {
 }
 
 /// Whether members have to apply a change to an object, given its description and configuration before and after.
-/// Members ignore the description and the `user.*` keys, which all kinds of objects have. If nothing changes, the
-/// client may be retrying a change that could not be applied, and wants to know whether it is now in effect.
+/// Members ignore the description and the `user.*` keys, which all kinds of objects have. A request that changes
+/// nothing also counts: the client may be retrying a change that could not be applied, and wants to know whether it has
+/// taken effect.
 pub(crate) fn affects_hosts(old_description: &str, old_config: &Map, description: &str, config: &Map) -> bool {
     let is_read_by_hosts = |(key, _): &(&String, &String)| bridge::USER.wildcard_part(key).is_none();
     let is_unchanged = old_description == description && old_config == config;
@@ -364,15 +367,15 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
     service: &Service,
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    let (done, outcome) = oneshot::channel();
+    let (result_sender, result_receiver) = oneshot::channel();
     service.tasks.spawner.spawn("api change", async move {
-        // If the client has left, nobody needs the outcome.
-        let _ = done.send(work.await);
+        // If the client has disconnected, nobody needs the result.
+        let _ = result_sender.send(work.await);
     });
-    outcome.await.map_err(|_| Error::Unavailable("this member is shutting down".into()))?
+    result_receiver.await.map_err(|_| Error::Unavailable("this member is shutting down".into()))?
 }
 
-/// Names the member in its error, unless it is the only one.
+/// Prefixes an error with the name of its member, unless the cluster has only one member.
 fn with_member_name(view: &StateView, node: NodeId, why: &str) -> String {
     match view.members.get(&node) {
         Some(member) if view.members.len() > 1 => format!("member {}: {why}", member.name),

@@ -1,11 +1,12 @@
 //! Writes a guest's file so that its old content stays until the new content is complete.
 //!
 //! ```text
-//!   begin --> temporary file beside the target --> commit --+--> rename, if nobody could tell the two files apart
+//!   begin --> temporary file beside the target --> commit --+--> rename, if that changes only the content
 //!                              '--> discard                 '--> copy into the existing file
 //! ```
-//! A rename would detach hard links and drop ACLs and security labels, and it cannot replace a mount point. Such files,
-//! and all for which that is unknown, keep their inode. If that copy fails, the complete temporary file is kept.
+//! A rename would detach hard links and drop ACLs and security labels, and it cannot replace a mount point. Files that
+//! have or may have any of these are overwritten in place, and keep their inode. If that copy fails, the complete
+//! temporary file is kept.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,9 +28,10 @@ pub struct Upload {
     /// The target path, with links in its last component resolved.
     path: PathBuf,
     options: OpenOptions,
+    /// The file at `path`, if there is one.
     existing: Option<Arc<dyn OpenFile>>,
     temporary_path: PathBuf,
-    temporary: Arc<dyn OpenFile>,
+    temporary_file: Arc<dyn OpenFile>,
 }
 
 impl std::fmt::Debug for Upload {
@@ -42,7 +44,7 @@ impl Upload {
     /// Starts to replace a file, or with `options.append` to extend it. A link at `path` is followed.
     ///
     /// # Errors
-    /// The file could not be opened with these options, or there is no place for the temporary file.
+    /// The file could not be opened with these options, or the temporary file could not be created.
     pub async fn begin(
         files: Arc<dyn Files>,
         tree: Tree,
@@ -51,28 +53,28 @@ impl Upload {
     ) -> Result<Self, FileError> {
         let (path, exists) = follow_links(&*files, tree, path).await?;
         let existing = if exists || options.create.is_none() {
-            let unchanged = OpenOptions { truncate: false, create: None, ..options };
-            Some(files.open(tree, &path, unchanged).await?)
+            let non_modifying_options = OpenOptions { truncate: false, create: None, ..options };
+            Some(files.open(tree, &path, non_modifying_options).await?)
         } else {
             None
         };
         let name = format!("{TEMPORARY_PREFIX}{}", &random_secret()[..16]);
-        let private =
+        let temporary_options =
             OpenOptions { read: true, write: true, create: Some(0o600), exclusive: true, ..OpenOptions::default() };
         let mut temporary_path = path.with_file_name(&name);
-        let temporary = match files.open(tree, &temporary_path, private).await {
+        let temporary_file = match files.open(tree, &temporary_path, temporary_options).await {
             Err(error @ (FileError::Permission | FileError::ReadOnly | FileError::NotFound)) if exists => {
                 temporary_path = Path::new(FALLBACK_DIRECTORY).join(&name);
-                files.open(tree, &temporary_path, private).await.map_err(|_| error)?
+                files.open(tree, &temporary_path, temporary_options).await.map_err(|_| error)?
             }
-            opened => opened?,
+            result => result?,
         };
-        Ok(Upload { files, tree, path, options, existing, temporary_path, temporary })
+        Ok(Upload { files, tree, path, options, existing, temporary_path, temporary_file })
     }
 
     /// Returns the file that takes the new content.
     pub fn content(&self) -> &Arc<dyn OpenFile> {
-        &self.temporary
+        &self.temporary_file
     }
 
     /// Returns the file that the guest still sees, if there is one.
@@ -86,8 +88,8 @@ impl Upload {
         let _ = self.files.remove_file(self.tree, &self.temporary_path).await;
     }
 
-    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `attributes`
-    /// lacks.
+    /// Makes the new content visible to the guest, and returns the resulting file. An existing file keeps the
+    /// attributes that `attributes` does not set.
     ///
     /// # Errors
     /// The file is unchanged, unless the error names the temporary file.
@@ -97,65 +99,71 @@ impl Upload {
             self.discard().await;
             return Err(error);
         }
-        let Some(existing) = &self.existing else {
-            let renamed =
+        let Some(existing_file) = &self.existing else {
+            let rename_result =
                 self.rename(SetAttributes { mode: attributes.mode.or(self.options.create), ..attributes }).await;
-            if renamed.is_err() {
+            if rename_result.is_err() {
                 self.discard().await;
             }
-            return renamed.map(|()| Arc::clone(&self.temporary));
+            return rename_result.map(|()| Arc::clone(&self.temporary_file));
         };
-        let is_replaceable = !self.options.append && self.prepare_replacement(&**existing).await;
-        if is_replaceable && self.replace(&**existing, attributes).await.is_ok() {
-            return Ok(Arc::clone(&self.temporary));
+        let is_replaceable = !self.options.append && self.prepare_replacement(&**existing_file).await;
+        if is_replaceable && self.replace(&**existing_file, attributes).await.is_ok() {
+            return Ok(Arc::clone(&self.temporary_file));
         }
-        self.copy_into(&**existing).await?;
+        self.copy_into(&**existing_file).await?;
         // Sync before the temporary file is removed. Errors are ignored, because guest agents do not support this
         // request.
-        let _ = existing.sync().await;
+        let _ = existing_file.sync().await;
         self.discard().await;
         // Set last, since writing clears set-uid bits.
         if attributes != SetAttributes::default() {
-            existing.set_attributes(attributes).await?;
+            existing_file.set_attributes(attributes).await?;
         }
-        Ok(Arc::clone(existing))
+        Ok(Arc::clone(existing_file))
     }
 
     async fn check_owner(&self, attributes: SetAttributes) -> Result<(), FileError> {
         if self.existing.is_none() || (attributes.uid.is_none() && attributes.gid.is_none()) {
             return Ok(());
         }
-        self.temporary
+        self.temporary_file
             .set_attributes(SetAttributes { uid: attributes.uid, gid: attributes.gid, ..SetAttributes::default() })
             .await
     }
 
-    /// Makes the new content durable: otherwise a power cut could leave neither content. Returns whether the temporary file
-    /// can take the place of the existing one.
-    async fn prepare_replacement(&self, existing: &dyn OpenFile) -> bool {
+    /// Makes the new content durable: otherwise a power cut could lose both the old and the new content. Returns
+    /// whether the temporary file can be renamed over the existing file.
+    async fn prepare_replacement(&self, existing_file: &dyn OpenFile) -> bool {
         if self.files.prepare_replacement(self.tree, &self.path, &self.temporary_path).await {
             return true;
         }
-        self.temporary.sync().await.is_ok() && existing.is_plain().await && self.temporary.is_plain().await
+        self.temporary_file.sync().await.is_ok()
+            && existing_file.is_plain().await
+            && self.temporary_file.is_plain().await
     }
 
-    async fn replace(&self, existing: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {
-        let old = existing.attributes().await?;
+    async fn replace(&self, existing_file: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {
+        let current_attributes = existing_file.attributes().await?;
         // The old attributes are applied before `attributes`, so that a new owner clears the set-uid bits, as it would
         // on the old file.
-        let old_attributes =
-            SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
-        self.temporary.set_attributes(old_attributes).await?;
+        let old_attributes = SetAttributes {
+            uid: Some(current_attributes.uid),
+            gid: Some(current_attributes.gid),
+            mode: Some(current_attributes.mode),
+            ..SetAttributes::default()
+        };
+        self.temporary_file.set_attributes(old_attributes).await?;
         self.rename(attributes).await
     }
 
     async fn rename(&self, attributes: SetAttributes) -> Result<(), FileError> {
-        self.temporary.set_attributes(attributes).await?;
+        self.temporary_file.set_attributes(attributes).await?;
         self.files.rename(self.tree, &self.temporary_path, &self.path, true).await
     }
 
-    async fn copy_into(&self, existing: &dyn OpenFile) -> Result<(), FileError> {
-        let (old_size, new_size) = match self.extend(existing).await {
+    async fn copy_into(&self, existing_file: &dyn OpenFile) -> Result<(), FileError> {
+        let (old_size, new_size) = match self.extend(existing_file).await {
             Ok(sizes) => sizes,
             Err(error) => {
                 self.discard().await;
@@ -166,39 +174,39 @@ impl Upload {
             return Ok(());
         }
         let overwrite = async {
-            self.copy(existing, 0, old_size.min(new_size)).await?;
-            if new_size < old_size { truncate(existing, new_size).await } else { Ok(()) }
+            self.copy(existing_file, 0, old_size.min(new_size)).await?;
+            if new_size < old_size { truncate(existing_file, new_size).await } else { Ok(()) }
         };
         overwrite.await.map_err(|error| {
-            let complete = self.temporary_path.display();
-            FileError::Other(format!("{error}: the file is incomplete; restore it from {complete} in the guest"))
+            let temporary_path = self.temporary_path.display();
+            FileError::Other(format!("{error}: the file is incomplete; restore it from {temporary_path} in the guest"))
         })
     }
 
     /// Copies the data beyond the old end of the file. This step comes first, because it needs new space and can be
     /// undone. Returns the old and the new size.
-    async fn extend(&self, existing: &dyn OpenFile) -> Result<(u64, u64), FileError> {
-        let old_size = existing.attributes().await?.size;
-        let new_size = self.temporary.attributes().await?.size;
+    async fn extend(&self, existing_file: &dyn OpenFile) -> Result<(u64, u64), FileError> {
+        let old_size = existing_file.attributes().await?.size;
+        let new_size = self.temporary_file.attributes().await?.size;
         let start = if self.options.append { 0 } else { old_size };
-        if let Err(error) = self.copy(existing, start, new_size).await {
-            truncate(existing, old_size).await?;
+        if let Err(error) = self.copy(existing_file, start, new_size).await {
+            truncate(existing_file, old_size).await?;
             return Err(error);
         }
         Ok((old_size, new_size))
     }
 
-    async fn copy(&self, to: &dyn OpenFile, start: u64, end: u64) -> Result<(), FileError> {
+    async fn copy(&self, destination: &dyn OpenFile, start: u64, end: u64) -> Result<(), FileError> {
         let mut offset = start;
         while offset < end {
             let length = usize::try_from(end - offset).unwrap_or(usize::MAX).min(COPY_SIZE);
-            let piece = self.temporary.read_at(offset, length).await?;
-            if piece.is_empty() {
+            let chunk = self.temporary_file.read_at(offset, length).await?;
+            if chunk.is_empty() {
                 return Err(FileError::Other("the guest has changed the temporary file".into()));
             }
-            let next = offset + piece.len() as u64;
-            to.write_at(offset, piece).await?;
-            offset = next;
+            let next_offset = offset + chunk.len() as u64;
+            destination.write_at(offset, chunk).await?;
+            offset = next_offset;
         }
         Ok(())
     }
@@ -208,12 +216,12 @@ async fn truncate(file: &dyn OpenFile, size: u64) -> Result<(), FileError> {
     file.set_attributes(SetAttributes { size: Some(size), ..SetAttributes::default() }).await
 }
 
-/// Returns where the links in the last component of `path` lead, and whether anything is there.
+/// Follows the links in the last component of `path`. Returns the resulting path, and whether it exists.
 async fn follow_links(files: &dyn Files, tree: Tree, path: &Path) -> Result<(PathBuf, bool), FileError> {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         match files.stat(tree, &path, false).await {
-            Ok(found) if found.kind == FileKind::Symlink => {
+            Ok(attributes) if attributes.kind == FileKind::Symlink => {
                 path = link_destination(&path, &files.readlink(tree, &path).await?);
             }
             Ok(_) => return Ok((path, true)),

@@ -1,5 +1,5 @@
-//! Running instances: their owners report whether a configuration change was applied to the guest. A change that cannot
-//! be applied is reverted.
+//! Waits until the owner of a running instance reports that a configuration change was applied to the guest. A change
+//! that cannot be applied is reverted.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Instance;
@@ -12,21 +12,22 @@ use crate::error::Error;
 use crate::wait::{self, Outcome};
 
 impl Call {
-    /// Waits until `generation` of the configuration, which replaced that of `before`, is applied to the running guest.
-    /// Returns the reason if a part of this change is still pending. Pending parts of earlier changes are left out.
+    /// Waits until `generation` of the configuration, which replaced that of `old_instance`, is applied to the running
+    /// guest. Returns the reason if a part of this change is still pending. Pending parts of earlier changes are left
+    /// out.
     ///
     /// # Errors
     /// The change cannot be applied. It is reverted, unless the instance has been changed again since.
     pub(crate) async fn await_instance_or_revert(
         &self,
-        before: Instance,
+        old_instance: Instance,
         generation: Generation,
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
         run_to_completion(&self.service, async move {
-            let full_outcome = wait::config_applied(&call.tasks, before.id, generation, GUEST_TIMEOUT).await?;
-            let new_outcome = match call.latest_view().instances.get(&before.id) {
-                Some(changed) => wait::omit_old_problems(full_outcome.clone(), &before, &changed.spec),
+            let full_outcome = wait::config_applied(&call.tasks, old_instance.id, generation, GUEST_TIMEOUT).await?;
+            let new_outcome = match call.latest_view().instances.get(&old_instance.id) {
+                Some(new_instance) => wait::omit_old_problems(full_outcome.clone(), &old_instance, &new_instance.spec),
                 None => full_outcome.clone(),
             };
             match new_outcome {
@@ -35,7 +36,7 @@ impl Call {
                 Outcome::Unapplied(why) if why.is_deferred() => Ok(Some(format!("saved, but not yet applied: {why}"))),
                 // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
                 Outcome::Unapplied(why) => {
-                    Err(Error::Internal(if call.revert_instance(&before, generation, &full_outcome).await {
+                    Err(Error::Internal(if call.revert_instance(&old_instance, generation, &full_outcome).await {
                         format!("{why}; the change was not saved")
                     } else {
                         format!("saved, but not applied: {why}")
@@ -46,52 +47,59 @@ impl Call {
         .await
     }
 
-    /// Reverts an instance to the configuration of `before` if it is still at `generation`, for which its owner
-    /// reported this `outcome`. Returns whether it did.
-    async fn revert_instance(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
+    /// Reverts an instance to the configuration of `old_instance` if it is still at `generation`, for which its owner
+    /// reported `outcome`. Returns whether the instance was reverted.
+    async fn revert_instance(&self, old_instance: &Instance, generation: Generation, outcome: &Outcome) -> bool {
         let Outcome::Unapplied(why) = outcome else { return false };
         // Do not revert if the failure predates this change, or if an intermediate change would be lost.
-        if wait::was_reported_before(why, before) || generation != before.generation.next() {
+        if wait::was_reported_before(why, old_instance) || generation != old_instance.generation.next() {
             return false;
         }
         let view = self.latest_view();
-        let Some(changed) = view.instances.get(&before.id) else { return false };
-        // The failure may belong to a state request instead, such as a stop that the guest ignores.
-        if !before.is_settled() || changed.run.request != before.run.request {
+        let Some(new_instance) = view.instances.get(&old_instance.id) else { return false };
+        // The failure may belong to a request to start or stop instead, such as a stop that the guest ignores.
+        if !old_instance.is_settled() || new_instance.run.request != old_instance.run.request {
             return false;
         }
-        if !self.replace_instance_spec(changed, generation, before).await {
+        if !self.replace_instance_spec(new_instance, generation, old_instance).await {
             return false;
         }
-        // The client may look at the guest, or change it, right after the response.
+        // Wait for the revert too: the client may look at the guest, or change it, right after the response.
         let reverted_generation = generation.next();
-        match wait::config_applied(&self.tasks, before.id, reverted_generation, APPLY_TIMEOUT).await {
-            // The cause is an earlier change, which the owner had not yet applied when this one was made.
+        match wait::config_applied(&self.tasks, old_instance.id, reverted_generation, APPLY_TIMEOUT).await {
+            // The same failure remains, so its cause is an earlier change that the owner had not yet applied. Restore
+            // the new configuration.
             Ok(Outcome::Unapplied(remaining_reason)) if remaining_reason == *why => {
-                !self.replace_instance_spec(before, reverted_generation, changed).await
+                !self.replace_instance_spec(old_instance, reverted_generation, new_instance).await
             }
             Ok(Outcome::Applied | Outcome::Delayed(_) | Outcome::Unapplied(_)) => true,
             Err(error) => {
-                tracing::warn!(instance = %before.name, %error, "cannot determine whether the guest was reverted");
+                tracing::warn!(instance = %old_instance.name, %error, "cannot determine whether the guest was reverted");
                 true
             }
         }
     }
 
-    /// Replaces the configuration of `current` with that of `desired` if the instance still has `generation`. Returns
+    /// Replaces the configuration of `current_instance` with that of `desired_instance` if the instance still has `generation`. Returns
     /// whether it has done so.
-    async fn replace_instance_spec(&self, current: &Instance, generation: Generation, desired: &Instance) -> bool {
-        let mut spec = desired.spec.clone();
+    async fn replace_instance_spec(
+        &self,
+        current_instance: &Instance,
+        generation: Generation,
+        desired_instance: &Instance,
+    ) -> bool {
+        let mut spec = desired_instance.spec.clone();
         // The cluster preserves the keys that users cannot edit, which the owner may have set since. The exception is
         // the keys of a removed interface: they are restored with it, because the running guest still uses its old
         // name.
-        spec.config.retain(|key, _| is_editable(key) || !current.spec.config.contains_key(key));
-        let update = InstanceCommand::UpdateSpec { id: desired.id, expect: Some(generation), spec: Box::new(spec) };
+        spec.config.retain(|key, _| is_editable(key) || !current_instance.spec.config.contains_key(key));
+        let update =
+            InstanceCommand::UpdateSpec { id: desired_instance.id, expect: Some(generation), spec: Box::new(spec) };
         if let Err(error) = self.propose(Command::Instance(update)).await {
-            tracing::warn!(instance = %desired.name, %error, "cannot roll back a change that was not applied to the guest");
+            tracing::warn!(instance = %desired_instance.name, %error, "cannot roll back a change that was not applied to the guest");
             return false;
         }
-        self.publish_instance_event("instance-updated", desired);
+        self.publish_instance_event("instance-updated", desired_instance);
         true
     }
 }

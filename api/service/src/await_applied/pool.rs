@@ -1,4 +1,4 @@
-//! New pools: each member reports to the cluster when it has opened them, or why it cannot.
+//! Waits until each member reports that it has opened a new pool, or why it cannot.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl Call {
         let call = self.clone();
         run_to_completion(&self.service, async move {
             match wait_until_opened(&call.service, &name).await {
-                Ok(pending) => Ok(pending),
+                Ok(unfinished_members) => Ok(unfinished_members),
                 Err(why) => Err(call.undo_creation(Command::Pool(PoolCommand::Remove(name)), why).await.1),
             }
         })
@@ -33,7 +33,7 @@ impl Call {
 /// Waits until every member that is online has opened a pool. The error has the reasons of those that cannot.
 async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<PendingMembers, String> {
     let mut view = service.latest_view();
-    let settled = async {
+    let all_reports = async {
         loop {
             // Another client may delete the pool right away.
             let Some(pool) = view.pools.get(name) else { return Ok(PendingMembers::default()) };
@@ -47,26 +47,26 @@ async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<Pending
             view = service.tasks.cluster.changed_since(view.version).await;
         }
     };
-    match timeout(OPEN_TIMEOUT, settled).await {
+    match timeout(OPEN_TIMEOUT, all_reports).await {
         Ok(outcome) => outcome,
         Err(_) => Ok(view.pools.get(name).map(|pool| pending_members(&view, pool)).unwrap_or_default()),
     }
 }
 
 fn describe_failures(view: &StateView, pool: &Pool) -> Option<String> {
-    let failed = pool.status.iter().filter_map(|(node, status)| match status {
+    let failures = pool.status.iter().filter_map(|(node, status)| match status {
         PoolStatus::Failed { reason } => Some(with_member_name(view, *node, reason)),
         PoolStatus::Ready { .. } => None,
     });
-    let failed: Vec<String> = failed.collect();
-    (!failed.is_empty()).then(|| failed.join("; "))
+    let failures: Vec<String> = failures.collect();
+    (!failures.is_empty()).then(|| failures.join("; "))
 }
 
 /// Returns the members that have not reported on the pool.
 fn pending_members(view: &StateView, pool: &Pool) -> PendingMembers {
-    let mut pending = PendingMembers::default();
+    let mut members = PendingMembers::default();
     for member in view.members.values().filter(|member| !pool.status.contains_key(&member.id)) {
-        pending.add(member, if view.is_online(member.id) { "no answer" } else { "offline" });
+        members.add(member, if view.is_online(member.id) { "no answer" } else { "offline" });
     }
-    pending
+    members
 }

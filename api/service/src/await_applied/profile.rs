@@ -1,4 +1,4 @@
-//! Profiles: the owners of the running guests that use a profile are asked when a change to it is applied to those
+//! Waits until a change of a profile is applied to the running guests that use it, by asking the owners of those
 //! guests.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,61 +22,67 @@ const MAX_NAMED_INSTANCES: usize = 10;
 type InstanceErrors<'a> = BTreeMap<(&'a ProjectName, &'a InstanceName), String>;
 
 impl Call {
-    /// Waits until `version`, which changed a profile from `before`, is applied to every running guest that uses the
-    /// profile.
+    /// Waits until `version`, which replaced `old_profile`, is applied to every running guest that uses the profile.
     ///
     /// # Errors
     /// The change cannot be applied to a guest. It stays saved.
     pub(crate) async fn await_profile_change(
         &self,
-        before: &Profile,
+        old_profile: &Profile,
         version: Version,
     ) -> Result<PendingMembers, Error> {
         let view = self.latest_view();
-        let users = view.profile_users(&before.project, &before.name).filter(|user| user.runs());
-        let users: BTreeMap<String, &Instance> = users.map(|user| (user.id.to_string(), user)).collect();
-        let owners: BTreeSet<NodeId> = users.values().filter_map(|user| Some(user.placement.owner()?.0)).collect();
+        let running_instances =
+            view.profile_users(&old_profile.project, &old_profile.name).filter(|instance| instance.runs());
+        let running_instances: BTreeMap<String, &Instance> =
+            running_instances.map(|instance| (instance.id.to_string(), instance)).collect();
+        let owners: BTreeSet<NodeId> =
+            running_instances.values().filter_map(|instance| Some(instance.placement.owner()?.0)).collect();
         let is_owner = |member: &Member| owners.contains(&member.id);
-        let (answers, mut pending) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
+        let (answers, mut pending_members) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
         // An instance's earlier errors are not failures of this change. If the request repeats a change, all errors are
         // reported.
-        let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
-        let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
-        let new_problems = |user: &Instance, why: &Reason| match self.view.instances.get(&user.id) {
-            Some(earlier) if !is_repeated => wait::without_old_problems(why, earlier, &[]),
+        let new_profile = view.profiles.get(&(old_profile.project.clone(), old_profile.name.clone()));
+        let is_repeated = new_profile.is_some_and(|new_profile| {
+            Profile { generation: old_profile.generation, ..new_profile.clone() } == *old_profile
+        });
+        let new_problems = |instance: &Instance, why: &Reason| match self.view.instances.get(&instance.id) {
+            Some(old_instance) if !is_repeated => wait::without_old_problems(why, old_instance, &[]),
             Some(_) | None => Some(why.clone()),
         };
-        let mut waiting = InstanceErrors::new();
-        let mut failed = InstanceErrors::new();
+        let mut pending_errors = InstanceErrors::new();
+        let mut failures = InstanceErrors::new();
         let errors: Vec<(String, String)> = answers.into_iter().flat_map(|(_, errors)| errors).collect();
-        // The answers have only texts. The causes are in the owners' reports, which this member may not have yet.
+        // The answers have only the errors' texts. The causes are in the owners' reports, which may not have been
+        // replicated to this member yet.
         let confirmed_view = if errors.is_empty() { None } else { self.confirmed_view().await.ok() };
         for (id, text) in errors {
-            let Some(user) = users.get(&id) else { continue };
-            let recorded = confirmed_view.as_ref().and_then(|view| view.instances.get(&user.id)?.current_report());
-            let why = recorded.and_then(|report| report.reason.clone()).unwrap_or(Reason::Text(text));
-            match new_problems(user, &why).filter(|new| !new.is_deferred()) {
-                Some(new) => failed.insert((&user.project, &user.name), new.to_string()),
-                None => waiting.insert((&user.project, &user.name), why.to_string()),
+            let Some(instance) = running_instances.get(&id) else { continue };
+            let owner_report =
+                confirmed_view.as_ref().and_then(|view| view.instances.get(&instance.id)?.current_report());
+            let why = owner_report.and_then(|report| report.reason.clone()).unwrap_or(Reason::Text(text));
+            match new_problems(instance, &why).filter(|problems| !problems.is_deferred()) {
+                Some(problems) => failures.insert((&instance.project, &instance.name), problems.to_string()),
+                None => pending_errors.insert((&instance.project, &instance.name), why.to_string()),
             };
         }
-        if !failed.is_empty() {
+        if !failures.is_empty() {
             // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
-            let failed = self.describe_instance_errors(&failed);
-            return Err(Error::Internal(format!("the profile is saved, but not applied on: {failed}")));
+            let failures = self.describe_instance_errors(&failures);
+            return Err(Error::Internal(format!("the profile is saved, but not applied on: {failures}")));
         }
-        if !waiting.is_empty() {
-            pending.0.push(self.describe_instance_errors(&waiting));
+        if !pending_errors.is_empty() {
+            pending_members.0.push(self.describe_instance_errors(&pending_errors));
         }
-        Ok(pending)
+        Ok(pending_members)
     }
 
     /// Names instances with their reasons. Those that the caller may not see are only counted.
     fn describe_instance_errors(&self, errors: &InstanceErrors<'_>) -> String {
         let request_project = self.project().ok();
-        let visible =
+        let visible_errors =
             errors.iter().filter(|((project, _), _)| self.caller.is_allowed_in(project)).take(MAX_NAMED_INSTANCES);
-        let mut all: Vec<String> = visible
+        let mut descriptions: Vec<String> = visible_errors
             .map(|((project, name), why)| {
                 if request_project.as_ref() == Some(*project) {
                     format!("{name} ({why})")
@@ -85,18 +91,18 @@ impl Call {
                 }
             })
             .collect();
-        match (errors.len() - all.len(), all.is_empty()) {
+        match (errors.len() - descriptions.len(), descriptions.is_empty()) {
             (0, _) => {}
-            (1, true) => all.push("an instance of another project".into()),
-            (others, true) => all.push(format!("{others} instances of other projects")),
-            (others, false) => all.push(format!("and {others} more")),
+            (1, true) => descriptions.push("an instance of another project".into()),
+            (unnamed_count, true) => descriptions.push(format!("{unnamed_count} instances of other projects")),
+            (unnamed_count, false) => descriptions.push(format!("and {unnamed_count} more")),
         }
-        all.join(", ")
+        descriptions.join(", ")
     }
 }
 
 /// Returns the errors of a member's running guests whose configuration cannot be applied, by instance id.
 pub(crate) fn guest_errors(view: &StateView, node: NodeId) -> ErrorsByObject {
-    let failure = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason_text()?));
-    view.assigned_to(node).filter(|instance| instance.runs()).filter_map(failure).collect()
+    let error_entry = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason_text()?));
+    view.assigned_to(node).filter(|instance| instance.runs()).filter_map(error_entry).collect()
 }
