@@ -105,8 +105,7 @@ async fn report_failure(
         Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host boots, and what the guest is missing may appear later: see the module
-    // `plan`.
+    // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
     let retries_autostart = step == HostStep::Start
         && is_request_settled(desired)
         && error.is_host_condition()
@@ -199,7 +198,7 @@ pub(super) async fn fail_pending_request(
 }
 
 /// Reports a guest as stopped if it ran before the host's boot and its volume is unavailable. The recorded reason makes
-/// the guest start once the volume is back: see the module `plan`.
+/// the guest start once the volume is back: see `plan::keep`.
 pub(super) async fn report_down_since_boot(
     ctx: &Context,
     desired: &Desired,
