@@ -30,7 +30,7 @@ use crate::device::{self, GuestDevices};
 use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
-/// Stays the same as long as the disk's history continues; copies and restores get a new value.
+/// Key of the generation ID, which stays the same until the disk is copied or restored.
 const GENERATION_ID_KEY: &str = keys::VOLATILE_UUID_GENERATION.name();
 
 /// What a specification is for. This decides what happens if the host cannot provide one of the guest's devices.
@@ -40,8 +40,8 @@ pub(crate) enum Purpose<'a> {
     Start,
     /// Restart of a running guest: the restart is refused before the guest is stopped.
     Restart(&'a GuestStatus),
-    /// Live update of a running guest: the device stays as it is, and all other changes are applied. Not supported for
-    /// VMs.
+    /// Live update of a running guest: in a container, the device stays as it is, and all other changes are applied.
+    /// For a VM, the update fails.
     LiveUpdate(&'a GuestStatus),
 }
 
@@ -69,9 +69,9 @@ pub(crate) async fn build(
     if instance.spec.kind == Kind::Container {
         container::reject_or_drop_forbidden_keys(view, instance, &mut config, keeps_running)?;
     }
-    let GuestDevices { nics, mut disks, files, proxies, volumes, mut missing } =
+    let GuestDevices { nics, mut disks, files: device_files, proxies, volumes, missing: mut missing_devices } =
         device::build(ctx, view, instance, &mut volatile_changes, keeps_running).await?;
-    check_missing_devices(&missing, keeps_running)?;
+    check_missing_devices(&missing_devices, keeps_running)?;
     let cloud_init_id = update_volatile_and_get_id(view, &config, desired, purpose, &mut volatile_changes);
     let mut limits = build_limits(&config, ctx, instance.id)?;
     let kind_settings = match instance.spec.kind {
@@ -107,12 +107,13 @@ pub(crate) async fn build(
                 disk_limits::can_throttle(),
             )?;
             if !container.privileged {
-                missing.extend(shift::remove_unshiftable(&mut disks));
+                missing_devices.extend(shift::remove_unshiftable(&mut disks));
             }
-            let refused = owners::shift_volumes_for_guest(ctx, view, instance, container.id_map, volumes).await;
-            disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
-            missing.extend(refused);
-            check_missing_devices(&missing, keeps_running)?;
+            let unshiftable_volumes =
+                owners::shift_volumes_for_guest(ctx, view, instance, container.id_map, volumes).await;
+            disks.retain(|disk| unshiftable_volumes.iter().all(|(device, _)| *device != disk.device));
+            missing_devices.extend(unshiftable_volumes);
+            check_missing_devices(&missing_devices, keeps_running)?;
             Guest::Container(container)
         }
         KindSettings::Vm(settings) => {
@@ -149,9 +150,9 @@ pub(crate) async fn build(
         limits,
         nics,
         disks,
-        device_files: files,
+        device_files,
         proxies,
-        missing_devices: missing.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
+        missing_devices: missing_devices.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
         guest,
     })
 }
@@ -179,22 +180,22 @@ fn update_volatile_and_get_id(
     if is_incoming(view, desired) {
         return keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.text(&instance.spec.config).unwrap_or_default().to_owned();
     }
-    let boots = matches!(purpose, Purpose::Start) && !resumes_from_memory(view, instance, desired);
-    if boots && keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config) {
+    let is_boot = matches!(purpose, Purpose::Start) && !resumes_from_memory(view, instance, desired);
+    if is_boot && keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config) {
         volatile_changes.set(keys::VOLATILE_LAST_STATE_READY.name(), "false".to_owned());
     }
     cloud_init::get_or_renew_instance_id(view, config, volatile_changes)
 }
 
 /// Fails with the first missing device's error, unless the running guest keeps its current devices.
-fn check_missing_devices(missing: &[(String, StepError)], keeps_running: bool) -> Result<(), StepError> {
-    match missing.first() {
+fn check_missing_devices(missing_devices: &[(String, StepError)], keeps_running: bool) -> Result<(), StepError> {
+    match missing_devices.first() {
         Some((_, error)) if !keeps_running => Err(error.clone()),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Values for one kind of guest only.
+/// Settings that depend on the instance type.
 enum KindSettings {
     Container(container::RootAndIdMap),
     Vm(vm::DerivedSettings),
@@ -270,8 +271,8 @@ pub(super) async fn report_paused_migration(
         return Ok(());
     }
     let Some(engine) = ctx.drivers.for_instance(instance).and_then(|driver| driver.migratable()) else { return Ok(()) };
-    let migrates = engine.check_paused(instance.id).await.is_ok();
-    let mut changes = BTreeMap::from([(keys::VOLATILE_VM_MIGRATES_PAUSED.to_string(), Some(migrates.to_string()))]);
+    let can_migrate = engine.check_paused(instance.id).await.is_ok();
+    let mut changes = BTreeMap::from([(keys::VOLATILE_VM_MIGRATES_PAUSED.to_string(), Some(can_migrate.to_string()))]);
     changes.retain(|key, value| instance.spec.config.get(key) != value.as_ref());
     record_volatile_keys(ctx, desired, changes).await
 }
@@ -291,8 +292,8 @@ pub(super) async fn record_volatile_keys(
 
 /// Returns the keys of a family that are set, without their common prefix.
 fn values_in_family(config: &Config, family: &Family) -> BTreeMap<String, String> {
-    let set = family.of(config).filter(|(_, value)| !value.is_empty());
-    set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    let entries = family.of(config).filter(|(_, value)| !value.is_empty());
+    entries.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 fn sysctls(config: &Config) -> Result<BTreeMap<String, String>, StepError> {
@@ -300,7 +301,9 @@ fn sysctls(config: &Config) -> Result<BTreeMap<String, String>, StepError> {
     let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     match settings.keys().find(|name| !name.chars().all(is_allowed_char) || name.contains("..")) {
         None => Ok(settings),
-        Some(bad) => Err(StepError::Refused(format!("{}: not a valid sysctl name", keys::LINUX_SYSCTL.key_for(bad)))),
+        Some(invalid_name) => {
+            Err(StepError::Refused(format!("{}: not a valid sysctl name", keys::LINUX_SYSCTL.key_for(invalid_name))))
+        }
     }
 }
 
@@ -309,8 +312,8 @@ fn build_limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits
         None => None,
         Some(Cpu::Set(set)) => match set.iter().find(|cpu| **cpu >= ctx.host_cpu_count) {
             Some(cpu) => {
-                let why = format!("limits.cpu: this host has no CPU {cpu}, only 0-{}", ctx.host_cpu_count - 1);
-                return Err(StepError::Refused(why));
+                let reason = format!("limits.cpu: this host has no CPU {cpu}, only 0-{}", ctx.host_cpu_count - 1);
+                return Err(StepError::Refused(reason));
             }
             None => Some(set),
         },
@@ -343,10 +346,10 @@ fn build_limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits
 /// Returns the CPUs for a count: consecutive ones, starting at a position derived from the instance's ID, so that
 /// instances spread.
 fn pick_cpus(id: InstanceId, count: u32, host_cpu_count: u32) -> Vec<u32> {
-    let first = id.0.as_u128() as u32 % host_cpu_count;
-    let mut set: Vec<u32> = (0..count).map(|n| (first + n) % host_cpu_count).collect();
-    set.sort_unstable();
-    set
+    let first_cpu = id.0.as_u128() as u32 % host_cpu_count;
+    let mut cpus: Vec<u32> = (0..count).map(|n| (first_cpu + n) % host_cpu_count).collect();
+    cpus.sort_unstable();
+    cpus
 }
 
 #[cfg(test)]

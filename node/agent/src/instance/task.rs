@@ -77,7 +77,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     {
         return outcome;
     }
-    let settled = is_request_settled(&desired_state);
+    let is_settled = is_request_settled(&desired_state);
     let mut actual = match observe_or_end_pass(ctx, &desired_state, instance, may_retry).await {
         Ok(actual) => actual,
         Err(outcome) => return outcome,
@@ -97,8 +97,8 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     let is_current = is_running && actual.guest.as_ref().is_some_and(has_current_config);
     if let Some(overlay) = &ctx.overlay {
         // The rest of the pass does not depend on the switch.
-        if let Err(why) = overlay.reconcile_ports(&view, instance, id, is_running).await {
-            tracing::warn!(instance = %id, why, "cannot update its switch ports; trying again");
+        if let Err(error) = overlay.reconcile_ports(&view, instance, id, is_running).await {
+            tracing::warn!(instance = %id, why = error, "cannot update its switch ports; trying again");
         }
     }
     if is_current {
@@ -112,7 +112,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     if steps.is_empty() {
         return Pass::Done;
     }
-    if settled && steps.contains(&Step::Host(HostStep::Start)) {
+    if is_settled && steps.contains(&Step::Host(HostStep::Start)) {
         agent.record_restart(id);
     }
     execute_plan(agent, &view, &desired_state, &actual, &steps, may_retry).await
@@ -133,7 +133,7 @@ async fn execute_plan(
     // A guest may take any time to stop, or never stop. A clean stop needs no permit, because a few slow ones would
     // block all other instances.
     let starts_with_clean_stop = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
-    let (clean_stop, rest) = steps.split_at(usize::from(starts_with_clean_stop));
+    let (clean_stop, remaining_steps) = steps.split_at(usize::from(starts_with_clean_stop));
     if let Err(abort_reason) = execute::run_steps(agent, desired, actual, clean_stop, may_retry).await {
         return outcome_after_abort(abort_reason);
     }
@@ -145,14 +145,14 @@ async fn execute_plan(
         // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
         return Pass::Again;
     }
-    let outcome = execute::run_steps(agent, desired, actual, rest, may_retry).await;
+    let outcome = execute::run_steps(agent, desired, actual, remaining_steps, may_retry).await;
     // Publish the event only after the report: until then, the next pass would detect the same stop again.
     if matches!(outcome, Ok(()) | Err(execute::PassAborted::FailureReported))
         && let Some(instance) = view.instances.get(&id)
-        && let Some(end) = end::detect_shutdown_or_crash(view, ctx.me, instance, desired, actual, steps)
+        && let Some(guest_exit) = end::detect_shutdown_or_crash(view, ctx.me, instance, desired, actual, steps)
     {
         // Sending fails only if there is no subscriber.
-        let _ = agent.guest_exits.send(end);
+        let _ = agent.guest_exits.send(guest_exit);
     }
     if outcome.is_ok()
         && let Some(deletion) =
@@ -166,29 +166,29 @@ async fn execute_plan(
         Err(execute::PassAborted::RetryIsFutile) => {
             run_blocked_removals(agent, desired, actual, steps, Pass::Done).await
         }
-        Err(execute::PassAborted::RetryLater(why)) if !why.is_transient() => {
-            run_blocked_removals(agent, desired, actual, steps, Pass::Later(why)).await
+        Err(execute::PassAborted::RetryLater(error)) if !error.is_transient() => {
+            run_blocked_removals(agent, desired, actual, steps, Pass::Later(error)).await
         }
         Err(abort_reason) => outcome_after_abort(abort_reason),
     }
 }
 
-/// Executes the removals that the `failed_steps` would block forever. If there are none, returns `otherwise`.
+/// Executes the removals that the `failed_steps` would block forever. If there are none, returns `default_outcome`.
 async fn run_blocked_removals(
     agent: &Arc<Agent>,
     desired: &Desired,
     actual: &Actual,
     failed_steps: &[Step],
-    otherwise: Pass,
+    default_outcome: Pass,
 ) -> Pass {
-    let mut pass = otherwise;
+    let mut outcome = default_outcome;
     for removal in plan::plan_removals(desired, actual).iter().filter(|removal| !failed_steps.starts_with(removal)) {
         match execute::run_steps(agent, desired, actual, removal, true).await {
             Ok(()) => return Pass::Again,
-            Err(abort_reason) => pass = outcome_after_abort(abort_reason),
+            Err(abort_reason) => outcome = outcome_after_abort(abort_reason),
         }
     }
-    pass
+    outcome
 }
 
 /// Returns the semaphore that limits the concurrency of these steps, if any.
@@ -196,8 +196,8 @@ fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[
     let is_long =
         |step: &Step| matches!(step, Step::Host(HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_))));
     // A guest waits for its restore, which must not queue behind copies.
-    let restores = root.and_then(Volume::job).as_ref().and_then(Job::restored_snapshot).is_some();
-    match steps.iter().any(is_long) && !restores {
+    let is_restore = root.and_then(Volume::job).as_ref().and_then(Job::restored_snapshot).is_some();
+    match steps.iter().any(is_long) && !is_restore {
         // An external upload can take arbitrarily long, so it must not hold a permit.
         true if root.is_some_and(Volume::awaits_content) => None,
         true => Some(&agent.creation_permits),
@@ -235,26 +235,26 @@ async fn observe_or_end_pass(
     instance: Option<&Instance>,
     may_retry: bool,
 ) -> Result<Actual, Pass> {
-    let why = match observe::read_actual_state(ctx, desired.id, instance).await {
+    let error = match observe::read_actual_state(ctx, desired.id, instance).await {
         Ok(actual) => return Ok(actual),
-        Err(why) if may_retry => return Err(Pass::Later(why)),
-        Err(why) => why,
+        Err(error) if may_retry => return Err(Pass::Later(error)),
+        Err(error) => error,
     };
     match instance {
         _ if desired.run.intent == Intent::Deleted => {
             let guest = observe::inspect_guest(ctx, desired.id, instance).await.map_err(Pass::Later)?;
             // If its pool comes back, a later pass removes the volume, as after a deletion while this member was away.
-            tracing::warn!(instance = %desired.id, %why, "deleting it without its volume");
+            tracing::warn!(instance = %desired.id, why = %error, "deleting it without its volume");
             Ok(Actual { guest, ..Actual::default() })
         }
         Some(instance) if !is_request_settled(desired) => {
-            Err(outcome_after_abort(execute::fail_pending_request(ctx, desired, instance, why).await))
+            Err(outcome_after_abort(execute::fail_pending_request(ctx, desired, instance, error).await))
         }
         Some(instance) => {
-            execute::report_down_since_boot(ctx, desired, instance, &why).await.map_err(Pass::Later)?;
-            Err(Pass::Later(why))
+            execute::report_down_since_boot(ctx, desired, instance, &error).await.map_err(Pass::Later)?;
+            Err(Pass::Later(error))
         }
-        None => Err(Pass::Later(why)),
+        None => Err(Pass::Later(error)),
     }
 }
 
@@ -264,19 +264,19 @@ async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, gu
     if ctx.networks.unknown_guests.require_none(ctx).await.is_err() {
         return;
     }
-    if let Err(why) = ctx.networks.confine_instance(ctx, view, instance).await
+    if let Err(error) = ctx.networks.confine_instance(ctx, view, instance).await
         && instance.runs()
     {
-        tracing::warn!(instance = %instance.id, why, "the guest cannot use its networks as configured");
+        tracing::warn!(instance = %instance.id, why = error, "the guest cannot use its networks as configured");
     }
     let rules_result = ctx.networks.apply_interface_rules(ctx, view, instance).await;
-    if let Err(why) = rules_result.and(ctx.networks.apply_acls(ctx, view, instance).await) {
-        tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");
+    if let Err(error) = rules_result.and(ctx.networks.apply_acls(ctx, view, instance).await) {
+        tracing::warn!(instance = %instance.id, why = error, "cannot apply its interface limits and filters; trying again");
     }
     let proxies = &ctx.networks.nat_proxies;
     let Some(guest) = guest.filter(|guest| guest.state != State::Stopped) else {
-        if let Err(why) = proxies.remove_for_instance(instance.id).await {
-            tracing::warn!(instance = %instance.id, %why, "cannot remove its proxies from the firewall; trying again");
+        if let Err(error) = proxies.remove_for_instance(instance.id).await {
+            tracing::warn!(instance = %instance.id, why = %error, "cannot remove its proxies from the firewall; trying again");
         }
         return;
     };
@@ -286,10 +286,10 @@ async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, gu
 }
 
 /// Returns the pool that holds the instance's volume, or will hold it here after a move.
-fn local_root_pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
+fn local_root_pool(view: &StateView, id: InstanceId, member: NodeId) -> Option<&Pool> {
     let instance = view.instances.get(&id)?;
     let name = match instance.placement.moving() {
-        Some(active_move) if active_move.to == Some(me) => {
+        Some(active_move) if active_move.to == Some(member) => {
             view.root_pool(&active_move.plan.project, &active_move.plan.spec)
         }
         Some(_) | None => view.root_pool(&instance.project, &instance.spec),
@@ -300,20 +300,20 @@ fn local_root_pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool
 fn outcome_after_abort(abort_reason: execute::PassAborted) -> Pass {
     match abort_reason {
         execute::PassAborted::FailureReported | execute::PassAborted::Superseded => Pass::Again,
-        execute::PassAborted::RetryLater(why) => Pass::Later(why),
+        execute::PassAborted::RetryLater(error) => Pass::Later(error),
         execute::PassAborted::RetryIsFutile => Pass::Done,
     }
 }
 
 /// Removes leftovers of an instance that is not placed here. The local view may be stale, so the quorum is asked first.
-/// Anything that the cluster has neither deleted nor placed elsewhere is kept: its state was lost, and `basalt recover`
-/// may restore it. So is a copy that is newer than the one the cluster knows, and a user's volume with a damaged stamp:
-/// it looks like an instance's root volume.
+/// These are kept: anything that the cluster has neither deleted nor placed elsewhere, because its state was lost and
+/// `basalt recover` may restore it; a copy that is newer than the one the cluster knows; and a storage volume with a
+/// damaged stamp, which looks like an instance's root volume.
 async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     let ctx = &agent.ctx;
     let actual = match observe::read_actual_state(ctx, id, None).await {
         Ok(actual) => actual,
-        Err(why) => return Pass::Later(why),
+        Err(error) => return Pass::Later(error),
     };
     let leftovers = plan::plan_orphan(&actual);
     let must_keep = |state: &ClusterState| {
@@ -345,19 +345,19 @@ async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     for leftover in leftovers {
         if leftover == Leftover::Volume
             && let Some(instance) = latest_state.instances.get(&id)
-            && let Err(why) = preserve::preserve_root(&agent.migration, &latest_state, instance).await
+            && let Err(error) = preserve::preserve_root(&agent.migration, &latest_state, instance).await
         {
-            return Pass::Later(why);
+            return Pass::Later(error);
         }
-        if let Err(why) = execute::destroy(ctx, id, None, leftover).await {
-            return Pass::Later(why);
+        if let Err(error) = execute::destroy(ctx, id, None, leftover).await {
+            return Pass::Later(error);
         }
     }
     Pass::Again
 }
 
-/// Whether an instance was deleted while this member was off, and its disk is no longer here. An open pool may be
-/// unable to determine that, for example because its file system is no longer mounted.
+/// Whether an instance was deleted while this member was offline, and its disk is not here. Even an open pool may be
+/// unable to determine that, for example because its file system was unmounted.
 async fn is_deleted_and_diskless(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
     match ctx.pools.get(pool) {

@@ -77,18 +77,18 @@ pub(super) async fn render(
     let requested_trigger = keys::instance::VOLATILE_APPLY_TEMPLATE.of(&instance.spec.config);
     let due_triggers = [requested_trigger.unwrap_or(event), event, "start"];
     let files = NodeFiles { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), pools: ctx.pools.clone() };
-    let guest = Tree::Instance(instance.id);
+    let guest_tree = Tree::Instance(instance.id);
     let mut files_for_guest_agent = BTreeMap::new();
     for (path, template) in &metadata.templates {
         let Some(trigger) = due_triggers.iter().find(|trigger| template.when.iter().any(|w| w == *trigger)) else {
             continue;
         };
-        let template_error = |why: String| format!("template {:?} for {path}: {why}", template.template);
+        let template_error = |reason: String| format!("template {:?} for {path}: {reason}", template.template);
         // The host cannot look into a virtual machine; the agent there checks.
         let can_inspect_files = instance.spec.kind == Kind::Container;
         if can_inspect_files
             && template.create_only
-            && exists_in_guest(&files, guest, Path::new(path)).await.map_err(template_error)?
+            && exists_in_guest(&files, guest_tree, Path::new(path)).await.map_err(template_error)?
         {
             continue;
         }
@@ -101,13 +101,13 @@ pub(super) async fn render(
             Kind::Container => {
                 // Only the files of `start` are rendered again after a power failure.
                 let needs_sync = *trigger != "start" || template.create_only;
-                match write(&files, guest, Path::new(path), output.clone(), needs_sync).await {
+                match write(&files, guest_tree, Path::new(path), output.clone(), needs_sync).await {
                     Ok(()) => {}
                     // The user has made the file immutable to keep it across restarts.
                     Err(FileError::Permission) if *trigger == "start" => {}
                     // A copy or a renamed container would otherwise run with the identity of another.
                     Err(FileError::Permission) => {
-                        if !has_content(&files, guest, Path::new(path), &output).await {
+                        if !has_content(&files, guest_tree, Path::new(path), &output).await {
                             return Err(template_error(format!(
                                 "the file is immutable: to keep it, remove its template with `basalt config metadata \
                                  edit {name}`"
@@ -158,8 +158,8 @@ async fn clear_requested_trigger(ctx: &Context, instance: &Instance) {
         return;
     }
     let Some((_, epoch)) = instance.placement.owner() else { return };
-    let set = BTreeMap::from([(key.to_owned(), None)]);
-    let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set };
+    let changes = BTreeMap::from([(key.to_owned(), None)]);
+    let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set: changes };
     if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {
         tracing::warn!(instance = %instance.name, %error, "the guest may receive this start's template files again");
     }
@@ -253,7 +253,7 @@ async fn exists_in_guest(files: &NodeFiles, guest: Tree, path: &Path) -> Result<
 async fn has_content(files: &NodeFiles, guest: Tree, path: &Path, content: &[u8]) -> bool {
     let options = OpenOptions { read: true, ..OpenOptions::default() };
     let Ok(file) = files.open(guest, path, options).await else { return false };
-    file.read_at(0, content.len() + 1).await.is_ok_and(|found| found == content)
+    file.read_at(0, content.len() + 1).await.is_ok_and(|actual_content| actual_content == content)
 }
 
 async fn write(
@@ -276,7 +276,7 @@ async fn write(
     if needs_sync { file.sync().await } else { Ok(()) }
 }
 
-/// Small files in the volume's directory that [`render`] needs in addition to the API's own port.
+/// Access to the small files in the volume's directory that only [`render`] needs.
 impl NodeMetadata {
     /// Returns the instance that last completed its first start on this volume.
     async fn read_first_started_instance(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
@@ -289,8 +289,9 @@ impl NodeMetadata {
     }
 }
 
+/// Holds the ID of the instance that last completed its first start on this volume.
 const FIRST_START_FILE: &str = "templated";
-/// Name of the instance at its last start.
+/// Holds the name of the instance at its last start.
 const LAST_NAME_FILE: &str = "named";
 
 /// Returns the directory with the files for a virtual machine's agent, next to its `state_directory`.

@@ -48,7 +48,7 @@ pub(super) fn get_or_renew_instance_id(
     let instance = volatile_changes.instance;
     let seed = seed_checksum(view, instance, config);
     let generate_id = || Uuid::new_v4().to_string();
-    let has_changed = instance.spec.config.get(SEED_KEY).is_some_and(|before| *before != seed);
+    let has_changed = instance.spec.config.get(SEED_KEY).is_some_and(|previous_seed| *previous_seed != seed);
     volatile_changes.set(SEED_KEY, seed);
     if has_changed {
         let id = generate_id();
@@ -59,12 +59,13 @@ pub(super) fn get_or_renew_instance_id(
     }
 }
 
+/// Returns a checksum of the cloud-init data and the interface names, which detects their changes.
 fn seed_checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let interfaces = view.interfaces(&instance.project, &instance.spec);
     let names: BTreeMap<&String, Option<&str>> = interfaces
         .iter()
-        .map(|device| (device, devices.get(device).and_then(|properties| nic::NAME.text(properties))))
+        .map(|device| (device, devices.get(device).and_then(|device_config| nic::NAME.text(device_config))))
         .collect();
     let seed = serde_json::to_vec(&(cloud_init::configured_data(config), names)).unwrap_or_default();
     sha256(&seed).as_str()[..16].to_owned()
@@ -104,8 +105,9 @@ pub(super) async fn create_cd_disks(
     if !existing_image.is_some_and(|existing_image| keeps_cd || existing_image == image) {
         volume.write_side_file(instance.id, ISO_FILE, image).await.map_err(|error| error.to_string())?;
     }
-    let disk = |device| Disk { device, source: source.clone(), readonly: true, medium: Medium::Cd, ..Disk::default() };
-    Ok(names.into_iter().map(disk).collect())
+    let build_disk =
+        |device| Disk { device, source: source.clone(), readonly: true, medium: Medium::Cd, ..Disk::default() };
+    Ok(names.into_iter().map(build_disk).collect())
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! The container parts of a guest's specification: its root file system and its ID map.
 //!
-//! ```text
-//!   files on disk have the guest's ids    if the file system can translate them when it is mounted
-//!                 those of its range      else: changed by `shift` at the next start after the range has changed
-//! ```
-//! A running guest keeps its range or its privilege, and its files keep their owners, whatever the configuration now says.
+//! If the file system has id-mapped mounts, the files on disk have the guest's uids and gids. Otherwise they have those
+//! of the container's host range, and `shift` changes them at the next start after that range has changed.
+//!
+//! A running guest keeps its range or its privilege, and its files keep their owners, whatever the configuration says.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +21,9 @@ use crate::instance::id_map::{self, IdMapOptions};
 use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
-/// Rules against the four calls that create a Btrfs subvolume or snapshot. They fail as on any other file system, where
-/// programs make a directory instead. The mask is needed because the kernel ignores the upper half of a request.
+/// Seccomp rules against the four ioctls that create a Btrfs subvolume or snapshot. They fail as on any other file
+/// system, where programs make a directory instead. The mask is needed because the kernel ignores the upper half of a
+/// request.
 const DENY_SUBVOLUME_RULES: &str = "\
 ioctl errno 25 [1,0x9401,SCMP_CMP_MASKED_EQ,0xffff]
 ioctl errno 25 [1,0x940e,SCMP_CMP_MASKED_EQ,0xffff]
@@ -56,7 +56,7 @@ pub(super) async fn choose_id_map(
     let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
     let is_running = running_guest.is_some();
     let has_privilege = running_guest.and_then(is_privileged);
-    if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
+    if !root.idmap_mounts && has_privilege.is_some_and(|is_privileged_now| is_privileged_now != wants_privilege) {
         check_may_change_owners(config)?;
     }
     // A running guest keeps its privilege, and the devices that depend on it.
@@ -64,22 +64,23 @@ pub(super) async fn choose_id_map(
         return Ok(RootAndIdMap { root, id_map: None, is_running });
     }
     if keys::RAW_IDMAP.of(config).is_some() && !root.idmap_mounts {
-        let why = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
-        return Err(StepError::Refused(why));
+        let reason = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
+        return Err(StepError::Refused(reason));
     }
     let options = IdMapOptions::from_config(config, !root.idmap_mounts);
-    let mut ids = agent.id_maps.choose(view, ctx.me, instance, &options)?;
+    let mut id_range = agent.id_maps.choose(view, ctx.me, instance, &options)?;
     if is_running
-        && let Some(recorded_ids) = id_map::recorded_range(instance).filter(|recorded_ids| *recorded_ids != ids)
+        && let Some(recorded_range) =
+            id_map::recorded_range(instance).filter(|recorded_range| *recorded_range != id_range)
     {
-        ids = agent.id_maps.keep_running_range(instance.id, recorded_ids);
+        id_range = agent.id_maps.keep_running_range(instance.id, recorded_range);
         if !root.idmap_mounts {
             check_may_change_owners(config)?;
         }
     }
-    volatile_changes.set(keys::VOLATILE_IDMAP_BASE.name(), ids.base.to_string());
-    volatile_changes.set(keys::VOLATILE_IDMAP_SIZE.name(), ids.size.to_string());
-    Ok(RootAndIdMap { root, id_map: Some(ids), is_running })
+    volatile_changes.set(keys::VOLATILE_IDMAP_BASE.name(), id_range.base.to_string());
+    volatile_changes.set(keys::VOLATILE_IDMAP_SIZE.name(), id_range.size.to_string());
+    Ok(RootAndIdMap { root, id_map: Some(id_range), is_running })
 }
 
 /// Refuses to start a container with keys that its project forbids. If it `keeps_running`, the keys are removed from
@@ -90,25 +91,25 @@ pub(super) fn reject_or_drop_forbidden_keys(
     config: &mut Config,
     keeps_running: bool,
 ) -> Result<(), StepError> {
-    for (key, why) in view.forbidden_escapes(&instance.project, config) {
+    for (key, reason) in view.forbidden_escapes(&instance.project, config) {
         if !keeps_running {
-            return Err(StepError::Refused(format!("{key}: {why}")));
+            return Err(StepError::Refused(format!("{key}: {reason}")));
         }
         config.remove(key);
     }
     Ok(())
 }
 
-/// Builds the container parts, after giving the files of its root their owners.
+/// Builds the container parts, after shifting the owners of the files in its root if necessary.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     config: &Config,
-    chosen: RootAndIdMap,
+    root_and_id_map: RootAndIdMap,
 ) -> Result<Container, StepError> {
     let syscalls = syscall_filter(config, forbids_subvolumes(view, instance, config))?;
-    let (root, id_map) = shift_root_files(ctx, instance, config, chosen).await?;
+    let (root, id_map) = shift_root_files(ctx, instance, config, root_and_id_map).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
     // A running guest keeps its range, so drop `raw.idmap` entries that overlap it: the kernel would refuse the
     // overlapping map when the guest reboots itself.
@@ -148,26 +149,29 @@ fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) ->
 }
 
 fn syscall_filter(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {
-    let raw = keys::RAW_SECCOMP;
-    let allow = keys::SECURITY_SYSCALLS_ALLOW;
-    let deny = keys::SECURITY_SYSCALLS_DENY;
-    let configured_keys: Vec<&str> =
-        [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
-    if let [one, other, ..] = configured_keys[..] {
-        return Err(StepError::Refused(format!("{one}: conflicts with {other}: unset one of them")));
+    let raw_key = keys::RAW_SECCOMP;
+    let allow_key = keys::SECURITY_SYSCALLS_ALLOW;
+    let deny_key = keys::SECURITY_SYSCALLS_DENY;
+    let configured_keys: Vec<&str> = [&raw_key, &allow_key, &deny_key]
+        .into_iter()
+        .filter(|key| key.of(config).is_some())
+        .map(|key| key.name())
+        .collect();
+    if let [first_key, second_key, ..] = configured_keys[..] {
+        return Err(StepError::Refused(format!("{first_key}: conflicts with {second_key}: unset one of them")));
     }
     let imposed_rules = if forbids_subvolumes { DENY_SUBVOLUME_RULES } else { "" };
-    Ok(match (raw.of(config), allow.of(config)) {
+    Ok(match (raw_key.of(config), allow_key.of(config)) {
         (Some(profile), _) => Syscalls::Profile(profile),
         // In libseccomp, a rule that allows all of a call overrides those that deny a part of it.
         (None, Some(_)) if forbids_subvolumes => {
-            let why = "the container could create Btrfs subvolumes beyond its project's quota";
-            return Err(StepError::Refused(format!("{allow}: {why}: use {deny} instead")));
+            let reason = "the container could create Btrfs subvolumes beyond its project's quota";
+            return Err(StepError::Refused(format!("{allow_key}: {reason}: use {deny_key} instead")));
         }
         (None, Some(rules)) => Syscalls::Allow(rules),
         (None, None) => Syscalls::Deny {
             default: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
-            more: deny.of(config).unwrap_or_default() + imposed_rules,
+            more: deny_key.of(config).unwrap_or_default() + imposed_rules,
         },
     })
 }
@@ -181,22 +185,22 @@ async fn shift_root_files(
 ) -> Result<(RootFs, Option<IdMap>), StepError> {
     let path = root.path;
     // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
-    let shifted = if root.idmap_mounts { None } else { ids };
+    let desired_shift = if root.idmap_mounts { None } else { ids };
     let shift_on_disk =
         shift::current_map(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
-    if shift_on_disk == Some(shifted) {
-        return Ok((RootFs { path, shifted }, ids));
+    if shift_on_disk == Some(desired_shift) {
+        return Ok((RootFs { path, shifted: desired_shift }, ids));
     }
     check_may_change_owners(config)?;
     if is_running && let Some(shift_on_disk) = shift_on_disk {
         return Ok((RootFs { path, shifted: shift_on_disk }, shift_on_disk));
     }
     let _guard = ctx.pools.lock(instance.id).write().await;
-    match shifted {
+    match desired_shift {
         Some(map) => shift::shift(&path, map.base, map.size).await?,
         None => shift::unshift(&path).await?,
     }
-    Ok((RootFs { path, shifted }, ids))
+    Ok((RootFs { path, shifted: desired_shift }, ids))
 }
 
 /// Checks that the next start may change the files' owners on disk. Also checked while the guest runs: a restart must

@@ -21,10 +21,11 @@ pub(super) fn can_throttle() -> bool {
     fs::exists("/sys/fs/cgroup/cgroup.controllers")
 }
 
-/// Returns the limits by host block device. `root` is the container's root directory, and `disks` are its other disks.
+/// Returns the limits by the major and minor number of each host block device. `root` is the container's root
+/// directory, and `disks` are its other disks.
 ///
 /// # Errors
-/// Names a device that does not lie on a disk.
+/// A device with limits is not backed by a block device of the host.
 pub(super) fn by_block_device(
     view: &ClusterState,
     instance: &Instance,
@@ -33,14 +34,14 @@ pub(super) fn by_block_device(
     can_throttle: bool,
 ) -> Result<BTreeMap<(u32, u32), DiskLimits>, StepError> {
     let mut limits_by_device: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
-    for (name, properties) in view.expanded_devices(&instance.project, &instance.spec) {
-        let limits = DiskLimits::of(&properties);
+    for (name, device_config) in view.expanded_devices(&instance.project, &instance.spec) {
+        let limits = DiskLimits::of(&device_config);
         if limits.is_none() {
             continue;
         }
-        let parsed = device::parse(&properties).ok();
-        let pool = parsed.as_ref().and_then(|device| view.pools.get(pool_of_device(device)?));
-        // Only previously stored configurations have such a limit.
+        let parsed_device = device::parse(&device_config).ok();
+        let pool = parsed_device.as_ref().and_then(|device| view.pools.get(pool_of_device(device)?));
+        // The pool cannot apply the limit. Only configurations stored by earlier releases have one.
         if pool.is_some_and(|pool| !pool.kind.can_limit_container_io()) {
             continue;
         }
@@ -52,7 +53,7 @@ pub(super) fn by_block_device(
         if !can_throttle && !has_ceiling && pool.is_some_and(|pool| pool.kind.has_optional_io_limits()) {
             continue;
         }
-        let is_root = parsed.is_some_and(|device| device.root().is_some());
+        let is_root = parsed_device.is_some_and(|device| device.root().is_some());
         let directory = match disks.iter().find(|disk| disk.device == name) {
             Some(disk) => disk.source.as_path(),
             None if is_root => root,
@@ -64,7 +65,7 @@ pub(super) fn by_block_device(
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let keys = [LIMITS_MAX, LIMITS_READ, LIMITS_WRITE];
-                let key = keys.iter().find(|key| key.of(&properties).is_some()).map_or("", OptionalKey::name);
+                let key = keys.iter().find(|key| key.of(&device_config).is_some()).map_or("", OptionalKey::name);
                 return Err(StepError::Refused(format!("device {name}: {key}: {error}")));
             }
         }
@@ -74,14 +75,14 @@ pub(super) fn by_block_device(
 
 /// Returns the storage pool that a disk lies in.
 fn pool_of_device(device: &Device) -> Option<&PoolName> {
-    let of_root = device.root().map(|root| &root.pool);
-    of_root.or_else(|| device.volume().map(|disk| &disk.pool))
+    let root_pool = device.root().map(|root| &root.pool);
+    root_pool.or_else(|| device.volume().map(|disk| &disk.pool))
 }
 
 /// Returns the mean of several limits, as Incus does. One that is not set does not count.
-fn mean_limits(all: &[DiskLimits]) -> DiskLimits {
+fn mean_limits(device_limits: &[DiskLimits]) -> DiskLimits {
     let mean_of = |limit: fn(&DiskLimits) -> Option<u64>| {
-        let values: Vec<u64> = all.iter().filter_map(limit).collect();
+        let values: Vec<u64> = device_limits.iter().filter_map(limit).collect();
         values.iter().sum::<u64>().checked_div(values.len() as u64)
     };
     DiskLimits {

@@ -1,6 +1,6 @@
-//! Owners of files in storage volumes. If the file system has no id-mapped mounts, as with zfs-fuse, the owners are
-//! shifted on disk for the guest that uses the volume. Guests can share such a volume only if they have the same ID
-//! map. If an upgrade adds id-mapped mounts, the shift is undone.
+//! Shifts the uids and gids of files in storage volumes. If the file system has no id-mapped mounts, as with zfs-fuse,
+//! the owners are shifted on disk for the guest that uses the volume. Guests can share such a volume only if they have
+//! the same ID map. If an upgrade adds id-mapped mounts, the shift is undone.
 
 use basalt_driver::IdMap;
 use basalt_model::instance::{Instance, Kind};
@@ -23,14 +23,14 @@ pub(super) async fn shift_volumes_for_guest(
     ids: Option<IdMap>,
     volumes: Vec<FilesystemVolume>,
 ) -> MissingDevices {
-    let mut missing = MissingDevices::new();
+    let mut failed_devices = MissingDevices::new();
     for FilesystemVolume { device, volume, root } in volumes {
         let ids = if root.idmap_mounts { None } else { ids };
         if let Err(error) = shift_volume(ctx, view, instance, ids, volume, &root).await {
-            missing.push((device.clone(), error.of_device(&device)));
+            failed_devices.push((device.clone(), error.of_device(&device)));
         }
     }
-    missing
+    failed_devices
 }
 
 async fn shift_volume(
@@ -49,8 +49,8 @@ async fn shift_volume(
     match read_current_shift(root).await? {
         Some(current_shift) if current_shift == ids => return Ok(()),
         Some(current_shift) if !root.idmap_mounts => check_no_other_user(view, instance, volume, current_shift)?,
-        // With new id-mapped mounts, the host has rebooted, so no guest needs the old owners. A partial shift must
-        // finish.
+        // If the file system has gained id-mapped mounts, the host has rebooted, so no guest needs the old owners. An
+        // interrupted shift must be finished.
         Some(_) | None => {}
     }
     match ids {

@@ -14,10 +14,10 @@ use crate::device::MissingDevices;
 /// Removes from `disks` those that cannot be shifted. Each returned error names the directory whose file system lacks
 /// id-mapped mounts.
 pub(super) fn remove_unshiftable(disks: &mut Vec<Disk>) -> MissingDevices {
-    let refused: MissingDevices =
+    let failed_devices: MissingDevices =
         disks.iter().filter_map(|disk| Some((disk.device.clone(), check_shiftable(disk).err()?))).collect();
-    disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
-    refused
+    disks.retain(|disk| failed_devices.iter().all(|(device, _)| *device != disk.device));
+    failed_devices
 }
 
 fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
@@ -34,8 +34,8 @@ fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StepError::Host(format!("device {device}: {}: {error}", disk.source.display()))),
     };
-    let why = "a file system there has no id-mapped mounts on this member";
-    Err(StepError::Refused(format!("device {device}: {SHIFT}: {why}: {hint}")))
+    let reason = "a file system there has no id-mapped mounts on this member";
+    Err(StepError::Refused(format!("device {device}: {SHIFT}: {reason}: {hint}")))
 }
 
 /// Finds a directory of the disk whose file system cannot translate owners.
@@ -47,8 +47,8 @@ fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<Pat
         return Ok(None);
     }
     let source = fs::canonicalize(&disk.source)?;
-    let below = mount_points_below(mountinfo, &source);
-    Ok(below.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
+    let mount_points = mount_points_below(mountinfo, &source);
+    Ok(mount_points.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
 }
 
 /// Returns the mount points below a directory.

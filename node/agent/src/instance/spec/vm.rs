@@ -72,7 +72,7 @@ pub(super) fn build(
         windows,
         cpu_baseline: Box::new(view.cpu_baseline(instance)),
         nested: keys::HARDWARE_NESTED.of(config),
-        // A VM whose memory can be saved cannot have directories anyway.
+        // A VM whose memory can be saved cannot mount host directories anyway, which are what needs shared memory.
         private_memory: !keys::LIMITS_MEMORY_SHARED.of(config) || keys::MIGRATION_STATEFUL.of(config),
         processors,
         huge_pages: keys::LIMITS_MEMORY_HUGEPAGES.of(config),
@@ -95,32 +95,35 @@ pub(super) fn build(
 
 /// Returns the VM's disk limits, by device. The root disk is keyed as `root`.
 fn disk_limits(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskLimits> {
-    collect_by_device(view, instance, |properties| Some(DiskLimits::of(properties)).filter(|limits| !limits.is_none()))
+    collect_by_device(view, instance, |config| Some(DiskLimits::of(config)).filter(|limits| !limits.is_none()))
 }
 
 /// Returns the non-default I/O settings of the VM's disks, by device. The root disk is keyed as `root`.
 fn disk_io(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskIo> {
-    collect_by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
+    collect_by_device(view, instance, |config| Some(DiskIo::of(config)).filter(|io| *io != DiskIo::default()))
 }
 
 /// Returns the bus of each interface that is not virtio, by device.
 fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBus> {
-    collect_by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
+    collect_by_device(view, instance, |config| Some(NicBus::of(config)).filter(|bus| *bus != NicBus::default()))
 }
 
 /// Returns the name of the device that is the guest agent's CD. One is added if the image requires it, unless its name
 /// is taken.
 fn agent_cd_device_name(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
-    let configured = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
+    let configured_device =
+        devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
     let is_needed = keys::IMAGE.of(config).any(|(name, value)| name == "requirements.cdrom_agent" && is_true(value));
     let is_free = devices.iter().all(|(name, _)| name != AGENT_CD_DEVICE);
-    configured.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD_DEVICE.to_owned()))
+    configured_device
+        .map(|(name, _)| name.clone())
+        .or_else(|| (is_needed && is_free).then(|| AGENT_CD_DEVICE.to_owned()))
 }
 
 /// Returns the host hardware that is passed through to the VM, by device.
 fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Passthrough> {
-    collect_by_device(view, instance, |properties| match device::parse(properties) {
+    collect_by_device(view, instance, |config| match device::parse(config) {
         Ok(Device::Passthrough(hardware)) => Some(hardware),
         Ok(_) | Err(_) => None,
     })
@@ -140,12 +143,12 @@ fn boot_priorities(view: &ClusterState, instance: &Instance) -> BTreeMap<String,
 fn collect_by_device<T>(
     view: &ClusterState,
     instance: &Instance,
-    setting: impl Fn(&BTreeMap<String, String>) -> Option<T>,
+    read_setting: impl Fn(&BTreeMap<String, String>) -> Option<T>,
 ) -> BTreeMap<String, T> {
     let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
-    let settings = devices.filter_map(|(name, properties)| {
-        let name = if device::is_root(&properties) { "root".to_owned() } else { name };
-        Some((name, setting(&properties)?))
+    let settings = devices.filter_map(|(name, device_config)| {
+        let name = if device::is_root(&device_config) { "root".to_owned() } else { name };
+        Some((name, read_setting(&device_config)?))
     });
     settings.collect()
 }

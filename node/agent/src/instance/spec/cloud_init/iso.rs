@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   sector 16  volume descriptor: label, size, directory      18, 19  path tables, for both byte orders
-//!          17  end of such descriptions                        20  the directory          from 21 on  the files
+//!          17  descriptor set terminator                       20  the directory          from 21 on  the files
 //! ```
 
 const SECTOR_BYTES: usize = 2048;
@@ -16,7 +16,8 @@ const DOT_ENTRIES: [&[u8]; 2] = [&[0], &[1]];
 /// The "not specified" date of a volume descriptor.
 const NO_DATE: [u8; 17] = *b"0000000000000000\0";
 
-/// Returns an image with these files, which must be sorted by name and fit into one sector's list.
+/// Returns an image with these files, each a name and a text. They must be sorted by name, and their directory records
+/// must fit into one sector.
 pub(super) fn build_image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     let mut directory = Vec::new();
     let mut content = Vec::new();
@@ -52,11 +53,11 @@ pub(super) fn build_image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
 
 /// Returns the primary volume descriptor.
 fn primary_volume_descriptor(label: &str, sectors: usize) -> Vec<u8> {
-    let text = |text: &str, length: usize| format!("{text:length$}").into_bytes();
+    let padded = |text: &str, length: usize| format!("{text:length$}").into_bytes();
     let parts = [
         b"\x01CD001\x01\0".to_vec(),
-        text("", 32),
-        text(label, 32),
+        padded("", 32),
+        padded(label, 32),
         vec![0; 8],
         both_endian_u32(sectors).to_vec(),
         vec![0; 32],
@@ -69,7 +70,7 @@ fn primary_volume_descriptor(label: &str, sectors: usize) -> Vec<u8> {
         vec![0; 4],
         directory_record(DOT_ENTRIES[0], DIRECTORY_SECTOR, SECTOR_BYTES, true),
         // Empty identifiers: volume set, publisher, preparer, application, and three files.
-        text("", 4 * 128 + 3 * 37),
+        padded("", 4 * 128 + 3 * 37),
         NO_DATE.repeat(4),
         vec![1],
     ];
