@@ -218,11 +218,11 @@ mod tests {
     fn a_reused_pid_is_another_process() {
         let me = Process::find(std::process::id()).unwrap();
         assert!(me.is_alive());
-        assert!(!Process { since: me.since + 1, ..me }.is_alive());
+        assert!(!Process { start_ticks: me.start_ticks + 1, ..me }.is_alive());
         assert!(me.open().unwrap().is_some());
         let by_a_thread = || {
             let own = std::fs::read_link("/proc/thread-self").unwrap();
-            Process { pid: own.file_name().unwrap().to_string_lossy().parse().unwrap(), since: 0 }.open()
+            Process { pid: own.file_name().unwrap().to_string_lossy().parse().unwrap(), start_ticks: 0 }.open()
         };
         assert!(std::thread::spawn(by_a_thread).join().unwrap().unwrap().is_none());
         assert_eq!(me.pid_namespace_depth(), 1.max(me.pid_namespace_depth()));
