@@ -38,7 +38,7 @@ use basalt_schema::keys::{self, Entry, InvalidKey, OptionalKey};
 use basalt_schema::level::{LEVEL_9, LEVEL_10};
 
 /// The keys and values of one device, as the user wrote them.
-type DeviceConfig = BTreeMap<String, String>;
+type Properties = BTreeMap<String, String>;
 
 /// A parsed device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,7 +184,7 @@ struct DeviceType {
     name: &'static str,
     /// `None` if any keys are allowed.
     keys: Option<&'static [Entry]>,
-    parse: fn(&DeviceConfig) -> Result<Device, InvalidKey>,
+    parse: fn(&Properties) -> Result<Device, InvalidKey>,
 }
 
 const TYPES: &[DeviceType] = &[
@@ -209,7 +209,7 @@ const TYPES: &[DeviceType] = &[
 ];
 
 impl DeviceType {
-    fn of(device_config: &DeviceConfig) -> Result<&'static DeviceType, InvalidKey> {
+    fn of(device_config: &Properties) -> Result<&'static DeviceType, InvalidKey> {
         let name = device_config.get("type").ok_or_else(|| key_error("type", "is missing"))?;
         let device_type = TYPES.iter().find(|device_type| device_type.name == name);
         device_type.ok_or_else(|| key_error("type", format!("device type {name:?} is not supported")))
@@ -227,7 +227,7 @@ impl DeviceType {
 }
 
 /// Parses one device of any feature level. An error names the key that is unknown, missing or invalid.
-pub fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let kind = DeviceType::of(device_config)?;
     if let Some(table) = kind.keys
         && let Some(key) = device_config.keys().find(|key| kind.entry(key).is_none())
@@ -241,11 +241,7 @@ pub fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
 /// Parses a device that a user has just written, and checks that all members know it at this feature level.
 /// `old_config` is the device that it replaces, if any. Unchanged values are not validated, because an earlier release
 /// may have accepted values that are invalid in this one.
-pub fn validate(
-    device_config: &DeviceConfig,
-    old_config: Option<&DeviceConfig>,
-    level: u32,
-) -> Result<Device, InvalidKey> {
+pub fn validate(device_config: &Properties, old_config: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
     let device = parse(device_config)?;
     let kind = DeviceType::of(device_config)?;
     let old_config = old_config.filter(|old_config| old_config.get("type") == device_config.get("type"));
@@ -276,17 +272,17 @@ pub fn validate(
 }
 
 /// Returns the settings that earlier releases accepted, although they have no effect or break an instance.
-fn legacy_mistakes(device: &Device, device_config: &DeviceConfig) -> Vec<InvalidKey> {
+fn legacy_mistakes(device: &Device, device_config: &Properties) -> Vec<InvalidKey> {
     disk::legacy_mistakes(device, device_config).into_iter().chain(nic::legacy_mistake(device)).collect()
 }
 
 /// Whether a device is the root disk.
-pub fn is_root(device_config: &DeviceConfig) -> bool {
+pub fn is_root(device_config: &Properties) -> bool {
     parse(device_config).is_ok_and(|device| device.root().is_some())
 }
 
 /// Returns the priority with which a virtual machine boots from a disk or an interface, if the user has set one.
-pub fn boot_priority(device_config: &DeviceConfig) -> Option<u32> {
+pub fn boot_priority(device_config: &Properties) -> Option<u32> {
     match DeviceType::of(device_config).ok()?.name {
         "disk" => keys::disk::BOOT_PRIORITY.of(device_config),
         "nic" => keys::nic::BOOT_PRIORITY.of(device_config),
@@ -295,15 +291,15 @@ pub fn boot_priority(device_config: &DeviceConfig) -> Option<u32> {
 }
 
 /// Returns the lowest feature level at which all members know the bus of a disk or an interface.
-fn bus_since(device_config: &DeviceConfig) -> u32 {
+fn bus_since(device_config: &Properties) -> u32 {
     let is_for_old_systems = DiskIo::of(device_config).bus == DiskBus::Sata
         || matches!(NicBus::of(device_config), NicBus::E1000 | NicBus::E1000e);
     if is_for_old_systems { LEVEL_9 } else { 0 }
 }
 
 /// Returns the lowest feature level at which all members accept these devices.
-pub fn since(devices: &BTreeMap<String, DeviceConfig>) -> u32 {
-    let level_of = |device_config: &DeviceConfig| {
+pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
+    let level_of = |device_config: &Properties| {
         let kind = DeviceType::of(device_config).ok()?;
         let key_level = device_config.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
         key_level.max(parse(device_config).ok().map(|device| device.since().max(bus_since(device_config))))
@@ -316,7 +312,7 @@ fn key_error(key: &str, why: impl ToString) -> InvalidKey {
 }
 
 /// Parses the value of a key whose type does its own validation.
-fn parse_value<T>(device_config: &DeviceConfig, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
+fn parse_value<T>(device_config: &Properties, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
 where
     T: FromStr,
     T::Err: ToString,

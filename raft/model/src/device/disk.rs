@@ -5,7 +5,7 @@ use basalt_schema::id::PoolName;
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{BACKUP, PATH, POOL, READONLY, REQUIRED, SIZE, SIZE_STATE, SOURCE};
 
-use super::{Device, DeviceConfig, MountOptions, Requirement, disk_io, key_error, parse_value, place, volume};
+use super::{Device, MountOptions, Properties, Requirement, disk_io, key_error, parse_value, place, volume};
 
 /// The disk at `/`: the instance's own volume in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub(super) const DRIVE_REQUIREMENT: Requirement = Requirement {
     refusal: "is missing: it says where a container mounts the source",
 };
 
-pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let path = PATH.text(device_config);
     let source = SOURCE.text(device_config);
     let options = MountOptions::parse(device_config)?;
@@ -119,14 +119,14 @@ pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> 
 }
 
 /// Returns the settings that the first releases accepted, although they have no effect or break a container.
-pub(super) fn legacy_mistakes(device: &Device, device_config: &DeviceConfig) -> Vec<InvalidKey> {
+pub(super) fn legacy_mistakes(device: &Device, device_config: &Properties) -> Vec<InvalidKey> {
     [check_size(device, device_config), check_mount_path(device), check_backup(device, device_config)]
         .into_iter()
         .filter_map(Result::err)
         .collect()
 }
 
-fn check_backup(device: &Device, device_config: &DeviceConfig) -> Result<(), InvalidKey> {
+fn check_backup(device: &Device, device_config: &Properties) -> Result<(), InvalidKey> {
     if BACKUP.text(device_config).is_some() && device.volume().is_none() {
         return Err(key_error(
             BACKUP.name(),
@@ -137,7 +137,7 @@ fn check_backup(device: &Device, device_config: &DeviceConfig) -> Result<(), Inv
 }
 
 /// Refuses `size` and `size.state` on disks other than the root disk.
-fn check_size(device: &Device, device_config: &DeviceConfig) -> Result<(), InvalidKey> {
+fn check_size(device: &Device, device_config: &Properties) -> Result<(), InvalidKey> {
     match device {
         Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE.text(device_config).is_some() => {
             Err(key_error(SIZE.name(), "is for the root disk only: the source of this disk decides on its size"))

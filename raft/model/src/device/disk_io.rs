@@ -6,7 +6,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{IO_BUS, IO_CACHE, TYPE};
 use serde::{Deserialize, Serialize};
 
-use super::{DeviceConfig, key_error};
+use super::{Properties, key_error};
 
 /// Number of ports on a VM's SATA controller.
 pub const SATA_PORTS: usize = 6;
@@ -47,7 +47,7 @@ pub struct DiskIo {
 
 impl DiskIo {
     /// Reads the settings of a device. Only disks have any.
-    pub fn of(device_config: &DeviceConfig) -> Self {
+    pub fn of(device_config: &Properties) -> Self {
         if TYPE.of(device_config).is_none() {
             return DiskIo::default();
         }
@@ -76,7 +76,7 @@ pub fn non_raw_image_error(source: &Path) -> Option<String> {
 }
 
 /// Refuses `io.bus` and `io.cache` for a mounted directory or file, which the guest does not see as a block device.
-pub(super) fn check(device_config: &DeviceConfig, path: Option<&str>) -> Result<(), InvalidKey> {
+pub(super) fn check(device_config: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
     let io_keys = [(IO_BUS.name(), IO_BUS.text(device_config)), (IO_CACHE.name(), IO_CACHE.text(device_config))];
     match io_keys.into_iter().find(|(_, value)| value.is_some()) {
         Some((key, _)) if path.is_some_and(|path| path != "/") => {

@@ -4,7 +4,7 @@ use basalt_schema::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, TYPE};
 use basalt_schema::limit::DiskRate;
 use serde::{Deserialize, Serialize};
 
-use super::DeviceConfig;
+use super::Properties;
 
 /// Read and write limits of a disk, per second. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct DiskLimits {
 
 impl DiskLimits {
     /// Reads the limits of a device. Only disks have any.
-    pub fn of(device_config: &DeviceConfig) -> Self {
+    pub fn of(device_config: &Properties) -> Self {
         if TYPE.of(device_config).is_none() {
             return DiskLimits::default();
         }

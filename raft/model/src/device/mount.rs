@@ -4,7 +4,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{PATH, PROPAGATION, RAW_MOUNT_OPTIONS, RECURSIVE, SHIFT};
 use basalt_schema::mount::MountFlag;
 
-use super::{DeviceConfig, key_error};
+use super::{Properties, key_error};
 
 /// Options for mounting a host directory or file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -21,7 +21,7 @@ pub struct MountOptions {
 
 impl MountOptions {
     /// Reads the options of a disk. Only disks with a mount path other than `/` may have any.
-    pub(super) fn parse(device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(device_config: &Properties) -> Result<Self, InvalidKey> {
         let options = MountOptions {
             propagation: PROPAGATION.checked(device_config)?,
             is_non_recursive: !RECURSIVE.checked(device_config)?,

@@ -19,7 +19,7 @@ use basalt_schema::keys::{InvalidKey, OptionalKey, nic};
 use basalt_schema::level::{LEVEL_9, LEVEL_10};
 use ipnet::IpNet;
 
-use super::{Device, DeviceConfig, Reference, Requirement, key_error, parse_value};
+use super::{Device, Properties, Reference, Requirement, key_error, parse_value};
 
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,7 +162,7 @@ impl ManagedSettings {
     }
 }
 
-pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let parent = Parent::parse(device_config)?;
     let name = nic::NAME.text(device_config).map(str::to_owned);
     if let Some(name) = &name {
@@ -195,7 +195,7 @@ pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
         .then(|| key_error(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))
 }
 
-fn parse_rates(device_config: &DeviceConfig) -> Result<Rates, InvalidKey> {
+fn parse_rates(device_config: &Properties) -> Result<Rates, InvalidKey> {
     let max_rate = nic::LIMITS_MAX.checked(device_config)?;
     Ok(Rates {
         ingress: max_rate.or(nic::LIMITS_INGRESS.checked(device_config)?),
@@ -204,7 +204,7 @@ fn parse_rates(device_config: &DeviceConfig) -> Result<Rates, InvalidKey> {
     })
 }
 
-fn parse_filter(device_config: &DeviceConfig) -> Result<Filter, InvalidKey> {
+fn parse_filter(device_config: &Properties) -> Result<Filter, InvalidKey> {
     let [no_ipv4, no_ipv6] =
         [nic::IPV4_ADDRESS.text(device_config), nic::IPV6_ADDRESS.text(device_config)].map(|text| text == Some("none"));
     Ok(Filter {
@@ -217,7 +217,7 @@ fn parse_filter(device_config: &DeviceConfig) -> Result<Filter, InvalidKey> {
     })
 }
 
-fn parse_managed_settings(device_config: &DeviceConfig) -> Result<ManagedSettings, InvalidKey> {
+fn parse_managed_settings(device_config: &Properties) -> Result<ManagedSettings, InvalidKey> {
     let parse_subnets = |key: &OptionalKey<Vec<IpNet>>, is_ipv4: bool| {
         let nets = parse_networks(key.text(device_config).unwrap_or_default()).map_err(|e| key_error(key.name(), e))?;
         match nets.iter().find(|net| net.addr().is_ipv4() != is_ipv4 || net.trunc() != **net) {

@@ -5,7 +5,7 @@ use basalt_schema::hardware::{HardwareId, PciAddress};
 use basalt_schema::keys::{InvalidKey, gpu, pci, usb};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, DeviceConfig, Requirement, key_error};
+use super::{Device, Properties, Requirement, key_error};
 
 /// Host hardware that is passed through. Only the member can check that it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,13 +45,13 @@ pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
 };
 
-pub(super) fn parse_pci(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse_pci(device_config: &Properties) -> Result<Device, InvalidKey> {
     let missing_error =
         || key_error(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
     Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(device_config)?.ok_or_else(missing_error)?)))
 }
 
-pub(super) fn parse_gpu(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse_gpu(device_config: &Properties) -> Result<Device, InvalidKey> {
     gpu::GPUTYPE.checked(device_config)?;
     Ok(Device::Passthrough(Passthrough::Gpu(GpuFilter {
         address: gpu::PCI.checked(device_config)?,
@@ -60,7 +60,7 @@ pub(super) fn parse_gpu(device_config: &DeviceConfig) -> Result<Device, InvalidK
     })))
 }
 
-pub(super) fn parse_usb(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse_usb(device_config: &Properties) -> Result<Device, InvalidKey> {
     let filter = UsbFilter {
         vendor: usb::VENDORID.checked(device_config)?,
         product: usb::PRODUCTID.checked(device_config)?,

@@ -11,7 +11,7 @@ use basalt_schema::keys::proxy::{
 use basalt_schema::keys::{InvalidKey, OptionalKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, DeviceConfig, Reference, Requirement, key_error};
+use super::{Device, Properties, Reference, Requirement, key_error};
 
 pub use endpoint::{Endpoint, Ports, Socket};
 
@@ -77,7 +77,7 @@ const PROCESS_REQUIREMENT: Requirement = Requirement {
     refusal: "must be true for a virtual machine: only the firewall can reach it",
 };
 
-pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let listen = parse_endpoint(device_config, &LISTEN)?;
     let connect = parse_endpoint(device_config, &CONNECT)?;
     if matches!(listen, Endpoint::Udp(_)) != matches!(connect, Endpoint::Udp(_)) {
@@ -113,7 +113,7 @@ pub(super) fn parse(device_config: &DeviceConfig) -> Result<Device, InvalidKey> 
 }
 
 /// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
-fn check_nat(device_config: &DeviceConfig, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
+fn check_nat(device_config: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
     let Some(listen_ip) = listen.ports().map(|ports| ports.ip) else {
         return Err(key_error(LISTEN.name(), "must be tcp or udp with nat=true"));
     };
@@ -170,7 +170,7 @@ fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), I
     }
 }
 
-fn parse_endpoint(device_config: &DeviceConfig, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
+fn parse_endpoint(device_config: &Properties, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
     let text = key
         .text(device_config)
         .ok_or_else(|| key_error(key.name(), "is missing: it is an address like tcp:0.0.0.0:80"))?;

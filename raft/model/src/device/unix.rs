@@ -5,7 +5,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::unix::{GID, MAJOR, MINOR, MODE, PATH, REQUIRED, SOURCE, TYPE, UID};
 
 use super::disk::is_absolute_without_parent;
-use super::{Device, DeviceConfig, Requirement, key_error};
+use super::{Device, Properties, Requirement, key_error};
 
 /// A device node in a container that gives access to a device of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
     refusal: "virtual machines cannot use device files of the host: a disk without path can be a block device",
 };
 
-pub(super) fn parse(kind: FileKind, device_config: &DeviceConfig) -> Result<Device, InvalidKey> {
+pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device, InvalidKey> {
     let (source, path) = match (SOURCE.text(device_config), PATH.text(device_config)) {
         (Some(source), Some(path)) => (source, path),
         (Some(shared_path), None) | (None, Some(shared_path)) => (shared_path, shared_path),

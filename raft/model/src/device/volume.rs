@@ -4,7 +4,7 @@ use basalt_schema::id::{PoolName, VolumeName};
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{POOL, READONLY, RECURSIVE, REQUIRED, SHIFT, SOURCE, TYPE};
 
-use super::{Device, DeviceConfig, MountOptions, key_error};
+use super::{Device, MountOptions, Properties, key_error};
 
 /// A storage volume, or a directory or file in one. File system volumes are mounted in the guest; block and ISO volumes
 /// are attached to a virtual machine as additional disks.
@@ -24,7 +24,7 @@ pub struct VolumeDisk {
 
 /// Parses a disk that is not the root disk and lies in `pool`.
 pub(super) fn parse(
-    device_config: &DeviceConfig,
+    device_config: &Properties,
     pool: PoolName,
     path: Option<&str>,
     options: MountOptions,
@@ -64,7 +64,7 @@ fn split_source(source: &str) -> (&str, &str) {
 }
 
 /// Whether a device refers to this volume, or to a path in it. Much cheaper than parsing the device.
-pub fn is_volume(device_config: &DeviceConfig, pool: &PoolName, volume: &VolumeName) -> bool {
+pub fn is_volume(device_config: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
     let has_name = |source: &str| split_source(source).0 == volume.as_str();
     POOL.text(device_config) == Some(pool.as_str())
         && SOURCE.text(device_config).is_some_and(has_name)
@@ -72,7 +72,7 @@ pub fn is_volume(device_config: &DeviceConfig, pool: &PoolName, volume: &VolumeN
 }
 
 /// Points the device to another volume, and keeps the path inside the volume.
-pub fn set_volume(device_config: &mut DeviceConfig, pool: &PoolName, volume: &VolumeName) {
+pub fn set_volume(device_config: &mut Properties, pool: &PoolName, volume: &VolumeName) {
     let source = SOURCE.text(device_config).unwrap_or_default();
     let source = match source.split_once('/') {
         Some((_, subpath)) => format!("{volume}/{subpath}"),

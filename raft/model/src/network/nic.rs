@@ -34,13 +34,13 @@ const BRIDGED_KEYS: &[&str] =
     &[nic::LIMITS_PRIORITY.name(), nic::SECURITY_IPV4_FILTERING.name(), nic::SECURITY_IPV6_FILTERING.name()];
 
 /// The keys and values of one device, as the user wrote them.
-type DeviceConfig = BTreeMap<String, String>;
+type Properties = BTreeMap<String, String>;
 
 /// Checks whether an interface, read from `device_config`, may be attached to the network.
 pub(crate) fn check_on_network(
     state: &ClusterState,
     network: &Network,
-    device_config: &DeviceConfig,
+    device_config: &Properties,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let key_error = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
@@ -102,7 +102,7 @@ fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option
     Ok(())
 }
 
-fn check_keys_unset(keys: &[&str], device_config: &DeviceConfig, why: &str) -> Result<(), InvalidKey> {
+fn check_keys_unset(keys: &[&str], device_config: &Properties, why: &str) -> Result<(), InvalidKey> {
     match keys.iter().find(|key| device_config.get(**key).is_some_and(|v| !v.is_empty())) {
         Some(key) => Err(InvalidKey { key: (*key).into(), why: why.into() }),
         None => Ok(()),
@@ -114,7 +114,7 @@ fn check_keys_unset(keys: &[&str], device_config: &DeviceConfig, why: &str) -> R
 pub(crate) fn check_unmanaged(
     state: &ClusterState,
     project: &ProjectName,
-    device_config: &DeviceConfig,
+    device_config: &Properties,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     if let Parent::Macvlan(parent) = &device.parent
@@ -138,7 +138,7 @@ pub(crate) fn check_unmanaged(
 fn check_bridged(
     state: &ClusterState,
     network: Option<&Network>,
-    device_config: &DeviceConfig,
+    device_config: &Properties,
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let filter = device.filter;

@@ -142,7 +142,7 @@ fn build_port<'a>(
     network_filter: NetworkFilter,
 ) -> Option<Port<'a>> {
     let nic = device.nic()?;
-    let network = state.network_of_nic(&instance.project, nic).filter(|network| on(network))?;
+    let network = state.network_of_nic(&instance.project, nic).filter(|network| network_filter(network))?;
     // After a bridge's subnet has changed, fixed addresses that no longer fit are ignored, and new ones are assigned.
     let fits4 =
         |ip: &Ipv4Addr| is_logical(network) || network.subnet4().is_some_and(|net| is_usable4(network, net, *ip));

@@ -3,7 +3,7 @@
 use basalt_schema::keys::nic::{IO_BUS, TYPE};
 use serde::{Deserialize, Serialize};
 
-use crate::device::DeviceConfig;
+use crate::device::Properties;
 
 /// The kind of adapter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub enum NicBus {
 
 impl NicBus {
     /// Reads the setting of a device. Only interfaces have one.
-    pub fn of(device_config: &DeviceConfig) -> Self {
+    pub fn of(device_config: &Properties) -> Self {
         match TYPE.of(device_config).map(|_| IO_BUS.of(device_config)) {
             Some("usb") => NicBus::Usb,
             Some("e1000") => NicBus::E1000,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use basalt_schema::keys::{InvalidKey, Key, nic};
 
-use crate::device::{DeviceConfig, key_error};
+use crate::device::{Properties, key_error};
 
 /// Settings of an ipvlan interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub enum Gateway {
 
 impl Ipvlan {
     /// Parses an interface that is attached to the host interface `parent`.
-    pub(super) fn parse(parent: String, device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(parent: String, device_config: &Properties) -> Result<Self, InvalidKey> {
         let is_routed = nic::MODE.checked(device_config)? == "l3s";
         let link = super::vlans::host_link_name(parent, device_config)?;
         let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, device_config, is_routed)?;
@@ -49,7 +49,7 @@ impl Ipvlan {
 
 impl Gateway {
     /// Reads `key`. The member is a gateway only if it routes the packets of the interface.
-    pub(super) fn parse(key: &Key<String>, device_config: &DeviceConfig, is_routed: bool) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(key: &Key<String>, device_config: &Properties, is_routed: bool) -> Result<Self, InvalidKey> {
         let text = key.checked(device_config)?;
         let has_key_family = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
         match (text.as_str(), text.parse::<IpAddr>()) {

@@ -7,7 +7,7 @@ use basalt_schema::keys::{InvalidKey, nic};
 use basalt_schema::level::LEVEL_9;
 
 use super::{Gateway, Ipvlan, vlans};
-use crate::device::{DeviceConfig, Reference, Requirement, key_error, parse_value};
+use crate::device::{Properties, Reference, Requirement, key_error, parse_value};
 
 /// What an interface is attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +76,7 @@ const NAMESPACE_REQUIREMENT: Requirement = Requirement {
 };
 
 impl Parent {
-    pub(super) fn parse(device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(device_config: &Properties) -> Result<Self, InvalidKey> {
         let network = parse_value(device_config, &nic::NETWORK)?;
         let parent = match (nic::NICTYPE.text(device_config), network, nic::PARENT.text(device_config)) {
             (None, Some(network), None) => Parent::Network(network),
@@ -104,7 +104,7 @@ impl Parent {
         Err(key_error(key, why))
     }
 
-    fn of_type(nictype: &str, device_config: &DeviceConfig) -> Result<Self, InvalidKey> {
+    fn of_type(nictype: &str, device_config: &Properties) -> Result<Self, InvalidKey> {
         match nictype {
             "bridged" => Ok(Parent::Bridge(parse_parent_interface(device_config, "nictype=bridged needs a bridge")?)),
             "p2p" => Ok(Parent::PointToPoint),
@@ -202,7 +202,7 @@ impl Parent {
 }
 
 /// Returns the host interface that the key `parent` names. `explanation` is added to the error if the key is missing.
-fn parse_parent_interface(device_config: &DeviceConfig, explanation: &str) -> Result<String, InvalidKey> {
+fn parse_parent_interface(device_config: &Properties, explanation: &str) -> Result<String, InvalidKey> {
     let name = nic::PARENT.text(device_config);
     validate_interface_name(name.ok_or_else(|| key_error(nic::PARENT.name(), format!("is missing: {explanation}")))?)
 }

@@ -7,7 +7,7 @@ use basalt_schema::keys::{InvalidKey, nic};
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
-use crate::device::{DeviceConfig, key_error};
+use crate::device::{Properties, key_error};
 
 /// The highest valid VLAN ID.
 const MAX_VLAN_ID: u16 = 4094;
@@ -21,7 +21,7 @@ pub struct Vlans {
 }
 
 impl Vlans {
-    pub(super) fn parse(device_config: &DeviceConfig, filter: Filter) -> Result<Self, InvalidKey> {
+    pub(super) fn parse(device_config: &Properties, filter: Filter) -> Result<Self, InvalidKey> {
         let untagged = nic::VLAN.checked(device_config)?;
         let tagged = nic::VLAN_TAGGED.text(device_config).map(parse_vlan_ids).transpose();
         let tagged = tagged.map_err(|why| key_error(nic::VLAN_TAGGED.name(), why))?.unwrap_or_default();
@@ -44,7 +44,7 @@ impl Vlans {
 }
 
 /// Returns the host interface to attach to: `parent`, or its VLAN interface if `vlan` is set.
-pub(super) fn host_link_name(parent: String, device_config: &DeviceConfig) -> Result<String, InvalidKey> {
+pub(super) fn host_link_name(parent: String, device_config: &Properties) -> Result<String, InvalidKey> {
     let Some(number) = nic::VLAN.checked(device_config)? else { return Ok(parent) };
     let link = NetworkName::new(format!("{parent}.{number}"));
     link.map(String::from).map_err(|e| key_error(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{DeviceConfig, check_fixed_addresses, routed, routes};
+use super::{Properties, check_fixed_addresses, routed, routes};
 use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
@@ -40,7 +40,7 @@ impl<'a> Interface<'a> {
         state: &'a ClusterState,
         project: &ProjectName,
         name: &str,
-        device_config: &DeviceConfig,
+        device_config: &Properties,
     ) -> Option<Self> {
         let device = device::parse(device_config).ok()?;
         Interface::new(state, project, name, device.nic()?)
@@ -154,8 +154,8 @@ pub(crate) fn check(old_state: &ClusterState, new_state: &ClusterState, instance
 impl ClusterState {
     /// Whether a new interface with this configuration could keep the address in `key`: the address fits the network,
     /// and no other interface or profile has it. A hardware address must be free on all networks.
-    pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &DeviceConfig, key: &str) -> bool {
-        let single_key_config: DeviceConfig =
+    pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
+        let single_key_config: Properties =
             device_config.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
         let Some(address) = in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
@@ -255,7 +255,7 @@ fn check_device_addresses(
     state: &ClusterState,
     project: &ProjectName,
     name: &str,
-    device_config: &DeviceConfig,
+    device_config: &Properties,
 ) -> Outcome {
     let interface = Interface::of_device(state, project, name, device_config);
     interface.map_or(Ok(()), |interface| interface.ips.iter().try_for_each(|ip| interface.check_in_subnet(*ip)))

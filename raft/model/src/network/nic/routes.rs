@@ -7,7 +7,7 @@ use std::cell::LazyCell;
 
 use ipnet::IpNet;
 
-use super::{DeviceConfig, ROUTE_KEYS};
+use super::{Properties, ROUTE_KEYS};
 use crate::device::{self, Nic};
 use crate::instance::Instance;
 use crate::keys::nic::{IPV4_ROUTES, IPV6_ROUTES};
@@ -36,7 +36,7 @@ impl ClusterState {
     }
 
     /// Whether a new interface with this configuration could keep the routes in `key`.
-    pub fn can_keep_routes(&self, project: &ProjectName, device_config: &DeviceConfig, key: &str) -> bool {
+    pub fn can_keep_routes(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
         let device = device::parse(device_config).ok();
         let routes = device
             .as_ref()
