@@ -2,8 +2,8 @@
 //! config lists them.
 //!
 //! ```text
-//!   parts    a config, cut into what a running guest follows by itself: limits, and each device
-//!   change   from the devices that a guest has to those that it should have
+//!   parts    splits a config into the parts that are updated independently in a running guest: limits, each device
+//!   change   computes the difference between the devices that a guest has and those that it should have
 //! ```
 //! The config is the record of a guest's current devices, which also works for guests started by earlier releases.
 
@@ -77,52 +77,53 @@ const PROPAGATIONS: [(&str, MsFlags); 4] = [
 /// Returns the flags for a propagation option, including the recursive forms with an `r` prefix. `None` for other mount
 /// options.
 fn parse_propagation(option: &str) -> Option<MsFlags> {
-    let flag = |option: &str| PROPAGATIONS.iter().find(|(word, _)| *word == option).map(|(_, flag)| *flag);
-    flag(option).or_else(|| Some(flag(option.strip_prefix('r')?)? | MsFlags::MS_REC))
+    let find_flag =
+        |option: &str| PROPAGATIONS.iter().find(|(name, _)| *name == option).map(|(_, find_flag)| *find_flag);
+    find_flag(option).or_else(|| Some(find_flag(option.strip_prefix('r')?)? | MsFlags::MS_REC))
 }
 
 impl Device {
     /// Whether the two devices are equivalent, so that a running guest need not replace one with the other.
     fn is_same(&self, other: &Device) -> bool {
         match (self, other) {
-            (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
-            (Device::Disk(one), Device::Disk(other)) if one.readonly => {
-                is_same_but_for_read_only(&one.source, &other.source)
-                    && *one == Disk { source: one.source.clone(), ..other.clone() }
+            (Device::Interface(this), Device::Interface(other)) => this.is_same(other),
+            (Device::Disk(this), Device::Disk(other)) if this.readonly => {
+                is_same_but_for_read_only(&this.source, &other.source)
+                    && *this == Disk { source: this.source.clone(), ..other.clone() }
             }
-            (Device::Disk(one), Device::Disk(other)) => one == other,
-            (Device::CgroupRule(one), Device::CgroupRule(other)) => one == other,
-            (Device::Proxy(one), Device::Proxy(other)) => one == other,
+            (Device::Disk(this), Device::Disk(other)) => this == other,
+            (Device::CgroupRule(this), Device::CgroupRule(other)) => this == other,
+            (Device::Proxy(this), Device::Proxy(other)) => this == other,
             (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => false,
         }
     }
 
     /// Whether the device cannot be hot-plugged or unplugged.
     pub(crate) fn needs_restart(&self) -> bool {
-        matches!(self, Device::Interface(Interface { start_only_settings: at_start, .. }) if !at_start.is_empty())
+        matches!(self, Device::Interface(Interface { start_only_settings: settings, .. }) if !settings.is_empty())
     }
 
     /// Whether a guest cannot have both at once.
     pub(crate) fn conflicts_with(&self, other: &Device) -> bool {
         match (self, other) {
-            (Device::Interface(one), Device::Interface(other)) => one.conflicts_with(other),
-            (Device::Disk(one), Device::Disk(other)) => one.path == other.path,
-            (Device::Proxy(one), Device::Proxy(other)) => one.device == other.device,
+            (Device::Interface(this), Device::Interface(other)) => this.conflicts_with(other),
+            (Device::Disk(this), Device::Disk(other)) => this.path == other.path,
+            (Device::Proxy(this), Device::Proxy(other)) => this.device == other.device,
             (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => false,
         }
     }
 
-    /// Whether this old device must be unplugged before the `new` one is plugged in.
-    pub(crate) fn must_unplug_before(&self, new: &Device) -> bool {
-        match (self, new) {
+    /// Whether this old device must be unplugged before `new_device` is plugged in.
+    pub(crate) fn must_unplug_before(&self, new_device: &Device) -> bool {
+        match (self, new_device) {
             // Unmounting a disk also unmounts everything below it.
-            (Device::Disk(old), Device::Disk(new)) => {
-                old.path.starts_with(&new.path) || new.path.starts_with(&old.path)
+            (Device::Disk(old_disk), Device::Disk(new_disk)) => {
+                old_disk.path.starts_with(&new_disk.path) || new_disk.path.starts_with(&old_disk.path)
             }
-            // They may listen at the same address.
+            // The two proxies may listen at the same address.
             (Device::Proxy(_), Device::Proxy(_)) => true,
             (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => {
-                self.conflicts_with(new)
+                self.conflicts_with(new_device)
             }
         }
     }
@@ -149,18 +150,18 @@ impl Device {
 impl Interface {
     /// Creates an interface of an LXC network type; `None` for `empty`.
     fn of_type(name: &str) -> Option<Self> {
-        let new = Interface::default();
+        let interface = Interface::default();
         match name {
             "empty" => None,
-            "veth" => Some(new),
-            "macvlan" => Some(Interface { kind: InterfaceKind::Macvlan, ..new }),
-            other => Some(Interface { start_only_settings: vec![format!("type = {other}")], ..new }),
+            "veth" => Some(interface),
+            "macvlan" => Some(Interface { kind: InterfaceKind::Macvlan, ..interface }),
+            other_type => Some(Interface { start_only_settings: vec![format!("type = {other_type}")], ..interface }),
         }
     }
 
     /// Whether the two interfaces are equivalent. On a logical network, the MTU depends on the host's links, and the
-    /// hook on its switch. Both may change without a user's edit, and are guesses while the switch is unreachable, so
-    /// differences in them wait for the next start.
+    /// switch hook on the host's switch. Both may change without a user's edit, and are guesses while the switch is
+    /// unreachable, so differences in them are ignored until the next start.
     fn is_same(&self, other: &Interface) -> bool {
         if self.link.is_some() || self.is_unattached {
             return self == other;
@@ -173,7 +174,7 @@ impl Interface {
         let has_same_host_end = !self.host_name.is_empty() && self.host_name == other.host_name;
         // Two macvlan interfaces on the same parent cannot have the same MAC address.
         let share_macvlan_parent =
-            [self, other].iter().all(|one| one.kind == InterfaceKind::Macvlan) && self.link == other.link;
+            [self, other].iter().all(|interface| interface.kind == InterfaceKind::Macvlan) && self.link == other.link;
         self.name == other.name || has_same_host_end || (share_macvlan_parent && self.mac == other.mac)
     }
 
@@ -185,7 +186,7 @@ impl Interface {
 
     /// Returns the guest's addresses for which the host has proxy ARP/NDP entries on the link.
     pub(crate) fn proxied_addresses(&self) -> Vec<IpAddr> {
-        let address = |setting: &String| {
+        let parse_address = |setting: &String| {
             let (key, value) = setting.split_once(" = ")?;
             if !key.ends_with(".address") {
                 return None;
@@ -194,7 +195,7 @@ impl Interface {
             address.parse::<IpAddr>().ok()
         };
         if self.start_only_settings.iter().any(|setting| setting == "l2proxy = 1") {
-            self.start_only_settings.iter().filter_map(address).collect()
+            self.start_only_settings.iter().filter_map(parse_address).collect()
         } else {
             Vec::new()
         }
@@ -218,19 +219,20 @@ impl Interface {
             "hwaddr" => self.mac = value,
             "mtu" => self.mtu = Some(value),
             "link" => self.link = Some(value),
-            // `ip link set dev HOST master BRIDGE`, where LXC does not see the bridge.
+            // The script `ip link set dev HOST master BRIDGE` replaces `link` where LXC cannot see the bridge.
             "script.up" => {
                 let bridge = value.split(' ').skip_while(|word| *word != "master").nth(1).map(str::to_owned);
                 self.link = bridge.or_else(|| self.link.take());
             }
             "veth.mode" if value == "bridge" => self.is_unattached = true,
             "flags" | "macvlan.mode" => {}
-            other => self.start_only_settings.push(format!("{other} = {value}")),
+            other_key => self.start_only_settings.push(format!("{other_key} = {value}")),
         }
     }
 }
 
-/// Returns the disk behind a mount entry. Other entries, of devices and file systems of the kernel, are not recursive.
+/// Returns the disk behind a mount entry; `None` for the entries of the host's devices and the kernel's file systems,
+/// which are not recursive bind mounts.
 fn parse_disk_entry(entry: &str) -> Option<Disk> {
     let mut fields = entry.split(' ');
     let source = fields.next()?;

@@ -33,16 +33,17 @@ pub(crate) fn host_path(directory: &Path, container: &Container, file: &DeviceFi
     Ok(directory.join("devices").join(format!("{}-{major}-{minor}-{uid}-{gid}-{mode:o}", type_letter(file.kind))))
 }
 
-/// Makes the files of a guest that are not there yet. Returns the devices for which that fails, with the reasons.
+/// Creates the device files of a guest that do not exist yet. Returns the name of each device for which that fails,
+/// with the error.
 pub(crate) fn create_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
-    let create_one = |file: &DeviceFile| -> Result<(), Error> {
+    let create_file = |file: &DeviceFile| -> Result<(), Error> {
         let container = guest.container()?;
         let path = host_path(directory, container, file)?;
         let (uid, gid) = host_owner_ids(container, file)?;
-        let create_one = create_device_node(&path, file, uid, gid, host_ids_of_root(container));
-        create_one.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
+        let result = create_device_node(&path, file, uid, gid, host_ids_of_root(container));
+        result.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
     };
-    guest.device_files.iter().filter_map(|file| Some((file.device.clone(), create_one(file).err()?))).collect()
+    guest.device_files.iter().filter_map(|file| Some((file.device.clone(), create_file(file).err()?))).collect()
 }
 
 fn type_letter(kind: FileKind) -> char {
@@ -55,13 +56,14 @@ fn type_letter(kind: FileKind) -> char {
 /// Returns the ids of the owner and group on the host.
 fn host_owner_ids(container: &Container, file: &DeviceFile) -> Result<(u32, u32), Error> {
     let map_id = |key: &str, kind: IdKind, id: u32| {
-        let why = || format!("device {}: {key}: the container has no id {id}: see {SECURITY_IDMAP_SIZE}", file.device);
-        to_host_id(container, kind, id).ok_or_else(|| Error::Unsupported(why()))
+        let describe_problem =
+            || format!("device {}: {key}: the container has no id {id}: see {SECURITY_IDMAP_SIZE}", file.device);
+        to_host_id(container, kind, id).ok_or_else(|| Error::Unsupported(describe_problem()))
     };
     Ok((map_id("uid", IdKind::User, file.uid)?, map_id("gid", IdKind::Group, file.gid)?))
 }
 
-/// Returns the ids on the host of the container's root, a user and a group.
+/// Returns the host uid and gid of the container's root.
 pub(crate) fn host_ids_of_root(container: &Container) -> [Option<u32>; 2] {
     [IdKind::User, IdKind::Group].map(|kind| to_host_id(container, kind, 0))
 }

@@ -1,4 +1,4 @@
-//! Life cycle of containers, through LXC's programs.
+//! The life cycle of containers, through LXC's programs. A monitor is the LXC process that supervises one container.
 
 mod cause;
 mod change;
@@ -63,6 +63,7 @@ pub struct LxcDriver {
     watcher: Watcher,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
+    /// The errors of proxy devices that have been logged already.
     proxy_faults: proxies::LoggedFaults,
     guest_api_sockets: Sockets,
 }
@@ -126,7 +127,7 @@ impl LxcDriver {
 
     async fn status(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestStatus, Error> {
         let processes = self.discover(stamp, wait_for_transition).await?;
-        let same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
+        let is_same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
         let is_running = processes.is_running();
         let state = match () {
             () if !is_running => State::Stopped,
@@ -138,7 +139,7 @@ impl LxcDriver {
         let has_ended = wait_for_transition && !is_running;
         // A start is recorded with its monitor, unless it was a reboot that failed or the guest ended at once.
         let has_failed = has_ended
-            && same_boot
+            && is_same_boot
             && processes.last_start.as_ref().is_some_and(|last_start| last_start.monitor.is_none());
         Ok(GuestStatus {
             id: stamp.id,
@@ -148,7 +149,7 @@ impl LxcDriver {
             generation: if is_changing { Generation::default() } else { stamp.generation },
             pid: processes.init.map(|init| init.pid),
             started_at: processes.last_start.as_ref().map(|last_start| last_start.at),
-            started_in_this_boot: same_boot,
+            started_in_this_boot: is_same_boot,
             failure: if has_failed { self.logged_failure(stamp.id).map(Problem::other) } else { None },
         })
     }
@@ -185,8 +186,8 @@ impl LxcDriver {
             init.kill().map_err(step_error(id, "kill"))?;
             let group = self.cgroup(id);
             if group.is_frozen() {
-                // On version 1 a frozen process cannot die. The group may already be gone if the guest was frozen only
-                // briefly.
+                // On cgroup version 1, a frozen process cannot die. The group may already be gone if the guest was
+                // frozen only briefly.
                 match ignore_missing(group.set_frozen(false).await) {
                     // The kernel returns this if the group is removed while its file is open.
                     Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
@@ -210,11 +211,11 @@ impl InstanceDriver for LxcDriver {
     }
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for stamp in list_stamps(&self.lxc_path, &self.locks)? {
-            all.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
+            statuses.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {

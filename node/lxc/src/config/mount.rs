@@ -12,11 +12,11 @@ pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Re
     let Some(path) = &disk.path else {
         return Err(Error::Unsupported(format!("device {}: containers do not have their own disks", disk.device)));
     };
-    let create = if staged::exposes_directory(disk) { "dir" } else { "file" };
-    let readonly = if disk.readonly { ",ro" } else { "" };
-    let propagation = disk.options.propagation.map(|word| format!(",{word}")).unwrap_or_default();
-    let shift = if is_shifted(guest, disk) { format!(",{IDMAP_OPTION}") } else { String::new() };
-    let options = format!("rbind,create={create}{readonly}{propagation}{shift}");
+    let entry_kind = if staged::exposes_directory(disk) { "dir" } else { "file" };
+    let readonly_option = if disk.readonly { ",ro" } else { "" };
+    let propagation = disk.options.propagation.map(|mode| format!(",{mode}")).unwrap_or_default();
+    let idmap_option = if is_shifted(guest, disk) { format!(",{IDMAP_OPTION}") } else { String::new() };
+    let options = format!("rbind,create={entry_kind}{readonly_option}{propagation}{idmap_option}");
     Ok(mount(&staged::mount_source(directory, disk)?, &resolve_guest_path(guest, &disk.device, path)?, &options))
 }
 
@@ -28,26 +28,26 @@ pub(super) fn file_entry(guest: &GuestSpec, source: &Path, file: &DeviceFile) ->
 /// Resolves the symbolic links in a guest path, as LXC requires.
 fn resolve_guest_path(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> {
     let root = &guest.container()?.root.path;
-    let resolved = links::resolve_in_root(root, Path::new(path));
-    if resolved.parent().is_none() || path.split('/').any(|part| part == "..") {
+    let resolved_path = links::resolve_in_root(root, Path::new(path));
+    if resolved_path.parent().is_none() || path.split('/').any(|part| part == "..") {
         return Err(Error::Unsupported(format!("device {device}: path {path:?}")));
     }
     // LXC mounts id-mapped disks after all others.
     let is_mounted_last = guest.disks.iter().any(|disk| disk.device == device && is_shifted(guest, disk));
-    let covers = |disk: &&Disk| {
+    let would_hide_path = |disk: &&Disk| {
         !is_mounted_last
             && is_shifted(guest, disk)
             && disk
                 .path
                 .as_ref()
-                .is_some_and(|other| resolved.starts_with(links::resolve_in_root(root, Path::new(other))))
+                .is_some_and(|disk_path| resolved_path.starts_with(links::resolve_in_root(root, Path::new(disk_path))))
     };
-    match guest.disks.iter().find(covers) {
-        Some(Disk { device: other, .. }) => Err(Error::Unsupported(format!(
-            "device {device}: path {path:?} is below that of device {other}, whose files keep their owners (shift=true, \
+    match guest.disks.iter().find(would_hide_path) {
+        Some(Disk { device: covering_device, .. }) => Err(Error::Unsupported(format!(
+            "device {device}: path {path:?} is below that of device {covering_device}, whose files keep their owners (shift=true, \
              or a storage volume): choose another one"
         ))),
-        None => Ok(resolved.to_string_lossy().into_owned()),
+        None => Ok(resolved_path.to_string_lossy().into_owned()),
     }
 }
 
@@ -56,6 +56,7 @@ fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
     disk.options.shift && guest.container().is_ok_and(|container| container.id_map.is_some())
 }
 
+/// Formats the value of an `lxc.mount.entry` line, in the syntax of fstab(5).
 pub(super) fn mount(source: &Path, guest_path: &str, options: &str) -> String {
     let source = escape_fstab_path(&source.to_string_lossy());
     let guest_path = escape_fstab_path(guest_path.trim_start_matches('/'));

@@ -1,4 +1,4 @@
-//! The MTU of an interface on a bridge.
+//! Builds and parses the LXC hook that sets the MTU of a container's interface on a bridge.
 //!
 //! Unless its MTU was set explicitly, a bridge takes the lowest MTU of its ports. LXC sets an interface's MTU on both
 //! veth ends, so one guest's MTU would affect the host and all other guests on the bridge. Therefore LXC gives both
@@ -17,7 +17,7 @@ pub(crate) fn hook_command(port: &str, name: &str, mtu: u32) -> String {
     )
 }
 
-/// Reads the MTU from such a hook; `None` for any other one.
+/// Reads the MTU from a hook that `hook_command` has built; `None` for any other hook.
 pub(crate) fn parse_from_hook(hook: &str) -> Option<&str> {
     let (_, mtu) = hook.strip_circumfix(HOOK_PREFIX, HOOK_SUFFIX)?.rsplit_once(" mtu ")?;
     Some(mtu)

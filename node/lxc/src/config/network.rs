@@ -8,24 +8,24 @@ use basalt_driver::{Attachment, Error, Nic, Routed, SwitchPort};
 
 use super::{Config, GuestContext, mtu};
 
-pub(super) fn network(out: &mut Config, index: usize, nic: &Nic, context: &GuestContext<'_>) -> Result<(), Error> {
+pub(super) fn network(config: &mut Config, index: usize, nic: &Nic, context: &GuestContext<'_>) -> Result<(), Error> {
     if let Attachment::Userspace(port) = &nic.attachment {
-        out.set("lxc.hook.start-host", &registration_hook(nic, port)?)?;
+        config.set("lxc.hook.start-host", &registration_hook(nic, port)?)?;
     }
-    if let Attachment::Ipvlan(shared, addresses) = &nic.attachment
-        && let Some(cleanup_command) = ipvlan::cleanup_command(shared, addresses)
+    if let Attachment::Ipvlan(ipvlan_settings, addresses) = &nic.attachment
+        && let Some(cleanup_command) = ipvlan::cleanup_command(ipvlan_settings, addresses)
     {
         // Removes the routes and proxy entries that remain if LXC's monitor was killed.
-        out.set("lxc.hook.pre-start", &cleanup_command)?;
+        config.set("lxc.hook.pre-start", &cleanup_command)?;
     }
     let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
     if let Some(guest_mtu) = nic.mtu
         && is_bridge_port
     {
         check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
-        out.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
+        config.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
     }
-    let mut set = |key: &str, value: &str| out.set(&format!("lxc.net.{index}.{key}"), value);
+    let mut set = |key: &str, value: &str| config.set(&format!("lxc.net.{index}.{key}"), value);
     let kind = match &nic.attachment {
         Attachment::Bridge(_)
         | Attachment::Vlans(..)
@@ -41,8 +41,8 @@ pub(super) fn network(out: &mut Config, index: usize, nic: &Nic, context: &Guest
     set("flags", "up")?;
     let host_interface = &nic.host_name;
     match &nic.attachment {
-        // LXC runs this in a shell each time it creates the interface, also when the guest reboots. `#` hides the
-        // arguments that it appends.
+        // LXC cannot see this bridge, so a script attaches the interface. LXC runs the script in a shell each time it
+        // creates the interface, also when the guest reboots. `#` hides the arguments that LXC appends.
         Attachment::Bridge(bridge) if context.hidden_bridges.contains(bridge) => {
             check_shell_safe(nic, &[host_interface, bridge])?;
             set("script.up", &format!("/sbin/ip link set dev {host_interface} master {bridge} #"))?;
@@ -59,11 +59,12 @@ pub(super) fn network(out: &mut Config, index: usize, nic: &Nic, context: &Guest
             }
         }
         Attachment::Kernel | Attachment::Userspace(_) => {}
-        // LXC's default. It distinguishes the interface from those of logical networks: see `crate::device`.
+        // This is LXC's default. Writing it lets `crate::device` distinguish the interface from those of logical
+        // networks.
         Attachment::Unattached => set("veth.mode", "bridge")?,
-        Attachment::Ipvlan(shared, addresses) => {
-            check_shell_safe(nic, &[&shared.link])?;
-            for (key, value) in ipvlan::settings(shared, addresses) {
+        Attachment::Ipvlan(ipvlan_settings, addresses) => {
+            check_shell_safe(nic, &[&ipvlan_settings.link])?;
+            for (key, value) in ipvlan::settings(ipvlan_settings, addresses) {
                 set(&key, &value)?;
             }
         }
@@ -92,7 +93,8 @@ pub(super) fn network(out: &mut Config, index: usize, nic: &Nic, context: &Guest
     }
 }
 
-/// Returns the settings with which LXC adds routes and addresses on both ends, and proxy ARP/NDP entries on the parent.
+/// Returns the keys and values with which LXC adds routes and addresses on both ends, and proxy ARP/NDP entries on the
+/// parent.
 fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String)> {
     let mut lines = vec![("veth.mode".to_owned(), "router".to_owned())];
     if let Some(parent) = &routed.parent {
@@ -100,7 +102,7 @@ fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String
     }
     let mut next_hops = Vec::new();
     let mut proxy_removals = Vec::new();
-    for (ip, gateway) in &routed.addresses {
+    for (ip, is_default_gateway) in &routed.addresses {
         // The next hops are link-local addresses, the same on every host.
         let (family, prefix_length, next_hop, flag) = match ip {
             IpAddr::V4(_) => (4, 32, "169.254.0.1", ""),
@@ -110,7 +112,7 @@ fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String
         if let Some(parent) = &routed.parent {
             proxy_removals.push(format!("/sbin/ip -{family} neigh del proxy {ip} dev {parent}"));
         }
-        if *gateway {
+        if *is_default_gateway {
             lines.push((format!("ipv{family}.gateway"), next_hop.to_owned()));
             next_hops
                 .push(format!("/sbin/ip -{family} address add {next_hop}/{prefix_length} dev {host_interface}{flag}"));
@@ -138,9 +140,10 @@ fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
     }
 }
 
-/// Returns the hook that registers a new interface with a userspace switch, each time before the guest's init runs. It
-/// never fails, so that a guest can reboot while the switch is down: the switch attaches the interface once it is back.
-/// It finally brings the interface up again, because a switch that attached it concurrently may have reset that flag.
+/// Returns the hook that registers a new interface with a userspace switch, each time before the guest's init runs. The
+/// hook never fails, so that a guest can reboot while the switch is down: the switch attaches the interface once it is
+/// back. The hook's last command brings the interface up again, because a switch that attached it concurrently may have
+/// reset that flag.
 fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Error> {
     let host_interface = &nic.host_name;
     let bridge = &switch_port.bridge;
@@ -150,13 +153,13 @@ fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Erro
         return Err(Error::Unsupported(format!("device {}: port {:?} of {database:?}", nic.device, switch_port.port)));
     }
     let fill_checksums = format!("/usr/bin/nsenter -t $LXC_PID -n /sbin/ethtool -K {} tx off", nic.name);
-    let switch = format!("/usr/bin/ovs-vsctl --timeout=10 \"--db=unix:{database}\"");
+    let vsctl = format!("/usr/bin/ovs-vsctl --timeout=10 \"--db=unix:{database}\"");
     // Two transactions: within one, the switch would see no change.
     let register = format!(
-        "{switch} --if-exists del-port {host_interface}; {switch} --may-exist add-port {bridge} {host_interface}"
+        "{vsctl} --if-exists del-port {host_interface}; {vsctl} --may-exist add-port {bridge} {host_interface}"
     );
-    let id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", switch_port.port);
-    let ids = switch_port.keys.iter().map(id).collect::<Vec<_>>().join(" ");
+    let format_id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", switch_port.port);
+    let ids = switch_port.keys.iter().map(format_id).collect::<Vec<_>>().join(" ");
     // Use a separate shell, as LXC accepts only a program here. `#` hides the arguments that LXC appends.
     Ok(format!(
         "/bin/sh -c '{fill_checksums}; {register} -- set interface {host_interface} {ids}; /sbin/ip link set dev {host_interface} up; :' #"

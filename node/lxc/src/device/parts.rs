@@ -8,7 +8,7 @@ use crate::cgroup::Setting;
 use crate::config::{DEVICE_NAME_KEY, PROXY_KEY_PREFIX, RAW_LXC_MARKER, mtu};
 use crate::proxy::Proxy;
 
-/// Key of the start hook, which connects the following interface or sets the weights.
+/// The key of the start hook, which connects the following interface or sets the cgroup weights.
 const START_HOOK_KEY: &str = "lxc.hook.start-host";
 /// Key prefixes of cgroup control files.
 const CGROUP_KEY_PREFIXES: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
@@ -25,7 +25,7 @@ pub(crate) struct DeviceEntry {
     pub(crate) lines: Vec<String>,
 }
 
-/// The lines of a config.
+/// The lines of a config, grouped into parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ConfigParts {
     /// Lines that take effect only at a start, other than those of `raw.lxc`.
@@ -88,7 +88,7 @@ impl ConfigParts {
         let mut lines = config.lines();
         for line in lines.by_ref().take_while(|line| *line != RAW_LXC_MARKER) {
             let (key, value) = line.split_once(" = ").unwrap_or((line, ""));
-            let mut own_lines = vec![line.to_owned()];
+            let mut entry_lines = vec![line.to_owned()];
             let device = match (key, split_interface_line(line)) {
                 (DEVICE_NAME_KEY, _) => {
                     name = Some(value.to_owned());
@@ -105,7 +105,7 @@ impl ConfigParts {
                         continue;
                     };
                     if let Some(hook) = &hook {
-                        own_lines.insert(0, format!("{START_HOOK_KEY} = {hook}"));
+                        entry_lines.insert(0, format!("{START_HOOK_KEY} = {hook}"));
                     }
                     // The MTU comes from the hook. Configs of earlier releases have LXC's `mtu` key instead.
                     let mtu = hook.as_deref().and_then(mtu::parse_from_hook).map(str::to_owned);
@@ -122,9 +122,9 @@ impl ConfigParts {
                     .map(|device| Device::Proxy(Proxy { device: device.to_owned(), settings: value.to_owned() })),
             };
             match device {
-                Some(device) => parts.devices.push(DeviceEntry { name: name.take(), device, lines: own_lines }),
-                None if is_limit(key) => parts.limits.append(&mut own_lines),
-                None => parts.start_only_lines.append(&mut own_lines),
+                Some(device) => parts.devices.push(DeviceEntry { name: name.take(), device, lines: entry_lines }),
+                None if is_limit(key) => parts.limits.append(&mut entry_lines),
+                None => parts.start_only_lines.append(&mut entry_lines),
             }
         }
         // A hook that no interface follows sets the weights.
@@ -149,22 +149,22 @@ impl ConfigParts {
         self.devices.iter().filter(needs_name).any(|entry| entry.name.is_none())
     }
 
-    /// Keeps the start-only settings of `current`.
-    pub(crate) fn keep_start_only_settings(&mut self, current: &ConfigParts) {
-        self.start_only_lines.clone_from(&current.start_only_lines);
-        self.raw_lxc_lines.clone_from(&current.raw_lxc_lines);
+    /// Keeps the start-only settings of `current_parts`.
+    pub(crate) fn keep_start_only_settings(&mut self, current_parts: &ConfigParts) {
+        self.start_only_lines.clone_from(&current_parts.start_only_lines);
+        self.raw_lxc_lines.clone_from(&current_parts.raw_lxc_lines);
         // Unnamed rules are the defaults of every privileged guest. Rules for its own devices have names.
         let is_default_rule =
             |entry: &DeviceEntry| entry.name.is_none() && matches!(entry.device, Device::CgroupRule(_));
         self.devices.retain(|entry| !is_default_rule(entry));
-        self.devices.extend(current.devices.iter().filter(|entry| is_default_rule(entry)).cloned());
+        self.devices.extend(current_parts.devices.iter().filter(|entry| is_default_rule(entry)).cloned());
     }
 
-    /// Reverts the `refused` limits to their values in `current`, or removes them if it has none.
-    pub(crate) fn revert_refused_limits(&mut self, current: &ConfigParts, refused: &[Setting]) {
-        let is_refused = |line: &String| refused.iter().any(|setting| is_line_for_limit(line, setting));
+    /// Reverts `refused_limits` to their values in `current_parts`, or removes them if they have no value there.
+    pub(crate) fn revert_refused_limits(&mut self, current_parts: &ConfigParts, refused_limits: &[Setting]) {
+        let is_refused = |line: &String| refused_limits.iter().any(|setting| is_line_for_limit(line, setting));
         self.limits.retain(|line| !is_refused(line));
-        self.limits.extend(current.limits.iter().filter(|line| is_refused(line)).cloned());
+        self.limits.extend(current_parts.limits.iter().filter(|line| is_refused(line)).cloned());
     }
 
     /// Returns the config.
@@ -213,14 +213,14 @@ fn is_bridge_setting(setting: &str) -> bool {
 
 /// Returns the control file that a key is for.
 fn cgroup_file_of_key(key: &str) -> Option<&str> {
-    CGROUP_KEY_PREFIXES.iter().find_map(|section| key.strip_prefix(*section))
+    CGROUP_KEY_PREFIXES.iter().find_map(|prefix| key.strip_prefix(*prefix))
 }
 
 fn is_limit(key: &str) -> bool {
     cgroup_file_of_key(key).is_some_and(|file| !file.starts_with("dir.") && !file.starts_with("devices."))
 }
 
-/// Whether a line is about this limit. All weights have one line, the hook.
+/// Whether a line sets this limit. All weights share one line, the hook.
 fn is_line_for_limit(line: &str, setting: &Setting) -> bool {
     let key = line.split_once(" = ").map_or(line, |(key, _)| key);
     cgroup_file_of_key(key).map_or(setting.is_weight(), |file| file == setting.file)

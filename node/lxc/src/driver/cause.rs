@@ -1,4 +1,4 @@
-//! Why LXC did not start a guest, in the terms of the guest's configuration.
+//! Explains from LXC's log why a guest did not start, in the terms of the guest's configuration.
 
 use std::path::Path;
 
@@ -25,8 +25,8 @@ impl ErrorExplanations {
         let disks = guest.disks.iter().map(|disk| {
             let guest_path = disk.path.as_deref().unwrap_or("/");
             let device = &disk.device;
-            let from = disk.source.display();
-            let explanation = format!("device {device}: its source {from} cannot be mounted at {guest_path}");
+            let source_path = disk.source.display();
+            let explanation = format!("device {device}: its source {source_path} cannot be mounted at {guest_path}");
             let source = staged::mount_source(directory, disk).unwrap_or_else(|_| disk.source.clone());
             let fragment = match disk.options.shift {
                 // As in: Failed to create detached recursive mount of 13/srv/data
@@ -43,13 +43,13 @@ impl ErrorExplanations {
         let nics = guest.nics.iter().map(|nic| {
             (format!("\"{}\"", nic.host_name), format!("device {}: its interface cannot be set up", nic.device))
         });
-        let refused_message = |key: String| format!("{key}: the kernel does not accept the value");
+        let describe_refusal = |key: String| format!("{key}: the kernel does not accept the value");
         let sysctls = guest.limits.sysctls.keys();
         let sysctls =
-            sysctls.map(|name| (format!("sysctl parameters {name} "), refused_message(LINUX_SYSCTL.key_for(name))));
+            sysctls.map(|name| (format!("sysctl parameters {name} "), describe_refusal(LINUX_SYSCTL.key_for(name))));
         let limits = guest.limits.rlimits.keys();
         let limits =
-            limits.map(|name| (format!("Failed to set limit {name}"), refused_message(LIMITS_KERNEL.key_for(name))));
+            limits.map(|name| (format!("Failed to set limit {name}"), describe_refusal(LIMITS_KERNEL.key_for(name))));
         ErrorExplanations {
             by_fragment: disks.chain(files).chain(nics).chain(sysctls).chain(limits).collect(),
             architecture: guest.architecture.clone(),
@@ -76,7 +76,7 @@ fn list_suspect_keys(
 pub(super) fn explain_start_failure(log: &str, explanations: &ErrorExplanations) -> Option<String> {
     // Skip "Script exited": the next error says which step the script belonged to.
     let error = log.lines().filter_map(error_text).find(|error| !error.starts_with("Script exited"))?;
-    // The system's reason comes first, if there is one.
+    // The text of the system error comes first, if there is one.
     let (reason, step) = error.split_once(" - ").unwrap_or(("", error));
     let bridge = step.strip_suffix("\", bridge interface doesn't exist").and_then(|step| step.rsplit('"').next());
     let reason_suffix = match (bridge, reason) {
@@ -93,8 +93,10 @@ pub(super) fn explain_start_failure(log: &str, explanations: &ErrorExplanations)
             _ => format!("/sbin/init on its root disk cannot be run{reason_suffix}: use an image of a complete system"),
         });
     }
-    if let Some((_, meaning)) = explanations.by_fragment.iter().find(|(fragment, _)| step.contains(fragment.as_str())) {
-        return Some(format!("{meaning}{reason_suffix}"));
+    if let Some((_, explanation)) =
+        explanations.by_fragment.iter().find(|(fragment, _)| step.contains(fragment.as_str()))
+    {
+        return Some(format!("{explanation}{reason_suffix}"));
     }
     let hint = match &explanations.suspect_keys[..] {
         [] => String::new(),

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!   config        what the guest has, and gets again when it reboots
-//!   config.begun  the config that a change of devices leads to; exists until `config` has the result
-//!   spoiled.json  devices that this run of the guest does not get: see `follow`
+//!   config.begun  the target config of a change of devices; exists until `config` has the result
+//!   spoiled.json  devices that are not retried until the guest restarts: see the module `follow`
 //! ```
-//! After a crash, a device that is in only one of the two configs may or may not be in the guest. Such a change is
-//! undone first.
+//! After a crash, a device that is in only one of the two configs may or may not be in the guest, so the interrupted
+//! change is undone first.
 //!
-//! A failed change is not recorded in `config` either: a reboot from inside the guest must not fail because of
-//! something that could not be applied. So the file contains settings that are deferred to the next start, but not
-//! deferred devices: only LXC can determine whether they work.
+//! A failed change is not recorded in `config`: a reboot from inside the guest must not fail because of something that
+//! could not be applied. So the file contains settings that are deferred to the next start, but not deferred devices,
+//! because only LXC can determine whether those work.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,29 +44,30 @@ pub(super) struct ChangeOutcome {
 }
 
 impl LxcDriver {
-    /// Changes the guest with this `init`. The change is complete once the resulting config is written and
-    /// [`clear_pending_change`] was called. `None` if the guest has ended or rebooted meanwhile: then it must be repeated.
+    /// Changes the guest whose init process is `init`. The change is complete once the resulting config is written and
+    /// [`clear_pending_change`] was called. `None` if the guest has ended or rebooted meanwhile: the change must then
+    /// be repeated.
     pub(super) async fn change_guest(
         &self,
         guest: &GuestSpec,
-        Config { text, refused }: Config,
+        Config { text, refused: refused_sections }: Config,
         init: Process,
     ) -> Result<Option<ChangeOutcome>, Error> {
-        let running = RunningGuest { driver: self, id: guest.id, init };
+        let running_guest = RunningGuest { driver: self, id: guest.id, init };
         let directory = self.directory(guest.id);
-        let previous = recover_and_read_config(&running, &directory).await?;
-        let mut parts = ConfigParts::parse(&text);
+        let old_parts = recover_and_read_config(&running_guest, &directory).await?;
+        let mut new_parts = ConfigParts::parse(&text);
         let mut errors = Vec::new();
         let mut failures = BTreeMap::new();
         let mut includes_start_settings = true;
-        for (section, error) in refused {
+        for (section, error) in refused_sections {
             match section {
                 Section::Device(name) => {
                     failures.entry(name).or_insert(Failure::Refused(error.to_string()));
                     continue;
                 }
                 Section::StartOnly => includes_start_settings = false,
-                Section::Limits => parts.limits.clone_from(&previous.limits),
+                Section::Limits => new_parts.limits.clone_from(&old_parts.limits),
             }
             errors.push(error);
         }
@@ -75,67 +76,74 @@ impl LxcDriver {
             failures.entry(name).or_insert(Failure::Refused(error.to_string()));
         }
         if !includes_start_settings {
-            parts.keep_start_only_settings(&previous);
+            new_parts.keep_start_only_settings(&old_parts);
         }
-        errors.extend(self.change_limits(guest, &previous, &mut parts));
+        errors.extend(self.change_limits(guest, &old_parts, &mut new_parts));
         errors.extend(self.update_api_socket(guest).err());
-        let (removed, added) = removed_and_added(&previous.devices, &parts.devices);
-        let has_same_devices = removed.is_empty() && added.is_empty() && failures.is_empty();
+        let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &new_parts.devices);
+        let has_same_devices = removed_devices.is_empty() && added_devices.is_empty() && failures.is_empty();
         // A device whose change fails is retained by its name. Without a name, the guest would lose it.
-        if previous.has_unnamed_devices() && !has_same_devices {
+        if old_parts.has_unnamed_devices() && !has_same_devices {
             let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
             errors.push(Error::Step { id: guest.id, doing: LIVE_UPDATE_STEP, detail, source: None });
-            parts.devices = previous.devices;
+            new_parts.devices = old_parts.devices;
             return Ok(Some(ChangeOutcome {
-                config: parts.to_config_text(),
+                config: new_parts.to_config_text(),
                 includes_start_settings,
                 failure: Error::from_failed_changes(errors),
             }));
         }
-        let changed = self.change_devices(&running, previous, &mut parts, failures).await?;
-        let Some(failures) = changed else { return Ok(None) };
+        let device_failures = self.change_devices(&running_guest, old_parts, &mut new_parts, failures).await?;
+        let Some(failures) = device_failures else { return Ok(None) };
         errors.extend(failures.into_iter().map(|(name, failure)| failure.into_error(guest.id, &name)));
-        let config = if errors.is_empty() { text } else { parts.to_config_text() };
+        let config = if errors.is_empty() { text } else { new_parts.to_config_text() };
         Ok(Some(ChangeOutcome { config, includes_start_settings, failure: Error::from_failed_changes(errors) }))
     }
 
-    /// Applies the limits, and reverts in `parts` those that the kernel refuses. Returns the kernel's errors.
-    fn change_limits(&self, guest: &GuestSpec, previous: &ConfigParts, parts: &mut ConfigParts) -> Vec<Error> {
+    /// Applies the limits, and reverts in `new_parts` those that the kernel refuses. Returns the kernel's errors.
+    fn change_limits(&self, guest: &GuestSpec, old_parts: &ConfigParts, new_parts: &mut ConfigParts) -> Vec<Error> {
         let group = self.cgroup(guest.id);
         let Ok(settings) = live_settings(&guest.limits, &self.host.cgroup_layout, &group.all_cpus()) else {
             // A controller is missing, which rendering the config has already reported.
             return Vec::new();
         };
-        let refused = group.apply_each(&settings).into_iter().map(|(limit, why)| {
-            parts.revert_refused_limits(previous, limit);
-            step_error(guest.id, LIVE_UPDATE_STEP)(why)
+        let errors = group.apply_each(&settings).into_iter().map(|(limit, error)| {
+            new_parts.revert_refused_limits(old_parts, limit);
+            step_error(guest.id, LIVE_UPDATE_STEP)(error)
         });
-        refused.collect()
+        errors.collect()
     }
 
-    /// Changes the devices, and stores the guest's resulting devices in `parts`. `None` if its init has exited
-    /// meanwhile.
+    /// Changes the devices, and stores the guest's resulting devices in `new_parts`. `None` if the guest's init has
+    /// exited meanwhile.
     async fn change_devices(
         &self,
-        running: &RunningGuest<'_>,
-        previous: ConfigParts,
-        parts: &mut ConfigParts,
+        running_guest: &RunningGuest<'_>,
+        old_parts: ConfigParts,
+        new_parts: &mut ConfigParts,
         failures: Failures,
     ) -> Result<Option<Failures>, Error> {
-        let RunningGuest { id, init, .. } = *running;
+        let RunningGuest { id, init, .. } = *running_guest;
         let directory = self.directory(id);
-        let no_retry = read_no_retry_devices(&directory, init);
-        let current = previous.devices.clone();
-        let desired = parts.devices.clone();
-        let mut reconciler =
-            DeviceReconciler { guest: running, current, previous: previous.devices, desired, failures, no_retry };
-        parts.devices = reconciler.compute_target();
-        let (removed, added) = removed_and_added(&reconciler.current, &parts.devices);
-        if !removed.is_empty() || !added.is_empty() {
+        let no_retry_devices = read_no_retry_devices(&directory, init);
+        let current_devices = old_parts.devices.clone();
+        let desired_devices = new_parts.devices.clone();
+        let mut reconciler = DeviceReconciler {
+            guest: running_guest,
+            current: current_devices,
+            previous: old_parts.devices,
+            desired: desired_devices,
+            failures,
+            no_retry: no_retry_devices,
+        };
+        new_parts.devices = reconciler.compute_target();
+        let (removed_devices, added_devices) = removed_and_added(&reconciler.current, &new_parts.devices);
+        if !removed_devices.is_empty() || !added_devices.is_empty() {
             directory
-                .write_if_changed(PENDING_CONFIG_FILE, &parts.to_config_text())
+                .write_if_changed(PENDING_CONFIG_FILE, &new_parts.to_config_text())
                 .map_err(step_error(id, "record the change"))?;
-            // The script of an earlier release does not remove interfaces that LXC has not made.
+            // The reboot script is rewritten, because that of an earlier release does not remove hot-plugged
+            // interfaces.
             self.write_reboot_script(&directory, id).map_err(step_error(id, "write the reboot script"))?;
         }
         let devices = reconciler.reconcile().await;
@@ -146,46 +154,49 @@ impl LxcDriver {
         }
         write_no_retry_devices(&directory, init, &reconciler.no_retry).map_err(step_error(id, "record the change"))?;
         let has_failed = |entry: &DeviceEntry| reconciler.failures.contains_key(&*entry.id());
-        let kept = |entry: DeviceEntry| {
+        let adapt_if_failed = |entry: DeviceEntry| {
             if has_failed(&entry) { entry.adapt_for_reboot(interface_exists) } else { Some(entry) }
         };
-        parts.devices = devices.into_iter().filter_map(kept).collect();
+        new_parts.devices = devices.into_iter().filter_map(adapt_if_failed).collect();
         Ok(Some(reconciler.failures))
     }
 }
 
 /// Reads the parts of the guest's config. If a change was interrupted, first restores the config's devices in the
 /// guest.
-async fn recover_and_read_config(running: &RunningGuest<'_>, directory: &Directory) -> Result<ConfigParts, Error> {
-    let read = |name| {
-        let text = fs::read_to_string(directory.file(name)).map_err(step_error(running.id, "read the config"))?;
+async fn recover_and_read_config(
+    running_guest: &RunningGuest<'_>,
+    directory: &Directory,
+) -> Result<ConfigParts, Error> {
+    let read_parts = |name| {
+        let text = fs::read_to_string(directory.file(name)).map_err(step_error(running_guest.id, "read the config"))?;
         Ok::<_, Error>(ConfigParts::parse(&text))
     };
-    let mut previous = read("config")?;
+    let mut old_parts = read_parts("config")?;
     if !has_pending_change(directory) {
-        return Ok(previous);
+        return Ok(old_parts);
     }
-    let pending = read(PENDING_CONFIG_FILE)?;
-    let (removed, added) = removed_and_added(&previous.devices, &pending.devices);
+    let pending_parts = read_parts(PENDING_CONFIG_FILE)?;
+    let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &pending_parts.devices);
     let log_failure = |entry: &DeviceEntry, error: &io::Error| {
         // Only log: the new change may be the one that removes this device.
-        tracing::error!(instance = %running.id, device = %entry.id(), error = chain(error), "cannot restore a device");
+        tracing::error!(instance = %running_guest.id, device = %entry.id(), error = chain(error), "cannot restore a device");
     };
     // Unmount nested disks before their parents.
-    for entry in added.into_iter().rev().chain(removed.iter().copied().rev()) {
-        if let Err(error) = running.unplug(&entry.device).await {
+    for entry in added_devices.into_iter().rev().chain(removed_devices.iter().copied().rev()) {
+        if let Err(error) = running_guest.unplug(&entry.device).await {
             log_failure(entry, &error);
         }
     }
-    let mut lost = Vec::new();
-    for entry in removed {
-        if let Err(error) = running.plug(&entry.device).await {
+    let mut lost_devices = Vec::new();
+    for entry in removed_devices {
+        if let Err(error) = running_guest.plug(&entry.device).await {
             log_failure(entry, &error);
-            lost.push(entry.clone());
+            lost_devices.push(entry.clone());
         }
     }
-    previous.devices.retain(|entry| !lost.contains(entry));
-    Ok(previous)
+    old_parts.devices.retain(|entry| !lost_devices.contains(entry));
+    Ok(old_parts)
 }
 
 /// Whether a change has begun and is not complete, so that the guest's devices are unknown.

@@ -1,4 +1,5 @@
-//! Finds the processes of an instance: from its record, checked against the processes of the host.
+//! Finds the processes of a container, which are its init and its monitor (the LXC process that supervises it). They
+//! are read from the instance's record, and checked against the processes of the host.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use crate::process::{Process, find_lxc_processes, init_of};
 use crate::record::{Run, Stamp, Started};
 use crate::watch::WatchTarget;
 
-/// How long a monitor may have no init: while the guest ends or, under an LXC that an earlier release started, reboots.
+/// How long a monitor may have no init. That happens while the guest ends, or while it reboots if an earlier release
+/// started it.
 const NO_INIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,15 +31,16 @@ pub(crate) struct GuestProcesses {
 }
 
 impl GuestProcesses {
-    /// A monitor without an init is still working for the guest.
+    /// Whether the guest has a process. A monitor without an init counts, because it is still rebooting or cleaning up
+    /// the guest.
     pub(crate) fn is_running(&self) -> bool {
         self.init.is_some() || self.monitor.is_some()
     }
 }
 
 impl LxcDriver {
-    /// Finds the processes, and adopts those that this driver did not know. Without waiting, a guest in transition is
-    /// reported as it is.
+    /// Finds the processes, and adopts those that this driver did not know. Without `wait_for_transition`, a guest that
+    /// is starting, rebooting or ending is reported as it is.
     pub(super) async fn discover(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestProcesses, Error> {
         let processes = self.discover_once(stamp, wait_for_transition).await?;
         // The guest may have begun to reboot after its record was read.
@@ -61,16 +64,16 @@ impl LxcDriver {
         if is_unresolved && wait_for_transition {
             run = Some(self.resolve_start(stamp, run).await?);
         }
-        let Some(mut last) = run.and_then(|run| run.last) else { return Ok(GuestProcesses::default()) };
-        if last.boot != self.boot_id {
-            return Ok(GuestProcesses { last_start: Some(last), ..GuestProcesses::default() });
+        let Some(mut last_start) = run.and_then(|run| run.last) else { return Ok(GuestProcesses::default()) };
+        if last_start.boot != self.boot_id {
+            return Ok(GuestProcesses { last_start: Some(last_start), ..GuestProcesses::default() });
         }
-        let monitor = last.monitor.filter(|monitor| monitor.is_alive());
-        let mut init = last.init.filter(|init| init.is_alive());
+        let monitor = last_start.monitor.filter(|monitor| monitor.is_alive());
+        let mut init = last_start.init.filter(|init| init.is_alive());
         let deadline = Instant::now() + NO_INIT_TIMEOUT;
         while let (None, Some(monitor)) = (init, monitor) {
-            // Either the guest rebooted and the monitor has another init now, or it is ending and the monitor will,
-            // too.
+            // Either the guest has rebooted and the monitor has another init, or the guest is ending and the monitor
+            // will exit too.
             init = init_of(monitor);
             if init.is_some()
                 || !wait_for_transition
@@ -84,11 +87,11 @@ impl LxcDriver {
         if let Some(process) = monitor.or(init) {
             self.watcher.watch(WatchTarget { id, process, init });
         }
-        if wait_for_transition && init.is_some() && init != last.init {
-            last.init = init;
-            directory.write_run(Some(last.clone())).map_err(step_error(id, "write the record"))?;
+        if wait_for_transition && init.is_some() && init != last_start.init {
+            last_start.init = init;
+            directory.write_run(Some(last_start.clone())).map_err(step_error(id, "write the record"))?;
         }
-        Ok(GuestProcesses { last_start: Some(last), monitor, init })
+        Ok(GuestProcesses { last_start: Some(last_start), monitor, init })
     }
 
     /// Finds out how a reboot from inside the guest, or a start interrupted by a crash, ended, and records the result.
@@ -98,7 +101,7 @@ impl LxcDriver {
         let live_monitor = self.wait_for_starts(id).await.map_err(step_error(id, "look for processes"))?;
         let mut resolved_run = Run { last: run.last, starting: None };
         if let Some(monitor) = live_monitor {
-            let is_recorded = resolved_run.last.as_ref().is_some_and(|last| last.monitor == Some(monitor));
+            let is_recorded = resolved_run.last.as_ref().is_some_and(|last_start| last_start.monitor == Some(monitor));
             // The init of a failed start outlives `lxc-start` for a moment. Its monitor then runs hooks, and unloads its
             // AppArmor profile.
             let exits_within =
@@ -108,7 +111,7 @@ impl LxcDriver {
                     || init_of(monitor).is_none() && exits_within(START_TIMEOUT).await?);
             if !is_recorded && !has_failed {
                 let start = run.starting.map(|starting| starting.start);
-                let start = start.or(resolved_run.last.as_ref().map(|last| last.start)).unwrap_or(0);
+                let start = start.or(resolved_run.last.as_ref().map(|last_start| last_start.start)).unwrap_or(0);
                 tracing::info!(instance = %id, start, pid = monitor.pid, "adopted a guest after a reboot or crash");
                 resolved_run.last = Some(self.new_start_record(start, Some(monitor), init_of(monitor)));
             }
@@ -122,22 +125,22 @@ impl LxcDriver {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut empty_scans = 0;
         loop {
-            let engine = find_lxc_processes(&self.lxc_path, &id.to_string())?;
+            let lxc_processes = find_lxc_processes(&self.lxc_path, &id.to_string())?;
             // A monitor without an init may be the old one, which exits while the reboot script begins.
-            let is_done = engine.monitor.and_then(init_of).is_some();
-            if engine.starter.is_none() && !is_done && empty_scans + 1 < SCAN_ATTEMPTS {
+            let has_started = lxc_processes.monitor.and_then(init_of).is_some();
+            if lxc_processes.starter.is_none() && !has_started && empty_scans + 1 < SCAN_ATTEMPTS {
                 empty_scans += 1;
                 tokio::time::sleep(START_POLL_INTERVAL).await;
                 continue;
             }
             // A monitor looks like the `lxc-start` that it came from until it changes its command line.
-            let Some(starting) = engine.starter else { return Ok(engine.monitor) };
+            let Some(starter) = lxc_processes.starter else { return Ok(lxc_processes.monitor) };
             if Instant::now() > deadline {
-                return Ok(engine.monitor.or(Some(starting).filter(|process| init_of(*process).is_some())));
+                return Ok(lxc_processes.monitor.or(Some(starter).filter(|process| init_of(*process).is_some())));
             }
             empty_scans = 0;
-            tracing::debug!(instance = %id, pid = starting.pid, "waiting for a start that this driver did not initiate");
-            starting.wait_for_exit_within(START_POLL_INTERVAL).await?;
+            tracing::debug!(instance = %id, pid = starter.pid, "waiting for a start that this driver did not initiate");
+            starter.wait_for_exit_within(START_POLL_INTERVAL).await?;
         }
     }
 }

@@ -1,11 +1,11 @@
-//! ipvlan interfaces, which share the MAC address of a host interface.
+//! Lines of LXC's config for ipvlan interfaces, which share the MAC address of a host interface.
 
 use std::net::IpAddr;
 
 use basalt_model::device::{Gateway, Ipvlan};
 
-/// Returns the settings with which LXC adds addresses and routes in the guest. If the host routes the guest's packets,
-/// LXC also adds proxy ARP/NDP entries on the link.
+/// Returns the keys and values with which LXC adds addresses and routes in the guest. If the host routes the guest's
+/// packets, LXC also adds proxy ARP/NDP entries on the link.
 pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, String)> {
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
     let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.link.clone())];
@@ -22,8 +22,8 @@ pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, St
             Gateway::Address(ip) => lines.push((format!("ipv{family}.gateway"), ip.to_string())),
         }
     }
-    if let Some(release) = cleanup_command(ipvlan, addresses) {
-        lines.extend([("l2proxy".into(), "1".into()), ("script.down".into(), release)]);
+    if let Some(cleanup) = cleanup_command(ipvlan, addresses) {
+        lines.extend([("l2proxy".into(), "1".into()), ("script.down".into(), cleanup)]);
     }
     lines
 }
