@@ -1,4 +1,4 @@
-//! Agent: drives this host toward its share of the replicated state, and reports only changes.
+//! The agent: brings this host to its part of the desired state in the replicated state, and reports only changes.
 //!
 //! ```text
 //!  Cluster --view--> loop --wakes--> one task per instance (serial)  --plan--> steps --> drivers, pools, networks
@@ -69,6 +69,7 @@ use tasks::Tasks;
 /// Configuration and services that the agent works with.
 #[derive(Debug)]
 pub struct Context {
+    /// The id of this member.
     pub me: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
@@ -85,6 +86,7 @@ pub struct Context {
     /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
     pub paused_guests: Arc<PauseLocks>,
+    /// The lease guard.
     pub guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
@@ -108,6 +110,7 @@ pub struct Agent {
     id_maps: id_map::IdMaps,
     pending_starts: autostart::PendingStarts,
     root_sizes: instance::root_size::RootSizes,
+    /// When each guest was restarted automatically, within the last minute.
     restart_times: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
     pending_updates: applied::PendingGuestUpdates,
     guest_exits: broadcast::Sender<instance::end::GuestExit>,
@@ -167,12 +170,12 @@ impl Agent {
         {
             let wake_sender = wake_sender.clone();
             let shutdown = shutdown.clone();
-            let watching = async move { overlay.watch_lost_ports(wake_sender, shutdown).await };
-            self.ctx.supervisor.spawn("switch ports", OnPanic::Log, watching);
+            let watcher = async move { overlay.watch_lost_ports(wake_sender, shutdown).await };
+            self.ctx.supervisor.spawn("switch ports", OnPanic::Log, watcher);
         }
         if self.ctx.manages_host_network {
-            let watching = background::watch_firewall(Arc::clone(&self));
-            self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watching);
+            let watcher = background::watch_firewall(Arc::clone(&self));
+            self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watcher);
             self.ctx.supervisor.spawn("host addresses", OnPanic::Log, background::watch_addresses(Arc::clone(&self)));
         }
         basalt_migration::pause::thaw_containers(&self.migration).await;
@@ -194,7 +197,7 @@ impl Agent {
             OnPanic::Log,
             fencing::report_guarded_guests(self.for_migration()),
         );
-        // Their configuration may have changed while this program was down.
+        // The configuration of local instances may have changed while this program was down.
         let local_instances: Vec<InstanceId> =
             view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
         self.pending_updates.record_changes(&StateView::default(), &view, &local_instances);
@@ -303,7 +306,7 @@ impl Agent {
                 self.background.repeat_networks_pass();
                 return;
             }
-            // First, so that a reloaded host firewall does not get its NAT back before its filters.
+            // Confine first, so that a reloaded host firewall does not get its NAT back before its filters.
             self.ctx.networks.confine_all(&self.ctx, CheckScope::Everything).await;
             errors = self.ctx.networks.reconcile_all(&self.ctx, view).await;
             self.ctx.networks.confine_all(&self.ctx, CheckScope::Changes).await;
@@ -326,7 +329,7 @@ impl Agent {
 
     /// Wakes every instance that is assigned to this host or has left traces on it, and every volume with work to do.
     async fn full_pass(self: &Arc<Self>, view: &StateView) {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let mut ids: std::collections::BTreeSet<InstanceId> =
             view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
         let inventory = observe::list_host_inventory(&self.ctx).await;
@@ -338,55 +341,56 @@ impl Agent {
         basalt_migration::failover::preserve::register_unrecorded(&self.migration, &inventory.volumes).await;
         self.wake_volumes_with_work(inventory.volumes);
         self.ctx.metrics.full_passes.inc();
-        self.ctx.metrics.pass_seconds.observe(started.elapsed().as_secs_f64());
+        self.ctx.metrics.pass_seconds.observe(started_at.elapsed().as_secs_f64());
     }
 
     /// Whether `boot.autorestart` may start the guest again: at most 10 times per minute.
     fn has_restart_budget(&self, id: InstanceId) -> bool {
         let restarts = self.restart_times.lock();
-        let recent = |at: &&Instant| at.elapsed() < Duration::from_secs(60);
-        restarts.get(&id).is_none_or(|times| times.iter().filter(recent).count() < 10)
+        let is_recent = |restarted_at: &&Instant| restarted_at.elapsed() < Duration::from_secs(60);
+        restarts.get(&id).is_none_or(|times| times.iter().filter(is_recent).count() < 10)
     }
 
     fn record_restart(&self, id: InstanceId) {
         let mut restarts = self.restart_times.lock();
         let times = restarts.entry(id).or_default();
-        times.retain(|at| at.elapsed() < Duration::from_secs(60));
+        times.retain(|restarted_at| restarted_at.elapsed() < Duration::from_secs(60));
         times.push(Instant::now());
     }
 }
 
 /// Whether pools, networks or objects that belong to networks differ, so that the host's side must be checked. The
 /// generation alone is not enough: an object that replaces another one of the same name starts with the same generation.
-fn host_objects_changed(old: &StateView, new: &StateView) -> bool {
-    let same_pool = |previous: &Pool, pool: &Pool| {
+fn host_objects_changed(old_view: &StateView, new_view: &StateView) -> bool {
+    let is_same_pool = |previous: &Pool, pool: &Pool| {
         previous.name == pool.name
             && (previous.generation, previous.kind) == (pool.generation, pool.kind)
             && previous.config == pool.config
             && previous.member_config == pool.member_config
     };
-    let same_network = |previous: &Network, network: &Network| {
+    let is_same_network = |previous: &Network, network: &Network| {
         previous.is_same_network(network)
             && (previous.number, previous.generation) == (network.number, network.generation)
             && previous.forwards == network.forwards
     };
-    !(are_pairwise_equal(old.pools.values(), new.pools.values(), same_pool)
-        && are_pairwise_equal(old.networks.values(), new.networks.values(), same_network)
-        && are_pairwise_equal(old.acls.values(), new.acls.values(), |a, b| {
+    !(are_pairwise_equal(old_view.pools.values(), new_view.pools.values(), is_same_pool)
+        && are_pairwise_equal(old_view.networks.values(), new_view.networks.values(), is_same_network)
+        && are_pairwise_equal(old_view.acls.values(), new_view.acls.values(), |a, b| {
             (a.number, a.generation) == (b.number, b.generation)
         })
-        && are_pairwise_equal(old.address_sets.values(), new.address_sets.values(), |a, b| {
+        && are_pairwise_equal(old_view.address_sets.values(), new_view.address_sets.values(), |a, b| {
             (a.number, a.generation) == (b.number, b.generation)
         }))
 }
 
 /// Whether both have the same number of objects, and `is_equal` accepts each pair.
 fn are_pairwise_equal<'a, T: 'a>(
-    mut old: impl Iterator<Item = &'a T>,
-    mut new: impl Iterator<Item = &'a T>,
+    mut old_items: impl Iterator<Item = &'a T>,
+    mut new_items: impl Iterator<Item = &'a T>,
     is_equal: impl Fn(&T, &T) -> bool,
 ) -> bool {
-    old.all(|old_item| new.next().is_some_and(|new_item| is_equal(old_item, new_item))) && new.next().is_none()
+    old_items.all(|old_item| new_items.next().is_some_and(|new_item| is_equal(old_item, new_item)))
+        && new_items.next().is_none()
 }
 
 #[cfg(test)]

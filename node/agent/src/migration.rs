@@ -61,6 +61,7 @@ impl Agent {
     }
 }
 
+///
 #[async_trait]
 impl volume::Freezer for Agent {
     async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError> {

@@ -12,7 +12,7 @@ use basalt_net::{AclPolicy, AclRule, Forward, NicAcl, Verdict};
 
 use super::filter::Interface;
 
-/// The policy of the interfaces that have these ACLs and defaults of their own.
+/// The resolved policy of the interfaces that set these ACLs and default actions.
 #[derive(Debug)]
 pub(super) struct CachedPolicy {
     acls: Vec<AclName>,
@@ -24,21 +24,21 @@ pub(super) struct CachedPolicy {
 pub(super) struct Policies<'a> {
     state: &'a ClusterState,
     network: &'a Network,
-    resolved: Vec<CachedPolicy>,
+    resolved_policies: Vec<CachedPolicy>,
 }
 
 impl<'a> Policies<'a> {
     pub(super) fn new(state: &'a ClusterState, network: &'a Network) -> Self {
-        Policies { state, network, resolved: Vec::new() }
+        Policies { state, network, resolved_policies: Vec::new() }
     }
 
     /// Reuses the policies that were resolved earlier for the same network, ACLs and address sets.
-    pub(super) fn with_cache(self, resolved: Vec<CachedPolicy>) -> Self {
-        Policies { resolved, ..self }
+    pub(super) fn with_cache(self, resolved_policies: Vec<CachedPolicy>) -> Self {
+        Policies { resolved_policies, ..self }
     }
 
     pub(super) fn into_cache(self) -> Vec<CachedPolicy> {
-        self.resolved
+        self.resolved_policies
     }
 
     /// Returns the policy of the network; `None` if it has no ACLs.
@@ -67,14 +67,14 @@ impl<'a> Policies<'a> {
 
     fn get_or_resolve(&mut self, nic_settings: &ManagedSettings) -> Option<Arc<AclPolicy>> {
         if let Some(cached) = self
-            .resolved
+            .resolved_policies
             .iter()
             .find(|cached| cached.acls == nic_settings.acls && cached.defaults == nic_settings.defaults)
         {
             return cached.policy.clone();
         }
         let policy = resolve_nic_policy(self.state, self.network, nic_settings).map(Arc::new);
-        self.resolved.push(CachedPolicy {
+        self.resolved_policies.push(CachedPolicy {
             acls: nic_settings.acls.clone(),
             defaults: nic_settings.defaults,
             policy: policy.clone(),
@@ -87,8 +87,8 @@ impl<'a> Policies<'a> {
 /// defaults take precedence.
 fn resolve_nic_policy(state: &ClusterState, network: &Network, nic_settings: &ManagedSettings) -> Option<AclPolicy> {
     let (mut names, network_defaults) = network.acls();
-    let of_nic = nic_settings.acls.iter().map(|name| network.in_same_project(name.clone()));
-    names.extend(of_nic.filter(|id| !network.acls().0.contains(id)));
+    let nic_acls = nic_settings.acls.iter().map(|name| network.in_same_project(name.clone()));
+    names.extend(nic_acls.filter(|id| !network.acls().0.contains(id)));
     let defaults = Defaults {
         ingress: nic_settings.defaults.ingress.or(network_defaults.ingress),
         egress: nic_settings.defaults.egress.or(network_defaults.egress),
@@ -102,9 +102,9 @@ fn build_policy(state: &ClusterState, network: &Network, names: &[AclKey], defau
     if names.is_empty() {
         return None;
     }
-    let default_verdict = |action: Option<Action>, logged: Option<bool>, direction| Verdict {
+    let default_verdict = |action: Option<Action>, is_logged: Option<bool>, direction| Verdict {
         action: action.unwrap_or(Action::Reject),
-        log_prefix: logged.unwrap_or(false).then(|| format!("{}-{direction}", network.name)),
+        log_prefix: is_logged.unwrap_or(false).then(|| format!("{}-{direction}", network.name)),
     };
     Some(AclPolicy {
         rules: names.iter().filter_map(|name| state.acls.get(name)).flat_map(|acl| enabled_rules(state, acl)).collect(),
@@ -117,12 +117,12 @@ fn build_policy(state: &ClusterState, network: &Network, names: &[AclKey], defau
 fn enabled_rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRule> + use<> {
     let convert_rules = |direction, direction_name: &'static str, rules: &[Rule]| {
         let convert_rule = |(index, rule): (usize, &Rule)| {
-            let logged = match rule.state {
+            let log_prefix = match rule.state {
                 RuleState::Disabled => return None,
                 RuleState::Enabled => None,
                 RuleState::Logged => Some(format!("{}-{direction_name}-{index}", acl.name)),
             };
-            let verdict = Verdict { action: rule.action, log_prefix: logged };
+            let verdict = Verdict { action: rule.action, log_prefix };
             Some(AclRule {
                 direction,
                 verdict,
@@ -140,13 +140,13 @@ fn enabled_rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRul
 pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> {
     let mut host_forwards = Vec::new();
     for forward in network.forwards.values() {
-        let mut cluster_port = cluster_ports::all(state);
-        cluster_port.retain(|cluster_port| cluster_port.ip() == Some(forward.listen));
-        let mut mapped = forward.port_mappings();
-        mapped.retain(|(transport, port, ..)| {
-            !cluster_port.iter().any(|cluster_port| cluster_port.is_within(*transport, *port, *port))
+        let mut reserved_ports = cluster_ports::all(state);
+        reserved_ports.retain(|cluster_port| cluster_port.ip() == Some(forward.listen));
+        let mut mappings = forward.port_mappings();
+        mappings.retain(|(transport, port, ..)| {
+            !reserved_ports.iter().any(|cluster_port| cluster_port.is_within(*transport, *port, *port))
         });
-        host_forwards.append(&mut merge_into_port_ranges(forward.listen, mapped));
+        host_forwards.append(&mut merge_into_port_ranges(forward.listen, mappings));
         let default_forward =
             |target: IpAddr| Forward { listen: forward.listen, ports: None, target, target_port: None };
         host_forwards.extend(forward.default_target().map(default_forward));
@@ -154,33 +154,37 @@ pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> 
     host_forwards
 }
 
-/// Builds the forwards of `listen_address`. Each entry of `mapped` is (transport, listen port, target address, target
+/// Builds the forwards of `listen_address`. Each entry of `mappings` is (transport, listen port, target address, target
 /// port). Consecutive ports with the same target are merged.
 pub(super) fn merge_into_port_ranges(
     listen_address: IpAddr,
-    mut mapped: Vec<(Transport, u16, IpAddr, u16)>,
+    mut mappings: Vec<(Transport, u16, IpAddr, u16)>,
 ) -> Vec<Forward> {
-    mapped.sort_unstable();
-    let mut runs: Vec<Forward> = Vec::new();
-    for (transport, listen, target, target_port) in mapped {
-        let joins = |range: &Forward| range.target == target && continues_range(range, transport, listen, target_port);
-        match runs.last_mut().filter(|range| joins(range)) {
-            Some(range) => range.ports = range.ports.map(|(transport, first, _)| (transport, first, listen)),
-            None => runs.push(Forward {
+    mappings.sort_unstable();
+    let mut ranges: Vec<Forward> = Vec::new();
+    for (transport, listen_port, target, target_port) in mappings {
+        let can_extend =
+            |range: &Forward| range.target == target && continues_range(range, transport, listen_port, target_port);
+        match ranges.last_mut().filter(|range| can_extend(range)) {
+            Some(range) => {
+                range.ports = range.ports.map(|(transport, first_port, _)| (transport, first_port, listen_port))
+            }
+            None => ranges.push(Forward {
                 listen: listen_address,
-                ports: Some((transport, listen, listen)),
+                ports: Some((transport, listen_port, listen_port)),
                 target,
-                target_port: (target_port != listen).then_some(target_port),
+                target_port: (target_port != listen_port).then_some(target_port),
             }),
         }
     }
-    runs
+    ranges
 }
 
 /// Whether a port continues a range: either all ports keep their numbers, or all map to the same port.
 fn continues_range(range: &Forward, transport: Transport, listen_port: u16, target_port: u16) -> bool {
-    let is_next_port =
-        range.ports.is_some_and(|(kind, _, last)| kind == transport && last.checked_add(1) == Some(listen_port));
+    let is_next_port = range.ports.is_some_and(|(range_transport, _, last_port)| {
+        range_transport == transport && last_port.checked_add(1) == Some(listen_port)
+    });
     is_next_port && range.target_port.unwrap_or(listen_port) == target_port
 }
 

@@ -48,7 +48,9 @@ pub struct Networks {
     instances_with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
     forwards: tokio::sync::Mutex<forwards::AppliedForwarding>,
+    /// On each bridge, the MAC address to which each IP address is assigned.
     address_assignments: Mutex<BTreeMap<IfName, owners::MacByAddress>>,
+    /// The firewall rules that isolate the guests of restricted projects.
     confinement: tokio::sync::Mutex<confine::Enforcement>,
     pub(crate) confinement_upkeep: confine::Upkeep,
     pub(crate) nat_proxies: NatProxies,
@@ -72,10 +74,10 @@ impl InterfaceRules {
         let view = ctx.cluster.view();
         self.version = view.version;
         // A guest that is moving here, or being deleted, may be running too.
-        let all = view
+        let rules_by_instance = view
             .instances_on_or_moving_to(ctx.me)
             .map(|instance| (instance.id, filter::rules_for_instance(&view, instance)));
-        self.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
+        self.rules = rules_by_instance.filter(|(_, rules)| !rules.is_empty()).collect();
     }
 }
 
@@ -131,13 +133,13 @@ impl Networks {
         for network in defined_bridges(view) {
             let acl_result = self.ensure_acls(ctx, network).await;
             let result = self.reconcile_bridge(ctx, network).await.and(acl_result);
-            errors.extend(result.err().map(|why| (network.name.clone(), why)));
+            errors.extend(result.err().map(|reason| (network.name.clone(), reason)));
         }
-        if let Err(why) = self.repair_forwards(ctx).await {
+        if let Err(reason) = self.repair_forwards(ctx).await {
             for network in
                 defined_bridges(view).filter(|network| network.spans_cluster() && !network.forwards.is_empty())
             {
-                errors.entry(network.name.clone()).or_insert_with(|| why.clone());
+                errors.entry(network.name.clone()).or_insert_with(|| reason.clone());
             }
         }
         self.update_spanning_bridges(ctx, &mut locations).await;
@@ -171,12 +173,12 @@ impl Networks {
                 continue;
             }
             let name = &network.name;
-            let wanted = desired_bridge_spec(network, view, ctx.me)?;
+            let desired_spec = desired_bridge_spec(network, view, ctx.me)?;
             let is_up_to_date = self
                 .applied_specs
                 .lock()
                 .get(name)
-                .is_some_and(|(applied_spec, error)| *applied_spec == wanted && error.is_none());
+                .is_some_and(|(applied_spec, error)| *applied_spec == desired_spec && error.is_none());
             if !is_up_to_date
                 && let Err(error) = self.update_bridge(ctx, view, network).await
                 && !self.is_usable(name)
@@ -256,8 +258,8 @@ impl Networks {
     async fn apply_all_interface_rules(&self, ctx: &Context) {
         let mut interface_rules = self.interface_rules.lock().await;
         interface_rules.rebuild_from_state(ctx);
-        if let Err(why) = self.load_rules(&mut interface_rules).await {
-            tracing::warn!(why, "cannot apply interface limits and filters; trying again");
+        if let Err(error) = self.load_rules(&mut interface_rules).await {
+            tracing::warn!(why = error, "cannot apply interface limits and filters; trying again");
         }
     }
 
@@ -287,10 +289,10 @@ impl Networks {
         // once.
         if instance.runs()
             && view.version >= interface_rules.version
-            && let Some((me, _)) = instance.placement.owner()
+            && let Some((member, _)) = instance.placement.owner()
         {
             interface_rules.rules.extend(
-                view.undeleted_instances_on(me).map(|other| (other.id, filter::rules_for_instance(view, other))),
+                view.undeleted_instances_on(member).map(|other| (other.id, filter::rules_for_instance(view, other))),
             );
         }
         interface_rules.version = interface_rules.version.max(view.version);
@@ -309,28 +311,28 @@ impl Networks {
     }
 
     async fn load_rules(&self, interface_rules: &mut InterfaceRules) -> Result<(), String> {
-        let all: Vec<PortRules> = interface_rules.rules.values().flatten().cloned().collect();
+        let port_rules: Vec<PortRules> = interface_rules.rules.values().flatten().cloned().collect();
         if let Some(ids) = self.instances_with_rules.lock().as_mut() {
             ids.extend(interface_rules.rules.keys());
         }
         interface_rules.is_applied = false;
-        self.host.ensure_port_rules(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
+        self.host.ensure_port_rules(&port_rules).await.map_err(|e| basalt_runtime::chain(&e))?;
         interface_rules.is_applied = true;
         *self.instances_with_rules.lock() = Some(interface_rules.rules.keys().copied().collect());
         Ok(())
     }
 
-    /// Removes our bridges that the cluster does not define; the quorum must confirm this first.
+    /// Removes the bridges that this agent manages but the cluster does not define; the quorum must confirm this first.
     async fn remove_undefined_bridges(&self, ctx: &Context, view: &StateView) {
         let Ok(bridges) = self.host.list_bridges().await else { return };
         let is_defined =
             |view: &StateView, name: &IfName| defined_bridges(view).any(|n| n.name.as_str() == name.as_str());
-        let strays: Vec<IfName> = bridges.into_iter().filter(|name| !is_defined(view, name)).collect();
-        if strays.is_empty() {
+        let undefined_bridges: Vec<IfName> = bridges.into_iter().filter(|name| !is_defined(view, name)).collect();
+        if undefined_bridges.is_empty() {
             return;
         }
         let Ok(latest_state) = ctx.cluster.linearizable().await else { return };
-        for name in strays.into_iter().filter(|name| !is_defined(&latest_state, name)) {
+        for name in undefined_bridges.into_iter().filter(|name| !is_defined(&latest_state, name)) {
             match self.host.remove_bridge(&name).await {
                 Ok(()) => {
                     self.applied_specs.lock().retain(|network, _| network.as_str() != name.as_str());
@@ -354,16 +356,16 @@ impl Networks {
                 view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface_name(i.id, &d))
             })
             .collect();
-        let is_ours = |name: &str| {
+        let is_guest_port = |name: &str| {
             name.starts_with(nic::HOST_INTERFACE_PREFIX) && name.len() == nic::HOST_INTERFACE_PREFIX.len() + 10
         };
         let names = links.iter().map(|link| link.name.as_str());
-        let leaked: Vec<&str> =
-            names.filter(|name| is_ours(name) && !expected_names.iter().any(|w| w == name)).collect();
-        if leaked.is_empty() || may_have_unknown_guests(ctx, &view).await {
+        let leaked_names: Vec<&str> =
+            names.filter(|name| is_guest_port(name) && !expected_names.iter().any(|w| w == name)).collect();
+        if leaked_names.is_empty() || may_have_unknown_guests(ctx, &view).await {
             return;
         }
-        for name in leaked {
+        for name in leaked_names {
             let Ok(interface) = IfName::new(name) else { continue };
             tracing::warn!(interface = name, "removing a leaked interface");
             if let Err(error) = self.host.remove_port(&interface).await {
@@ -403,5 +405,5 @@ fn defined_bridges(view: &StateView) -> impl Iterator<Item = &Network> {
 fn latest_bridge_spec(ctx: &Context, network: &Network) -> Result<BridgeSpec, String> {
     let view = ctx.cluster.view();
     let spec = desired_bridge_spec(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.me);
-    spec.inspect_err(|why| tracing::error!(network = %network.name, %why, "cannot configure the network"))
+    spec.inspect_err(|error| tracing::error!(network = %network.name, why = %error, "cannot configure the network"))
 }

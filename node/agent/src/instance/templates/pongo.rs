@@ -41,8 +41,8 @@ fn add(left: Value, right: Value) -> Value {
 
 fn capitalize_first(text: String) -> String {
     let mut characters = text.chars();
-    let first = characters.next();
-    first.into_iter().flat_map(char::to_uppercase).chain(characters).collect()
+    let first_char = characters.next();
+    first_char.into_iter().flat_map(char::to_uppercase).chain(characters).collect()
 }
 
 fn yes_or_no(value: Value, choices: Option<String>) -> String {
@@ -52,12 +52,12 @@ fn yes_or_no(value: Value, choices: Option<String>) -> String {
 }
 
 /// Returns what a loop iterates over. With two variables, a map yields its keys and values.
-fn loop_items(value: Value, has_two_variables: bool, sorted: bool, reversed: bool) -> Result<Value, Error> {
+fn loop_items(value: Value, has_two_variables: bool, is_sorted: bool, is_reversed: bool) -> Result<Value, Error> {
     let mut items: Vec<Value> = value.try_iter()?.collect();
-    if sorted {
+    if is_sorted {
         items.sort();
     }
-    if reversed {
+    if is_reversed {
         items.reverse();
     }
     if has_two_variables && value.kind() == ValueKind::Map {
@@ -79,13 +79,13 @@ pub(super) fn translate(source: &str) -> String {
         match (tag.opening.trim_suffix('-'), tag.content.trim()) {
             ("{#", _) => output.extend([tag.opening, tag.content, tag.closing]),
             ("{%", name @ ("comment" | "verbatim" | "raw")) => {
-                let Some((body, after)) = split_block(rest, name) else { return source.to_owned() };
+                let Some((body, after_block)) = split_block(rest, name) else { return source.to_owned() };
                 if name == "comment" {
                     output.extend(["{#", &"\n".repeat(body.matches('\n').count()), " #}"]);
                 } else {
                     output.extend(["{% raw %}", body, "{% endraw %}"]);
                 }
-                rest = after;
+                rest = after_block;
             }
             ("{%", _) => output.extend([tag.opening, &translate_statement(tag.content), tag.closing]),
             _ => output.extend([tag.opening, &translate_expression(tag.content), tag.closing]),
@@ -114,28 +114,28 @@ impl<'a> Tag<'a> {
                 _ => None,
             })?;
         let (before, tag) = text.split_at(start);
-        let (opening, inside) = tag.split_at(if tag[2..].starts_with('-') { 3 } else { 2 });
+        let (opening, tag_body) = tag.split_at(if tag[2..].starts_with('-') { 3 } else { 2 });
         let mut end = 0;
         if end_marker == "#}" {
-            end = inside.find(end_marker)?;
+            end = tag_body.find(end_marker)?;
         }
         // A string may contain the end marker.
-        while !inside[end..].starts_with(end_marker) {
-            end += leading_token(&inside[end..])?.len();
+        while !tag_body[end..].starts_with(end_marker) {
+            end += leading_token(&tag_body[end..])?.len();
         }
-        let content = inside[..end].trim_suffix('-');
-        let (closing, after) = inside[content.len()..].split_at(end - content.len() + end_marker.len());
+        let content = tag_body[..end].trim_suffix('-');
+        let (closing, after) = tag_body[content.len()..].split_at(end - content.len() + end_marker.len());
         Some(Tag { before, opening, content, closing, after })
     }
 }
 
-/// Splits text at the tag that ends the block `name`.
+/// Splits text at the tag that ends the block `name`. Returns the text before and after that tag.
 fn split_block<'a>(text: &'a str, name: &str) -> Option<(&'a str, &'a str)> {
     text.match_indices("{%").find_map(|(index, _)| {
-        let inside = text[index + 2..].trim_prefix('-').trim_start();
-        let closing = inside.strip_prefix("end")?.strip_prefix(name)?;
-        let after = closing.trim_start().trim_prefix('-').strip_prefix("%}")?;
-        Some((&text[..index], after))
+        let tag_body = text[index + 2..].trim_prefix('-').trim_start();
+        let closing = tag_body.strip_prefix("end")?.strip_prefix(name)?;
+        let after_tag = closing.trim_start().trim_prefix('-').strip_prefix("%}")?;
+        Some((&text[..index], after_tag))
     })
 }
 
@@ -144,7 +144,7 @@ fn translate_statement(content: &str) -> String {
     let trimmed = content.trim();
     let (keyword, arguments) = trimmed.split_once(char::is_whitespace).unwrap_or((trimmed, ""));
     let arguments = arguments.trim_start();
-    let translated = match keyword {
+    let translation = match keyword {
         "for" => translate_for_loop(arguments),
         "empty" => Some("else".to_owned()),
         "ifequal" => translate_comparison(arguments, "=="),
@@ -153,8 +153,8 @@ fn translate_statement(content: &str) -> String {
         "autoescape" if arguments == "off" => Some("autoescape false".to_owned()),
         _ => None,
     };
-    match translated {
-        Some(translated) => format!(" {translated} "),
+    match translation {
+        Some(translation) => format!(" {translation} "),
         None => content,
     }
 }
@@ -162,13 +162,13 @@ fn translate_statement(content: &str) -> String {
 fn translate_for_loop(arguments: &str) -> Option<String> {
     let (variables, items) = arguments.split_once(" in ")?;
     let has_two_variables = variables.contains(',');
-    let sorted = items.ends_with(" sorted");
+    let is_sorted = items.ends_with(" sorted");
     let items = items.trim_suffix(" sorted").trim_end();
-    let reversed = items.ends_with(" reversed");
+    let is_reversed = items.ends_with(" reversed");
     let items = items.trim_suffix(" reversed");
     // A condition applies to the items, so it stays outside the parentheses.
     let (items, condition) = items.split_at(items.find(" if ").unwrap_or(items.len()));
-    Some(format!("for {variables} in ({items})|loop_items({has_two_variables}, {sorted}, {reversed}){condition}"))
+    Some(format!("for {variables} in ({items})|loop_items({has_two_variables}, {is_sorted}, {is_reversed}){condition}"))
 }
 
 fn translate_comparison(arguments: &str, operator: &str) -> Option<String> {
@@ -180,17 +180,17 @@ fn translate_comparison(arguments: &str, operator: &str) -> Option<String> {
 fn translate_expression(content: &str) -> String {
     let mut output = String::new();
     let mut rest = content;
-    while let Some(next) = leading_token(rest) {
+    while let Some(token) = leading_token(rest) {
         if let Some((operator, replacement)) = OPERATORS.iter().find(|(operator, _)| rest.starts_with(operator)) {
             output.push_str(replacement);
             rest = &rest[operator.len()..];
-        } else if let Some((call, after)) = translate_filter_call(rest) {
+        } else if let Some((call, after_call)) = translate_filter_call(rest) {
             output.push_str(&call);
-            rest = after;
+            rest = after_call;
         } else {
-            let variable = LOOP_VARIABLES.iter().find(|(name, _)| *name == next);
-            output.push_str(variable.map_or(next, |(_, replacement)| replacement));
-            rest = &rest[next.len()..];
+            let variable = LOOP_VARIABLES.iter().find(|(name, _)| *name == token);
+            output.push_str(variable.map_or(token, |(_, replacement)| replacement));
+            rest = &rest[token.len()..];
         }
     }
     output
@@ -213,13 +213,13 @@ fn leading_operand(text: &str) -> Option<&str> {
     end += leading_token(&text[end..])?.len();
     let mut depth = 0;
     while depth > 0 || text[end..].starts_with(['(', '[', '.']) {
-        let next = leading_token(&text[end..])?;
-        match next {
+        let token = leading_token(&text[end..])?;
+        match token {
             "(" | "[" => depth += 1,
             ")" | "]" => depth -= 1,
             _ => {}
         }
-        end += next.len();
+        end += token.len();
     }
     Some(&text[..end])
 }
@@ -227,21 +227,21 @@ fn leading_operand(text: &str) -> Option<&str> {
 /// Returns the string literal, the dotted name or number, or else the character at the start of `text`.
 fn leading_token(text: &str) -> Option<&str> {
     let is_in_name = |character: char| character.is_alphanumeric() || matches!(character, '_' | '.');
-    let first = text.chars().next()?;
-    if is_in_name(first) {
+    let first_char = text.chars().next()?;
+    if is_in_name(first_char) {
         return text.split(|character| !is_in_name(character)).next();
     }
-    if matches!(first, '"' | '\'') {
+    if matches!(first_char, '"' | '\'') {
         let mut is_escaped = false;
         for (index, character) in text.char_indices().skip(1) {
-            if character == first && !is_escaped {
+            if character == first_char && !is_escaped {
                 return Some(&text[..=index]);
             }
             is_escaped = character == '\\' && !is_escaped;
         }
         return Some(text);
     }
-    Some(&text[..first.len_utf8()])
+    Some(&text[..first_char.len_utf8()])
 }
 
 #[cfg(test)]

@@ -30,20 +30,23 @@ pub(super) struct Acls {
 #[derive(Debug, Default)]
 struct Cache {
     view: StateView,
-    resolved: BTreeMap<NetworkName, Vec<CachedPolicy>>,
+    resolved_policies: BTreeMap<NetworkName, Vec<CachedPolicy>>,
 }
 
 impl Acls {
     fn with_policies<T>(&self, view: &StateView, network: &Network, work: impl FnOnce(&mut Policies<'_>) -> T) -> T {
         let mut cache = self.cache.lock();
-        let before = std::mem::replace(&mut cache.view, view.clone());
-        if before.acls != view.acls || before.address_sets != view.address_sets || before.networks != view.networks {
-            cache.resolved.clear();
+        let old_view = std::mem::replace(&mut cache.view, view.clone());
+        if old_view.acls != view.acls
+            || old_view.address_sets != view.address_sets
+            || old_view.networks != view.networks
+        {
+            cache.resolved_policies.clear();
         }
         let mut policies =
-            Policies::new(view, network).with_cache(cache.resolved.remove(&network.name).unwrap_or_default());
+            Policies::new(view, network).with_cache(cache.resolved_policies.remove(&network.name).unwrap_or_default());
         let result = work(&mut policies);
-        cache.resolved.insert(network.name.clone(), policies.into_cache());
+        cache.resolved_policies.insert(network.name.clone(), policies.into_cache());
         result
     }
 
@@ -61,25 +64,29 @@ impl Acls {
         }))
     }
 
-    fn are_applied(&self, network: &Network, desired: &BridgeAcls) -> bool {
-        self.applied.lock().get(&network.name).is_some_and(|applied| **applied == *desired)
+    fn are_applied(&self, network: &Network, desired_acls: &BridgeAcls) -> bool {
+        self.applied.lock().get(&network.name).is_some_and(|applied_acls| **applied_acls == *desired_acls)
     }
 
     /// Whether the applied ACL rules of these interfaces on a network are up to date.
     fn are_current_for(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
-        let desired = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
-        let Some(applied) = self.applied.lock().get(&network.name).cloned() else { return desired.is_empty() };
-        applied
+        let desired_acls = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
+        let Some(applied_acls) = self.applied.lock().get(&network.name).cloned() else {
+            return desired_acls.is_empty();
+        };
+        applied_acls
             .interfaces
             .iter()
             .filter(|nic| interfaces.iter().any(|interface| interface.port == nic.port))
-            .eq(&desired)
+            .eq(&desired_acls)
     }
 }
 
 /// Returns the interfaces of the instances on this member, and of those that are moving here.
-pub(super) fn interfaces_here(view: &StateView, me: NodeId) -> Vec<Interface<'_>> {
-    view.instances_on_or_moving_to(me).flat_map(|instance| filter::managed_bridge_interfaces(view, instance)).collect()
+pub(super) fn interfaces_here(view: &StateView, member: NodeId) -> Vec<Interface<'_>> {
+    view.instances_on_or_moving_to(member)
+        .flat_map(|instance| filter::managed_bridge_interfaces(view, instance))
+        .collect()
 }
 
 impl Networks {
@@ -94,10 +101,10 @@ impl Networks {
             if !is_used || self.acls.are_current_for(view, network, &interfaces) {
                 continue;
             }
-            let _loading = self.acls.load_lock.lock().await;
+            let _guard = self.acls.load_lock.lock().await;
             // After a profile change, all its instances arrive here at once, and the first loads the rules for all.
             if !self.acls.are_current_for(view, network, &interfaces) {
-                self.load_acls(ctx, network).await.map_err(|why| format!("network {}: {why}", network.name))?;
+                self.load_acls(ctx, network).await.map_err(|error| format!("network {}: {error}", network.name))?;
             }
         }
         Ok(())
@@ -105,20 +112,20 @@ impl Networks {
 
     /// Brings the ACLs of a bridge to the latest state, and repairs what other programs have changed.
     pub(super) async fn ensure_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
-        let _loading = self.acls.load_lock.lock().await;
+        let _guard = self.acls.load_lock.lock().await;
         self.load_acls(ctx, network).await
     }
 
     /// Loads the ACLs that differ from those applied last.
     pub(super) async fn load_changed_acls(&self, ctx: &Context, view: &StateView, interfaces: &[Interface<'_>]) {
         for network in defined_bridges(view) {
-            let Ok(desired) = self.acls.desired_acls(view, network, interfaces) else { continue };
-            if self.acls.are_applied(network, &desired) {
+            let Ok(desired_acls) = self.acls.desired_acls(view, network, interfaces) else { continue };
+            if self.acls.are_applied(network, &desired_acls) {
                 continue;
             }
-            let _loading = self.acls.load_lock.lock().await;
+            let _guard = self.acls.load_lock.lock().await;
             // A guest or a pass may have loaded them meanwhile.
-            if !self.acls.are_applied(network, &desired) {
+            if !self.acls.are_applied(network, &desired_acls) {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.load_acls(ctx, network).await;
             }
@@ -128,15 +135,15 @@ impl Networks {
     async fn load_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
-        self.acls.cache.lock().resolved.remove(&network.name);
-        let desired = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.me))?;
-        if let Err(error) = self.host.ensure_acls(&desired).await {
-            let why = chain(&error);
-            tracing::warn!(network = %network.name, why, "cannot apply the ACLs of the network; trying again");
+        self.acls.cache.lock().resolved_policies.remove(&network.name);
+        let desired_acls = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.me))?;
+        if let Err(error) = self.host.ensure_acls(&desired_acls).await {
+            let message = chain(&error);
+            tracing::warn!(network = %network.name, why = message, "cannot apply the ACLs of the network; trying again");
             self.acls.applied.lock().remove(&network.name);
-            return Err(why);
+            return Err(message);
         }
-        self.acls.applied.lock().insert(network.name.clone(), Arc::new(desired));
+        self.acls.applied.lock().insert(network.name.clone(), Arc::new(desired_acls));
         Ok(())
     }
 }

@@ -20,10 +20,10 @@ impl Networks {
         }
         match self.host.find_blocked_bridges(bridges).await {
             Ok(blocked_bridges) => {
-                let by_network = blocked_bridges
+                let network_blockages = blocked_bridges
                     .into_iter()
-                    .map(|(bridge, why)| Some((NetworkName::new(bridge.as_str()).ok()?, why)));
-                Some(by_network.flatten().collect())
+                    .map(|(bridge, blockage)| Some((NetworkName::new(bridge.as_str()).ok()?, blockage)));
+                Some(network_blockages.flatten().collect())
             }
             Err(error) => {
                 tracing::debug!(error = basalt_runtime::chain(&error), "cannot list the host's firewall rules");

@@ -1,5 +1,5 @@
-//! Isolates the guests of restricted projects on this host's bridges from members, management networks and other
-//! projects.
+//! Confinement: isolates the guests of restricted projects on this host's bridges from members, management networks and
+//! other projects.
 //!
 //! A guest is confined before it starts, gets a new interface, or arrives by live migration. All other changes, such as
 //! new guests of its project on other members, follow in the background.
@@ -31,8 +31,8 @@ use interfaces::{Guest, Ipv4Assignment};
 use planner::Planner;
 use policy::ReservedAddresses;
 
-/// How often the tables are compared with the policy while no other program is seen to change them. Tenants cannot start
-/// meanwhile, and it takes longer with every guest.
+/// How often the firewall tables are compared with the policy while no other program is seen to change them. Guests of
+/// restricted projects cannot start during the comparison, which takes longer with every guest.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 
 /// State of the confinement rules on this host.
@@ -50,9 +50,9 @@ pub(super) struct Enforcement {
 /// Background maintenance of confinement, which never delays a guest's start.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
-    /// Locked before the enforcement.
+    /// The name servers of restricted projects. Locked before the `Enforcement`.
     resolvers: Mutex<Resolvers>,
-    /// Locked before the enforcement, so that the latest tables are saved last.
+    /// Locked before the `Enforcement`, so that the latest tables are saved last.
     save_lock: Mutex<()>,
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
@@ -93,28 +93,28 @@ impl Upkeep {
 
 impl Networks {
     /// Brings the confinement of all guests here to the latest state.
-    pub(crate) async fn confine_all(&self, ctx: &Context, check: CheckScope) {
+    pub(crate) async fn confine_all(&self, ctx: &Context, scope: CheckScope) {
         if ctx.cluster.view().feature_level < LEVEL_11 {
             return;
         }
-        if check == CheckScope::Everything {
+        if scope == CheckScope::Everything {
             for (rule, packets) in self.host.take_denial_counters().await {
                 ctx.metrics.denied_packets.with_label_values(&[rule.as_str()]).inc_by(packets);
             }
         }
         let mut enforcement = self.confinement.lock().await;
-        let mut outcome = enforcement.apply(ctx, check).await;
-        if check == CheckScope::Everything {
+        let mut outcome = enforcement.apply(ctx, scope).await;
+        if scope == CheckScope::Everything {
             // Repair even after a failure: running guests need their filters back.
             outcome = outcome.and(enforcement.repair(self.confinement_upkeep.take_firewall_change()).await);
         }
-        if let Err(why) = outcome {
-            tracing::warn!(why, "cannot confine the guests of restricted projects; trying again");
+        if let Err(error) = outcome {
+            tracing::warn!(why = error, "cannot confine the guests of restricted projects; trying again");
         }
-        let outdated = std::mem::take(&mut enforcement.outdated_bridges);
+        let outdated_bridges = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
-        self.update_dhcp_reservations(ctx, outdated).await;
-        self.update_name_servers(ctx, check).await;
+        self.update_dhcp_reservations(ctx, outdated_bridges).await;
+        self.update_name_servers(ctx, scope).await;
         self.save_confinement().await;
     }
 
@@ -134,18 +134,19 @@ impl Networks {
         let mut enforcement = self.confinement.lock().await;
         let has_changed = enforcement.planner.read(&ctx.cluster.view(), ctx.me);
         if has_changed || !enforcement.is_applied || enforcement.refusal_reason(instance).is_some() {
-            let applied = enforcement.apply(ctx, CheckScope::Changes).await;
-            applied.map_err(|why| format!("this member cannot confine the guests of restricted projects: {why}"))?;
+            let result = enforcement.apply(ctx, CheckScope::Changes).await;
+            result.map_err(|error| format!("this member cannot confine the guests of restricted projects: {error}"))?;
             self.confinement_upkeep.resolvers_outdated.notify_one();
         }
         let refusal = enforcement.refusal_reason(instance);
-        let outdated = std::mem::take(&mut enforcement.outdated_bridges);
+        let outdated_bridges = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
-        self.update_dhcp_reservations(ctx, outdated).await;
+        self.update_dhcp_reservations(ctx, outdated_bridges).await;
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Keeps the name servers current between two passes, until shutdown. The queries of a guest without one are refused.
+    /// Keeps the name servers current between two passes, until shutdown. The queries of a guest that has no name
+    /// server yet are refused.
     pub(crate) async fn run_name_server_updates(&self, ctx: &Context) {
         loop {
             tokio::select! {
@@ -159,11 +160,11 @@ impl Networks {
     }
 
     /// Updates the name servers to match the policy, then redirects DNS queries to them in the firewall.
-    async fn update_name_servers(&self, ctx: &Context, check: CheckScope) {
+    async fn update_name_servers(&self, ctx: &Context, scope: CheckScope) {
         let mut resolvers = self.confinement_upkeep.resolvers.lock().await;
         let policy = self.confinement.lock().await.planner.refresh_policy().clone();
-        let served = async {
-            let ports = resolvers.ensure(&policy, check).await.map_err(|error| chain(&error))?;
+        let update = async {
+            let ports = resolvers.ensure(&policy, scope).await.map_err(|error| chain(&error))?;
             let mut enforcement = self.confinement.lock().await;
             if enforcement.confiner.set_resolver_ports(ports) {
                 enforcement.apply(ctx, CheckScope::Changes).await
@@ -171,8 +172,8 @@ impl Networks {
                 Ok(())
             }
         };
-        if let Err(why) = served.await {
-            tracing::warn!(why, "cannot serve the names of restricted projects; trying again");
+        if let Err(reason) = update.await {
+            tracing::warn!(why = reason, "cannot serve the names of restricted projects; trying again");
         }
         if resolvers.has_deferred_work() {
             self.confinement_upkeep.resolvers_outdated.notify_one();
@@ -180,9 +181,9 @@ impl Networks {
     }
 
     async fn save_confinement(&self) {
-        let _saving = self.confinement_upkeep.save_lock.lock().await;
-        let unsaved = self.confinement.lock().await.confiner.take_unsaved();
-        if let Some(tables) = unsaved
+        let _guard = self.confinement_upkeep.save_lock.lock().await;
+        let unsaved_tables = self.confinement.lock().await.confiner.take_unsaved();
+        if let Some(tables) = unsaved_tables
             && let Err(error) = tables.save().await
         {
             tracing::warn!(error = chain(&error), "cannot record the firewall rules of restricted projects");
@@ -214,14 +215,14 @@ impl Enforcement {
     }
 
     /// Brings the firewall to the latest state.
-    async fn apply(&mut self, ctx: &Context, check: CheckScope) -> Result<(), String> {
+    async fn apply(&mut self, ctx: &Context, scope: CheckScope) -> Result<(), String> {
         self.is_applied = false;
         let view = ctx.cluster.view();
         self.planner.read(&view, ctx.me);
         for network in defined_bridges(&view).filter(|network| interfaces::uses_dynamic_leases(network)) {
             self.reserve_addresses(network).await;
         }
-        self.confiner.enforce(self.planner.refresh_policy(), check).await.map_err(|error| chain(&error))?;
+        self.confiner.enforce(self.planner.refresh_policy(), scope).await.map_err(|error| chain(&error))?;
         self.is_applied = true;
         Ok(())
     }
@@ -265,25 +266,25 @@ impl Enforcement {
     }
 }
 
-/// Returns the addresses that can be reserved on a bridge whose members choose addresses.
+/// Returns the addresses that can be reserved on a bridge on which each member assigns addresses by itself.
 fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
     let subnet = network.subnet4()?;
     let mut ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
     if ranges.is_empty() {
         ranges.push((subnet.network(), subnet.broadcast()));
     }
-    let mut taken: BTreeSet<Ipv4Addr> = bridge::IPV4_DHCP_GATEWAY.of(&network.config).into_iter().collect();
+    let mut taken_addresses: BTreeSet<Ipv4Addr> = bridge::IPV4_DHCP_GATEWAY.of(&network.config).into_iter().collect();
     for (first, last) in network.ranges(&bridge::IPV4_OVN_RANGES) {
-        taken.extend(first..=last);
+        taken_addresses.extend(first..=last);
     }
     for interface in guests.iter().flat_map(|guest| &guest.interfaces) {
         if interface.bridge == network.name
             && let Ipv4Assignment::Known(address) = interface.ipv4
         {
-            taken.insert(address);
+            taken_addresses.insert(address);
         }
     }
-    Some(AddressPool { subnet, ranges, taken })
+    Some(AddressPool { subnet, ranges, taken: taken_addresses })
 }
 
 /// Returns the local interfaces that need a reserved address on a bridge, each with its requested address, if any.
@@ -302,15 +303,16 @@ fn address_requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Op
 }
 
 /// Returns why a guest may not run with its interfaces.
-fn interface_refusal_reason(guest: &Guest, reserved: &ReservedAddresses) -> Option<String> {
+fn interface_refusal_reason(guest: &Guest, reserved_addresses: &ReservedAddresses) -> Option<String> {
     for interface in &guest.interfaces {
         let device = &interface.device;
         let network = &interface.bridge;
-        if let Some(why) = &interface.refusal_reason {
-            return Some(format!("device {device}: {why}"));
+        if let Some(reason) = &interface.refusal_reason {
+            return Some(format!("device {device}: {reason}"));
         }
         let Ipv4Assignment::Reserved(request) = interface.ipv4 else { continue };
-        let has_address = policy::known_addresses(interface, reserved).iter().any(|address| address.is_ipv4());
+        let has_address =
+            policy::known_addresses(interface, reserved_addresses).iter().any(|address| address.is_ipv4());
         if has_address || guest.is_stopped || interface.mac.is_none() {
             continue;
         }
