@@ -1,4 +1,4 @@
-//! Backup targets.
+//! Routes for backup targets and the backups stored in them.
 
 use basalt_service::backup_target::{COLLECTION_URL, create, delete, find, get, list, patch, put, stored, verify};
 use basalt_types::backup_target as wire;
@@ -105,9 +105,9 @@ fn backup_routes() -> Vec<Route> {
 async fn get_file(call: HttpCall, name: String, backup: String) -> Reply {
     let target = find(&call, &name)?.name;
     let path = call.query("path").unwrap_or_default();
-    let opened = call.ports.backup_targets.open(&target, &backup, false).await;
-    // Without the index, reading the file fails too, and says why.
-    if let Ok(index) = opened.map(|file| file.index().clone()) {
+    let open_result = call.ports.backup_targets.open(&target, &backup, false).await;
+    // If the index cannot be read, reading the file fails too and reports the error.
+    if let Ok(index) = open_result.map(|file| file.index().clone()) {
         call.trace_backup("file-read-from-backup", &index);
     }
     files::get_from_backup(

@@ -6,7 +6,7 @@ use basalt_types::certificate as wire;
 use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const ONE: &str = "/1.0/certificates/{fingerprint}";
+    const OBJECT_PATH: &str = "/1.0/certificates/{fingerprint}";
     vec![
         Route::get("/1.0/certificates", Access::Admin, Need::Inspect, list, "Trusted certificates.")
             .lists::<wire::Certificate>(),
@@ -21,15 +21,23 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates()
         .starts_operation(),
         // Restricted clients see and renew only their own certificate.
-        Route::get(ONE, Access::Projects, Need::Nothing, get, "A certificate.").returns_editable::<wire::Certificate>(),
-        Route::put(ONE, Access::Projects, Need::Nothing, update, "Replaces the editable fields of a certificate.")
+        Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A certificate.")
+            .returns_editable::<wire::Certificate>(),
+        Route::put(
+            OBJECT_PATH,
+            Access::Projects,
+            Need::Nothing,
+            update,
+            "Replaces the editable fields of a certificate.",
+        )
+        .serialized_on_leader("certificates")
+        .takes::<wire::Put>()
+        .edits(),
+        Route::patch(OBJECT_PATH, Access::Projects, Need::Nothing, update, "Changes a certificate.")
             .serialized_on_leader("certificates")
             .takes::<wire::Put>()
             .edits(),
-        Route::patch(ONE, Access::Projects, Need::Nothing, update, "Changes a certificate.")
-            .serialized_on_leader("certificates")
-            .takes::<wire::Put>()
-            .edits(),
-        Route::delete(ONE, Access::Admin, Need::Cluster, delete, "Removes a trusted certificate.").returns_nothing(),
+        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a trusted certificate.")
+            .returns_nothing(),
     ]
 }

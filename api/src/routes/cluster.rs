@@ -1,4 +1,4 @@
-//! The cluster as a whole.
+//! Routes for the cluster as a whole: membership, certificates and rebalancing.
 
 mod group;
 pub(crate) mod member;

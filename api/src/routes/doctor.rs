@@ -1,5 +1,5 @@
-//! Checks of all hosts and of the cluster. Each member checks its own host, and the member that received the request
-//! compares the results.
+//! Routes of `basalt doctor` and of support bundles, which check all hosts and the cluster. Each member checks its own
+//! host, and the member that received the request compares the results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_while_joining()
             .with_target()
             .returns::<Checkup>(),
-        // The logs name the objects of all projects, and clients.
+        // Needs more than `Need::Inspect`, because the logs name clients and the objects of all projects.
         Route::get(
             BUNDLE_PATH,
             Access::Admin,
@@ -54,11 +54,11 @@ async fn get_support_bundle(call: HttpCall) -> Reply {
         return reply::sync(result);
     }
     let view = call.view.clone();
-    let standing = call.tasks.cluster.raft_status();
-    reply::sync(run_blocking(move || bundle::build_bundle(&view, &standing, result.checkup, result.files)).await?)
+    let raft_status = call.tasks.cluster.raft_status();
+    reply::sync(run_blocking(move || bundle::build_bundle(&view, &raft_status, result.checkup, result.files)).await?)
 }
 
-/// Runs work that grows with the number of instances.
+/// Runs work whose duration grows with the number of instances on a blocking thread.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Internal(error.to_string()))
 }
@@ -78,52 +78,52 @@ async fn collect_results(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
 }
 
 async fn check_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
-    let me = call.local_member_id();
+    let local_member = call.local_member_id();
     let target = call.target();
-    let other_target = call.remote_target_member()?;
-    let others = call.view.members.values().filter(|member| member.id != me);
-    let others = others.filter(|member| target.is_none() || other_target == Some(member.id));
-    let sent = clock::now();
-    let others = others
+    let remote_target = call.remote_target_member()?;
+    let other_members = call.view.members.values().filter(|member| member.id != local_member);
+    let other_members = other_members.filter(|member| target.is_none() || remote_target == Some(member.id));
+    let sent_at = clock::now();
+    let remote_checks = other_members
         .map(|member| async move { (member.name.to_string(), request_check(call, member, path).await, clock::now()) });
-    let local_result = async { if other_target.is_none() { Some(check_this_host(call, path).await) } else { None } };
-    let (others, local_result) = join(join_all(others), local_result).await;
+    let local_check = async { if remote_target.is_none() { Some(check_this_host(call, path).await) } else { None } };
+    let (remote_results, local_result) = join(join_all(remote_checks), local_check).await;
     let local_result = local_result.map(|result| (call.local_member_name(), Ok(result), clock::now()));
-    let mut answers = HostCheckResponses::new();
+    let mut responses = HostCheckResponses::new();
     let mut files = BTreeMap::new();
-    for (name, answer, received) in others.into_iter().chain(local_result) {
-        let answer = match answer {
+    for (name, check_result, received_at) in remote_results.into_iter().chain(local_result) {
+        let response = match check_result {
             Ok(result) => {
                 files.extend(result.files.into_iter().map(|(file, text)| (format!("members/{name}/{file}"), text)));
-                HostCheckResponse::Checked { checkup: result.checkup, sent, received }
+                HostCheckResponse::Checked { checkup: result.checkup, sent: sent_at, received: received_at }
             }
             Err(error) => HostCheckResponse::Missing(error.to_string()),
         };
-        answers.insert(name, answer);
+        responses.insert(name, response);
     }
     let view = call.view.clone();
-    let standing = call.tasks.cluster.raft_status();
+    let raft_status = call.tasks.cluster.raft_status();
     let target = target.map(str::to_owned);
-    let conclude =
-        move || basalt_service::doctor::build_checkup(&view, &standing, &answers, target.as_deref(), clock::now());
-    let checkup = run_blocking(conclude).await?;
+    let build_report =
+        move || basalt_service::doctor::build_checkup(&view, &raft_status, &responses, target.as_deref(), clock::now());
+    let checkup = run_blocking(build_report).await?;
     Ok(Bundle { checkup, files })
 }
 
 async fn check_this_host(call: &HttpCall, path: &str) -> Bundle {
-    let me = call.local_member_id();
+    let local_member = call.local_member_id();
     let doctor = &call.ports.doctor;
     let facts = call.ports.membership.host_facts();
-    let began = clock::now();
-    let links = call.view.members.values().filter(|member| member.id != me).map(|member| async move {
+    let started_at = clock::now();
+    let links = call.view.members.values().filter(|member| member.id != local_member).map(|member| async move {
         let addresses = &member.announced;
         (member.name.to_string(), doctor.probe_link(&addresses.cluster_address, &addresses.api_address).await)
     });
     let (mut checkup, links) = join(doctor.examine(&call.view, &facts), join_all(links)).await;
-    let examined = Examined { began: began.0, ended: clock::now().0, links: links.into_iter().collect() };
-    checkup.hosts.insert(call.local_member_name(), examined);
-    let files =
-        (path == BUNDLE_PATH).then(|| bundle::host_files(me, &facts, &*call.ports.telemetry, doctor.recent_log()));
+    let host_record = Examined { began: started_at.0, ended: clock::now().0, links: links.into_iter().collect() };
+    checkup.hosts.insert(call.local_member_name(), host_record);
+    let files = (path == BUNDLE_PATH)
+        .then(|| bundle::host_files(local_member, &facts, &*call.ports.telemetry, doctor.recent_log()));
     Bundle { checkup, files: files.unwrap_or_default() }
 }
 

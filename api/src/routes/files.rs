@@ -1,5 +1,5 @@
-//! Files of instances and of file system volumes: over HTTP with attributes in headers, and over SFTP. Any other member
-//! than the owner forwards the request.
+//! Handlers for the files of instances and of file system volumes: over HTTP with attributes in headers, and over SFTP.
+//! A member that is not the owner forwards the request.
 
 use basalt_model::volume::Volume;
 use basalt_port::files::Tree;
@@ -16,7 +16,7 @@ use crate::volume_path::VolumePath;
 async fn local_tree(call: &mut HttpCall, volume: &VolumePath) -> Result<Tree, Error> {
     Ok(match volume {
         VolumePath::Instance(name) => Tree::Instance(call.find_instance_or_forward(name).await?.id),
-        VolumePath::Pool(place) => Tree::Volume(find::for_file_access(call, place).await?.id),
+        VolumePath::Pool(volume_params) => Tree::Volume(find::for_file_access(call, volume_params).await?.id),
     })
 }
 

@@ -9,7 +9,7 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let all = [
+    let routes = [
         Route::get(
             "/1.0/instances/{name}/history",
             Access::Projects,
@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .with_target(),
     ];
-    all.into_iter().map(|route| route.with_parameters(&[Parameter::Range]).returns::<History>()).collect()
+    routes.into_iter().map(|route| route.with_parameters(&[Parameter::Range]).returns::<History>()).collect()
 }
 
 fn range_parameter(call: &HttpCall) -> Result<Range, Error> {

@@ -1,4 +1,4 @@
-//! Images.
+//! Routes for images.
 
 pub(crate) mod alias;
 pub(crate) mod export;
@@ -13,13 +13,15 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Images);
-    const ONE: &str = "/1.0/images/{fingerprint}";
+    /// Callers whose project has its own images, rather than sharing those of the default project.
+    const IMAGE_OWNER: Access = Access::Owner(ProjectFeature::Images);
+    const OBJECT_PATH: &str = "/1.0/images/{fingerprint}";
     vec![
         Route::get("/1.0/images", Access::Public, Need::Nothing, list, "Images.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Image>(),
-        // The member connects to the server, as it does when the caller creates an instance from one of its images.
+        // Needs `Need::Edit`, because the member connects to the named server, as it does when the caller creates an
+        // instance from one of that server's images.
         Route::get(
             "/1.0/remote-images",
             Access::Projects,
@@ -29,19 +31,19 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .with_parameters(&[Parameter::Server])
         .returns::<Vec<wire::Image>>(),
-        Route::get(ONE, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
-        Route::put(ONE, OWNER, Need::Edit, put, "Replaces the editable fields of an image.")
+        Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
+        Route::put(OBJECT_PATH, IMAGE_OWNER, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::patch(ONE, OWNER, Need::Edit, patch, "Changes an image.")
+        Route::patch(OBJECT_PATH, IMAGE_OWNER, Need::Edit, patch, "Changes an image.")
             .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::delete(ONE, OWNER, Need::Edit, delete, "Removes an image.").starts_operation(),
+        Route::delete(OBJECT_PATH, IMAGE_OWNER, Need::Edit, delete, "Removes an image.").starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/refresh",
-            OWNER,
+            IMAGE_OWNER,
             Need::Edit,
             refresh,
             "Updates an image from its source.",
@@ -58,7 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/export",
-            OWNER,
+            IMAGE_OWNER,
             Need::Edit,
             secret::push,
             "Sends an image to another server.",

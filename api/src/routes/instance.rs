@@ -1,4 +1,4 @@
-//! Instances.
+//! Routes for instances, and the handlers that list, show and replace them.
 
 mod backup;
 mod console;
@@ -11,8 +11,8 @@ mod metadata;
 mod snapshot;
 mod state;
 
+use basalt_model::ProjectName;
 use basalt_model::instance::{Instance, Kind};
-use basalt_model::{InstanceName, ProjectName};
 use basalt_service::access;
 use basalt_service::filter::Filter;
 use basalt_service::instance::migrate::plan;
@@ -28,15 +28,15 @@ use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
-/// `containers` and `virtual-machines` are older roots with the same handlers, which take the instance kind from the
-/// path.
+/// The path prefixes of instance routes, each with whether it is deprecated. `containers` and `virtual-machines` are
+/// older prefixes with the same handlers, which take the instance kind from the path.
 const ROOTS: [(&str, bool); 3] =
     [("/1.0/instances", false), ("/1.0/containers", true), ("/1.0/virtual-machines", true)];
 
 pub(crate) fn routes() -> Vec<Route> {
     let routes_under = |(root, is_deprecated)| {
-        let own = relative_routes().into_iter();
-        own.map(move |route| route.with_prefix(root).in_project().deprecated(is_deprecated))
+        let routes = relative_routes().into_iter();
+        routes.map(move |route| route.with_prefix(root).in_project().deprecated(is_deprecated))
     };
     ROOTS.into_iter().flat_map(routes_under).collect()
 }
@@ -121,49 +121,56 @@ async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
     let kind = call.parameters.kind;
-    let selected = |project: &ProjectName| {
-        let first = (project.clone(), None::<InstanceName>);
+    let instances_in = |project: &ProjectName| {
         // The index is ordered by project and name.
         call.view
             .instance_names
             .iter()
-            .filter(move |((p, _), _)| *p == first.0)
+            .filter(move |((instance_project, _), _)| instance_project == project)
             .filter_map(|(_, id)| call.view.instances.get(id))
             .filter(|i| kind.is_none_or(|k| k == i.spec.kind))
             .collect::<Vec<_>>()
     };
-    let instances: Vec<&Instance> = projects.iter().flat_map(selected).collect();
+    let instances: Vec<&Instance> = projects.iter().flat_map(instances_in).collect();
     match call.recursion() {
         0 => reply::sync(instance_urls(&call, &instances, &filter)),
         1 => {
-            let all = instances.iter().map(|i| call.redact_guest_secrets(&i.project, render::instance(&call.view, i)));
-            reply::list(all.filter(|i| filter.matches(i)))
+            let wire_instances =
+                instances.iter().map(|i| call.redact_guest_secrets(&i.project, render::instance(&call.view, i)));
+            reply::list(wire_instances.filter(|i| filter.matches(i)))
         }
         _ => {
             let fields = call.requested_state_fields()?;
             let copies = call.ports.telemetry.standby_copies().await;
-            let live = call.ports.telemetry.live_states().await;
-            let standing = call.tasks.cluster.raft_status();
-            let mut assessor = ProtectionAssessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
-            let mut full = |i: &&Instance| {
-                let mut full = render::full_instance(&call.view, i, live.get(&i.id), standby_age(&copies, i.id));
-                full.protection = Some(assessor.assess(i));
-                full
+            let live_states = call.ports.telemetry.live_states().await;
+            let raft_status = call.tasks.cluster.raft_status();
+            let mut assessor =
+                ProtectionAssessor::new(&call.view, &raft_status, Some(&copies), basalt_port::clock::now());
+            let mut render_full = |instance: &&Instance| {
+                let mut full_instance = render::full_instance(
+                    &call.view,
+                    instance,
+                    live_states.get(&instance.id),
+                    standby_age(&copies, instance.id),
+                );
+                full_instance.protection = Some(assessor.assess(instance));
+                full_instance
             };
-            let all = instances.iter().map(|i| call.redact_guest_secrets(&i.project, full(i)));
-            let selected =
-                all.filter(|i| filter.matches(i)).map(|i| render::retain_requested_fields(i, fields.as_deref()));
-            reply::list(selected)
+            let full_instances = instances.iter().map(|i| call.redact_guest_secrets(&i.project, render_full(i)));
+            let matching_instances = full_instances
+                .filter(|i| filter.matches(i))
+                .map(|i| render::retain_requested_fields(i, fields.as_deref()));
+            reply::list(matching_instances)
         }
     }
 }
 
 fn instance_urls(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> Vec<String> {
     let root = call.path.split('/').nth(2).unwrap_or("instances");
-    let url = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.query_suffix());
-    let object = |i: &Instance| call.redact_guest_secrets(&i.project, render::instance(&call.view, i));
-    let is_selected = |i: &Instance| filter.is_empty() || filter.matches(&object(i));
-    instances.iter().filter(|i| is_selected(i)).map(|i| url(i)).collect()
+    let url_of = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.query_suffix());
+    let to_wire = |i: &Instance| call.redact_guest_secrets(&i.project, render::instance(&call.view, i));
+    let is_selected = |i: &Instance| filter.is_empty() || filter.matches(&to_wire(i));
+    instances.iter().filter(|i| is_selected(i)).map(|i| url_of(i)).collect()
 }
 
 /// Time limit for asking the owner for a sample. The owner may have failed without being marked offline yet.
@@ -185,12 +192,12 @@ async fn get(call: HttpCall, name: String) -> Reply {
         instance.placement.owner().map(|(owner, _)| owner).filter(|owner| *owner != call.local_member_id());
     let mut samples =
         if remote_owner.is_some() { telemetry.live_states().await } else { telemetry.local_live_states() };
-    let mut live = samples.remove(&instance.id);
+    let mut live_state = samples.remove(&instance.id);
     // A container that has just started has not been sampled yet.
-    let is_unmeasured = live.as_ref().map_or(instance.runs(), |live| live.processes == 0);
+    let is_unmeasured = live_state.as_ref().map_or(instance.runs(), |live_state| live_state.processes == 0);
     if is_unmeasured && instance.spec.kind == Kind::Container {
         if remote_owner.is_none() {
-            live = telemetry.measure(instance.id).await.or(live);
+            live_state = telemetry.measure(instance.id).await.or(live_state);
         } else if let Some(owner) =
             remote_owner.filter(|owner| call.view.is_online(*owner) && !call.caller.is_from_member)
             && let Ok(Ok(response)) = tokio::time::timeout(SAMPLE_TIMEOUT, call.forward(owner)).await
@@ -200,15 +207,17 @@ async fn get(call: HttpCall, name: String) -> Reply {
         }
     }
     let copies = telemetry.standby_copies().await;
-    let mut full = render::full_instance(&call.view, &instance, live.as_ref(), standby_age(&copies, instance.id));
-    let standing = call.tasks.cluster.raft_status();
-    let mut assessor = ProtectionAssessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
-    full.protection = Some(assessor.assess(&instance));
-    full.placement = service::placement::explain(&call, &instance);
-    reply::sync_with_etag(call.redact_guest_secrets(&instance.project, full), &etag)
+    let mut full_instance =
+        render::full_instance(&call.view, &instance, live_state.as_ref(), standby_age(&copies, instance.id));
+    let raft_status = call.tasks.cluster.raft_status();
+    let mut assessor = ProtectionAssessor::new(&call.view, &raft_status, Some(&copies), basalt_port::clock::now());
+    full_instance.protection = Some(assessor.assess(&instance));
+    full_instance.placement = service::placement::explain(&call, &instance);
+    reply::sync_with_etag(call.redact_guest_secrets(&instance.project, full_instance), &etag)
 }
 
-/// Whether a body removes all profiles: the stock clients send `null` for that. Without the field, an instance gets the
+/// Whether a body removes all profiles: the LXD and Incus clients send `null` for that. Without the field, an instance
+/// gets the
 /// default profile.
 fn removes_profiles(body: &[u8]) -> bool {
     let Ok(Value::Object(fields)) = parse_value(body) else { return false };

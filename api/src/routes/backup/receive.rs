@@ -1,7 +1,7 @@
 //! Receives a backup file in the body of a request, and streams it to the restore as it arrives.
 //!
 //! ```text
-//!  body --pass--> channel --> open: the index --> service: checks, makes the record --> the agent makes the volume of the rest
+//!  body --> channel --> the index is read --> service: checks it, creates the record --> agent: fills the volume
 //! ```
 
 use std::io;
@@ -35,15 +35,15 @@ where
     Fut: Future<Output = Outcome>,
 {
     let mut body = call.request.take()?.into_body().into_data_stream();
-    let (chunk_sender, file) = mpsc::channel(QUEUED_CHUNKS);
+    let (chunk_sender, chunk_receiver) = mpsc::channel(QUEUED_CHUNKS);
     let received_bytes = ReceivedBytes::default();
-    let restoring = async {
-        let file = StreamReader::new(chunk_stream(file));
-        let opened = tokio::time::timeout(INDEX_DEADLINE, call.ports.backups.open(Box::new(file))).await;
-        restore(opened.map_err(|_| Error::Timeout)??, received_bytes.clone()).await
+    let restore_future = async {
+        let file = StreamReader::new(chunk_stream(chunk_receiver));
+        let open_result = tokio::time::timeout(INDEX_DEADLINE, call.ports.backups.open(Box::new(file))).await;
+        restore(open_result.map_err(|_| Error::Timeout)??, received_bytes.clone()).await
     };
-    let (outcome, ()) = tokio::join!(restoring, forward_body(&mut body, chunk_sender, &received_bytes));
-    // There may be more after the end of the archive.
+    let (outcome, ()) = tokio::join!(restore_future, forward_body(&mut body, chunk_sender, &received_bytes));
+    // The body may continue after the end of the archive.
     discard(&mut body).await;
     outcome
 }
@@ -63,7 +63,7 @@ async fn forward_body(body: &mut BodyDataStream, chunk_sender: mpsc::Sender<Byte
 
 /// Returns the chunks as a stream, which fails if the client disconnects: a truncated archive may look complete.
 pub(super) fn chunk_stream(chunks: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
-    let next = |chunks: Option<mpsc::Receiver<Bytes>>| async move {
+    let read_next_chunk = |chunks: Option<mpsc::Receiver<Bytes>>| async move {
         let mut chunks = chunks?;
         match chunks.recv().await {
             Some(chunk) if chunk.is_empty() => None,
@@ -71,7 +71,7 @@ pub(super) fn chunk_stream(chunks: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<
             None => Some((Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the upload was aborted")), None)),
         }
     };
-    Box::pin(stream::unfold(Some(chunks), next))
+    Box::pin(stream::unfold(Some(chunks), read_next_chunk))
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 //! ```text
 //!  head of the instance | head of each volume | rest of each volume | rest of the instance
 //! ```
-//! Each file is split into a head, which contains its index, and the rest. All indexes are thus checked before any data
-//! is stored. The rests arrive in the order of the restore, so no file has to be kept on the server. A decoder may take
-//! hundreds of megabytes, so only one file is open at a time: each is closed after its index, and reopened for its
-//! restore.
+//! Each file is split into a head, which contains its index, and the remainder, called its rest. All indexes are thus
+//! checked before any data is stored. The rests arrive in the order of the restore, so no file has to be kept on the
+//! server. A decoder may take hundreds of megabytes, so only one file is open at a time: each is closed after its
+//! index, and reopened for its restore.
 
 use std::io::{self, Cursor};
 use std::sync::Arc;
@@ -45,16 +45,18 @@ type PendingRest = (u64, mpsc::Sender<Bytes>);
 
 /// Parses the parameter `files` into the lengths of the head and the rest of each file.
 pub(crate) fn parse_lengths(text: &str) -> Result<Vec<(u64, u64)>, Error> {
-    let pair = |text: &str| {
-        let (head, rest) = text.split_once(':')?;
-        Some((head.parse::<u64>().ok()?, rest.parse().ok()?))
+    let parse_pair = |text: &str| {
+        let (head_length, rest_length) = text.split_once(':')?;
+        Some((head_length.parse::<u64>().ok()?, rest_length.parse().ok()?))
     };
-    let all: Option<Vec<_>> = text.split(',').map(pair).collect();
-    let all = all.ok_or_else(|| Error::invalid("files", "must be a list of HEAD:REST, in bytes"))?;
-    if all.len() > MAX_FILES || all.iter().fold(0, |sum, (head, _)| head.saturating_add(sum)) > MAX_TOTAL_HEAD_BYTES {
+    let lengths: Option<Vec<_>> = text.split(',').map(parse_pair).collect();
+    let lengths = lengths.ok_or_else(|| Error::invalid("files", "must be a list of HEAD:REST, in bytes"))?;
+    if lengths.len() > MAX_FILES
+        || lengths.iter().fold(0, |sum, (head_length, _)| head_length.saturating_add(sum)) > MAX_TOTAL_HEAD_BYTES
+    {
         return Err(too_large_error());
     }
-    Ok(all)
+    Ok(lengths)
 }
 
 fn too_large_error() -> Error {
@@ -63,6 +65,7 @@ fn too_large_error() -> Error {
 }
 
 /// Reads the index of each file, and calls `restore` with the files. Streams the body until `restore` returns.
+/// `lengths` has the lengths of the head and of the rest of each file, in bytes.
 pub(crate) async fn receive<Fut>(
     call: &HttpCall,
     lengths: &[(u64, u64)],
@@ -78,9 +81,9 @@ where
         let mut rests = Vec::new();
         let mut index_bytes = 0;
         for &(head_length, rest_length) in lengths {
-            let opened =
+            let head_result =
                 tokio::time::timeout(INDEX_DEADLINE, read_head(call, &mut body, head_length, rest_length)).await;
-            let (file, rest) = opened.map_err(|_| Error::Timeout)??;
+            let (file, rest) = head_result.map_err(|_| Error::Timeout)??;
             index_bytes += serde_json::to_vec(file.index()).map_or(0, |text| text.len());
             if index_bytes > MAX_TOTAL_INDEX_BYTES {
                 return Err(too_large_error());
@@ -90,6 +93,7 @@ where
         }
         let mut files = files.into_iter();
         let instance = files.next().ok_or_else(|| Error::invalid("files", "is empty"))?;
+        // The instance's file has the first head, but the last rest.
         rests.rotate_left(1);
         let mut restore = Box::pin(restore((instance, files.collect())));
         tokio::select! {
@@ -102,23 +106,24 @@ where
     outcome
 }
 
-/// Reads the `head` bytes of a file and its index. Returns the file, and the channel for its `rest` bytes.
+/// Reads the head of a file and parses its index. Returns the file, and the channel through which its rest must be
+/// sent.
 async fn read_head(
     call: &HttpCall,
     body: impl AsyncRead + Unpin,
-    head: u64,
-    rest: u64,
+    head_length: u64,
+    rest_length: u64,
 ) -> Result<(Box<dyn BackupFile>, PendingRest), Error> {
     let mut bytes = Vec::new();
-    if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
+    if !body.take(head_length).read_to_end(&mut bytes).await.is_ok_and(|count| count as u64 == head_length) {
         return Err(Error::invalid("body", "ended early"));
     }
     let head = Bytes::from(bytes);
     let backups = call.ports.backups.clone();
     let index = backups.open(Box::new(Cursor::new(head.clone()))).await?.index().clone();
     let (chunk_sender, chunk_receiver) = mpsc::channel(1);
-    let input = Box::new(Cursor::new(head).chain(StreamReader::new(chunk_stream(chunk_receiver)).take(rest)));
-    Ok((Box::new(ClosedFile { index, backups, input }), (rest, chunk_sender)))
+    let input = Box::new(Cursor::new(head).chain(StreamReader::new(chunk_stream(chunk_receiver)).take(rest_length)));
+    Ok((Box::new(ClosedFile { index, backups, input }), (rest_length, chunk_sender)))
 }
 
 /// A backup file whose index has been read. It holds no decoder until it is restored.

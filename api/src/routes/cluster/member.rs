@@ -9,7 +9,7 @@ use crate::merge::MEMBERS_LOCK;
 use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const ONE: &str = "/1.0/cluster/members/{name}";
+    const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")
             .with_parameters(&[Parameter::Filter])
@@ -23,19 +23,19 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes::<wire::MemberName>()
         .starts_operation(),
-        Route::get(ONE, Access::Admin, Need::Inspect, get, "A member.").returns_editable::<wire::Member>(),
-        Route::put(ONE, Access::Admin, Need::Cluster, put, "Replaces the editable fields of a member.")
+        Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A member.").returns_editable::<wire::Member>(),
+        Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the editable fields of a member.")
             .serialized_on_leader(MEMBERS_LOCK)
             .takes::<wire::MemberPut>()
             .edits(),
-        Route::patch(ONE, Access::Admin, Need::Cluster, patch, "Changes a member.")
+        Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Changes a member.")
             .serialized_on_leader(MEMBERS_LOCK)
             .takes::<wire::MemberPut>()
             .edits(),
-        Route::post(ONE, Access::Admin, Need::Cluster, rename, "Renames a member.")
+        Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a member.")
             .takes::<wire::MemberName>()
             .creates(),
-        Route::delete(ONE, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
+        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
             .with_parameters(&[Parameter::Force])
             .returns_nothing(),
         Route::get(

@@ -57,8 +57,8 @@ pub(crate) async fn download(api: &Api, image: &Image) -> Reply {
 }
 
 /// Returns the usual file name extension for this content.
-fn detect_extension(head: &[u8]) -> &'static str {
-    match head {
+fn detect_extension(leading_bytes: &[u8]) -> &'static str {
+    match leading_bytes {
         [0x1f, 0x8b, ..] => ".tar.gz",
         [b'B', b'Z', b'h', ..] => ".tar.bz2",
         [0xfd, b'7', b'z', b'X', b'Z', ..] => ".tar.xz",
@@ -96,7 +96,8 @@ fn set_header(response: &mut Response, name: HeaderName, value: &str) -> Result<
     Ok(())
 }
 
-/// The file of a unified image. It is named after the fingerprint, as scripts expect, not after the uploaded file.
+/// Returns the response with the file of a unified image. The file is named after the fingerprint, as scripts expect,
+/// not after the uploaded file.
 async fn unified_image_response(fingerprint: &Fingerprint, files: &ImageFiles) -> Reply {
     let ImageFile { file, size, extension } = open(&files.metadata).await?;
     let mut response = Response::new(Body::from_stream(file_stream(file)));
@@ -108,8 +109,8 @@ async fn unified_image_response(fingerprint: &Fingerprint, files: &ImageFiles) -
 
 async fn split_image_response(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
     let boundary = random_secret();
-    let part_header = |name: &str, file: &str, first: bool| {
-        let line = if first { "" } else { "\r\n" };
+    let part_header = |name: &str, file: &str, is_first_part: bool| {
+        let line = if is_first_part { "" } else { "\r\n" };
         Bytes::from(format!(
             "{line}--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{file}\"\r\n\
              Content-Type: application/octet-stream\r\n\r\n"
@@ -120,18 +121,20 @@ async fn split_image_response(image: &Image, metadata: &Path, rootfs: &Path) -> 
         basalt_model::instance::Kind::Container => "rootfs",
         basalt_model::instance::Kind::VirtualMachine => "rootfs.img",
     };
-    let meta = open(metadata).await?;
-    let root = open(rootfs).await?;
-    let first = part_header("metadata", &format!("meta-{fingerprint}{}", meta.extension), true);
-    let second = part_header(root_part, &format!("{fingerprint}{}", root.extension), false);
-    let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
-    let size = (first.len() + second.len() + end.len()) as u64 + meta.size + root.size;
+    let metadata_file = open(metadata).await?;
+    let rootfs_file = open(rootfs).await?;
+    let metadata_header = part_header("metadata", &format!("meta-{fingerprint}{}", metadata_file.extension), true);
+    let rootfs_header = part_header(root_part, &format!("{fingerprint}{}", rootfs_file.extension), false);
+    let closing_boundary = Bytes::from(format!("\r\n--{boundary}--\r\n"));
+    let size = (metadata_header.len() + rootfs_header.len() + closing_boundary.len()) as u64
+        + metadata_file.size
+        + rootfs_file.size;
     let single_chunk = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
-    let body = single_chunk(first)
-        .chain(file_stream(meta.file))
-        .chain(single_chunk(second))
-        .chain(file_stream(root.file))
-        .chain(single_chunk(end));
+    let body = single_chunk(metadata_header)
+        .chain(file_stream(metadata_file.file))
+        .chain(single_chunk(rootfs_header))
+        .chain(file_stream(rootfs_file.file))
+        .chain(single_chunk(closing_boundary));
     let mut response = Response::new(Body::from_stream(body));
     set_header(&mut response, CONTENT_TYPE, &format!("multipart/form-data; boundary={boundary}"))?;
     set_header(&mut response, CONTENT_LENGTH, &size.to_string())?;

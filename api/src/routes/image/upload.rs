@@ -30,7 +30,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // Not `Owner`: a project that shares the images of the default project may cache downloads there.
+        // The rule is not `Access::Owner`, because a project that shares the images of the default project may cache
+        // downloads there.
         Route::post(
             "/1.0/images",
             Access::ProjectsOrSecret,
@@ -45,17 +46,19 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn post(call: HttpCall) -> Reply {
-    let header = |name| dialect::prefixed_header(&call.headers, name);
-    let bearer = secret::authorize_upload(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
+    let get_header = |name| dialect::prefixed_header(&call.headers, name);
+    let authorization =
+        secret::authorize_upload(&call, get_header("secret"), get_header("fingerprint").unwrap_or_default())?;
     let request = call.request.take()?;
-    let is_trusted = matches!(bearer, UploadAuthorization::Trusted);
+    let is_trusted = matches!(authorization, UploadAuthorization::Trusted);
     let fingerprint = stated_fingerprint(request.headers())?;
-    let (project, options) = match &bearer {
-        // The options come from the announcement of the image, except for the profiles, which the sending server names.
-        UploadAuthorization::Secret(_, announced) => {
+    let (project, options) = match &authorization {
+        // The options come from the earlier request that announced the upload and obtained the secret, except for the
+        // profiles, which the sending server names.
+        UploadAuthorization::Secret(_, announced_options) => {
             let filename = filename(request.headers());
-            let profiles = profiles_of_sender(&call, announced, request.headers())?;
-            (announced.project.clone(), ImageOptions { filename, profiles, ..(**announced).clone() })
+            let profiles = profiles_of_sender(&call, announced_options, request.headers())?;
+            (announced_options.project.clone(), ImageOptions { filename, profiles, ..(**announced_options).clone() })
         }
         UploadAuthorization::Trusted => (call.project()?, options_from_headers(&call, request.headers())?),
     };
@@ -67,18 +70,18 @@ async fn post(call: HttpCall) -> Reply {
     let mut tally = UploadTally { hash: fingerprint.is_some().then(Sha256::new), quota: options.quota(&call.view) };
     let (head, body) = request.into_parts();
     let mut body = body.into_data_stream();
-    let stored = if content_type.starts_with("multipart/form-data") {
+    let receive_result = if content_type.starts_with("multipart/form-data") {
         receive_split(&head.headers, &mut body, upload.as_mut(), &mut tally).await
     } else {
-        let first = body.next().await.transpose().map_err(|_| Error::invalid("body", "ended early"))?;
-        let first = first.ok_or_else(|| Error::invalid("body", "is empty"))?;
+        let first_chunk = body.next().await.transpose().map_err(|_| Error::invalid("body", "ended early"))?;
+        let first_chunk = first_chunk.ok_or_else(|| Error::invalid("body", "is empty"))?;
         // Clients may send JSON without declaring it; no archive starts with a brace.
-        if is_trusted && first.trim_ascii_start().starts_with(b"{") {
-            return add_from_source(call, prepend_chunk(first, body)).await;
+        if is_trusted && first_chunk.trim_ascii_start().starts_with(b"{") {
+            return add_from_source(call, prepend_chunk(first_chunk, body)).await;
         }
-        receive_unified(first, &mut body, upload.as_mut(), &mut tally).await
+        receive_unified(first_chunk, &mut body, upload.as_mut(), &mut tally).await
     };
-    if let Err(error) = stored {
+    if let Err(error) = receive_result {
         drop(upload);
         // A client that is still sending would see a broken connection instead of the reason.
         if matches!(error, Error::NoSpace(_)) || tally.quota.count_bytes(0).is_err() {
@@ -86,13 +89,16 @@ async fn post(call: HttpCall) -> Reply {
         }
         return Err(error);
     }
-    if let (Some(expected), Some(hash)) = (&fingerprint, tally.hash) {
-        let actual = hex(&hash.finalize());
-        if actual != expected.as_str() {
-            return Err(Error::invalid("fingerprint", format!("does not match the image, which has {actual}")));
+    if let (Some(expected_fingerprint), Some(hash)) = (&fingerprint, tally.hash) {
+        let actual_fingerprint = hex(&hash.finalize());
+        if actual_fingerprint != expected_fingerprint.as_str() {
+            return Err(Error::invalid(
+                "fingerprint",
+                format!("does not match the image, which has {actual_fingerprint}"),
+            ));
         }
     }
-    reply::from_done(register_upload(&call, upload, options, project, bearer)?)
+    reply::from_done(register_upload(&call, upload, options, project, authorization)?)
 }
 
 fn content_type(headers: &HeaderMap) -> String {
@@ -101,8 +107,8 @@ fn content_type(headers: &HeaderMap) -> String {
 }
 
 /// Returns the body with its first chunk put back in front.
-fn prepend_chunk(first: Bytes, body: BodyDataStream) -> Body {
-    Body::from_stream(futures_util::stream::iter([Ok(first)]).chain(body))
+fn prepend_chunk(first_chunk: Bytes, body: BodyDataStream) -> Body {
+    Body::from_stream(futures_util::stream::iter([Ok(first_chunk)]).chain(body))
 }
 
 /// Adds an image from a source other than the body.
@@ -142,13 +148,13 @@ fn profile_names(headers: &HeaderMap) -> Result<Option<Vec<String>>, Error> {
 /// image store for which the image was announced, and otherwise in the project of the announcement.
 fn profiles_of_sender(
     call: &HttpCall,
-    announced: &ImageOptions,
+    announced_options: &ImageOptions,
     headers: &HeaderMap,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
-    let Some(names) = profile_names(headers)? else { return Ok(announced.profiles.clone()) };
+    let Some(names) = profile_names(headers)? else { return Ok(announced_options.profiles.clone()) };
     let request_project = call.query("project").and_then(|name| ProjectName::new(name).ok());
-    let project = request_project.filter(|project| call.view.image_project(project) == announced.project);
-    image::parse_profiles_in(&call.view, project.as_ref().unwrap_or(&announced.project), Some(&names))
+    let project = request_project.filter(|project| call.view.image_project(project) == announced_options.project);
+    image::parse_profiles_in(&call.view, project.as_ref().unwrap_or(&announced_options.project), Some(&names))
 }
 
 /// Reads the image options from the headers.
@@ -184,22 +190,22 @@ impl UploadTally {
 }
 
 async fn receive_unified(
-    first: Bytes,
+    first_chunk: Bytes,
     body: &mut BodyDataStream,
     upload: &mut dyn ImageUpload,
     tally: &mut UploadTally,
 ) -> Result<(), Error> {
-    let mut next = Some(Ok(first));
-    while let Some(chunk) = next {
+    let mut next_chunk = Some(Ok(first_chunk));
+    while let Some(chunk) = next_chunk {
         let chunk = chunk.map_err(|_: axum::Error| Error::invalid("body", "ended early"))?;
         tally.add(&chunk)?;
         upload.write_metadata(chunk).await?;
-        next = body.next().await;
+        next_chunk = body.next().await;
     }
     Ok(())
 }
 
-/// Reads the parts `metadata`, then `rootfs` or `rootfs.img`: the fingerprint covers them in this order.
+/// Reads the parts `metadata`, then `is_rootfs` or `rootfs.img`: the fingerprint covers them in this order.
 async fn receive_split(
     headers: &HeaderMap,
     body: &mut BodyDataStream,
@@ -209,22 +215,22 @@ async fn receive_split(
     let content_type = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let chunks = body.map(|chunk| chunk.map_err(|_| Error::invalid("body", "ended early")));
     let mut form = multipart::Reader::new(chunks, content_type, |why| Error::invalid("body", why))?;
-    let mut parts = BTreeSet::new();
+    let mut received_parts = BTreeSet::new();
     while let Some(multipart::Part { name, .. }) = form.next_part().await? {
-        let rootfs = match name.as_str() {
-            "metadata" if parts.is_empty() => false,
-            "rootfs" | "rootfs.img" if parts.contains("metadata") => true,
+        let is_rootfs = match name.as_str() {
+            "metadata" if received_parts.is_empty() => false,
+            "rootfs" | "rootfs.img" if received_parts.contains("metadata") => true,
             _ => return Err(Error::invalid("body", format!("part {name:?}: expected metadata, then rootfs"))),
         };
-        if !parts.insert(if rootfs { "rootfs" } else { "metadata" }) {
+        if !received_parts.insert(if is_rootfs { "rootfs" } else { "metadata" }) {
             return Err(Error::invalid("body", format!("duplicate part {name:?}")));
         }
         while let Some(chunk) = form.next_chunk().await? {
             tally.add(&chunk)?;
-            if rootfs { upload.write_rootfs(chunk).await? } else { upload.write_metadata(chunk).await? }
+            if is_rootfs { upload.write_rootfs(chunk).await? } else { upload.write_metadata(chunk).await? }
         }
     }
-    if parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
+    if received_parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
 }
 
 /// Forwards the request to the member that has the root file system.

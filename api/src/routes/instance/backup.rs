@@ -6,18 +6,26 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::backup::{create, delete, export, get, list, rename};
 
 pub(super) fn routes() -> Vec<Route> {
-    const ALL: &str = "/{name}/backups";
-    const ONE: &str = "/{name}/backups/{backup}";
+    const COLLECTION_PATH: &str = "/{name}/backups";
+    const OBJECT_PATH: &str = "/{name}/backups/{backup}";
     vec![
-        Route::get(ALL, Access::Projects, Need::View, list, "Backups of an instance.").lists::<wire::Backup>(),
-        Route::post(ALL, Access::Projects, Need::Protect, create, "Creates a backup of an instance for download.")
-            .takes::<wire::Post>()
-            .starts_operation(),
-        Route::get(ONE, Access::Projects, Need::View, get, "A backup of an instance.").returns::<wire::Backup>(),
-        Route::post(ONE, Access::Projects, Need::Protect, rename, "Renames a backup.")
+        Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Backups of an instance.")
+            .lists::<wire::Backup>(),
+        Route::post(
+            COLLECTION_PATH,
+            Access::Projects,
+            Need::Protect,
+            create,
+            "Creates a backup of an instance for download.",
+        )
+        .takes::<wire::Post>()
+        .starts_operation(),
+        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A backup of an instance.")
+            .returns::<wire::Backup>(),
+        Route::post(OBJECT_PATH, Access::Projects, Need::Protect, rename, "Renames a backup.")
             .takes::<wire::Rename>()
             .starts_operation(),
-        Route::delete(ONE, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
+        Route::delete(OBJECT_PATH, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
             .with_parameters(&[Parameter::WithoutVolumes])
             .returns_raw(OCTET_STREAM),

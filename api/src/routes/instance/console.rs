@@ -66,7 +66,7 @@ async fn post(mut call: HttpCall, name: String) -> Reply {
     let body: Console = call.read_json_body().await?;
     let kind = Kind::parse(&body.kind)?;
     require_running(&mut call, &name, &instance).await?;
-    let started = match kind {
+    let operation = match kind {
         Kind::Text => {
             let session_ended = call.api.consoles.claim(instance.id, kind, body.force)?;
             start_text_session(&call, &instance, terminal_size(body.width, body.height), session_ended)
@@ -80,7 +80,7 @@ async fn post(mut call: HttpCall, name: String) -> Reply {
         }
     };
     call.publish_instance_event("instance-console", &instance);
-    reply::operation(&started)
+    reply::operation(&operation)
 }
 
 async fn clear_log(mut call: HttpCall, name: String) -> Reply {
@@ -98,28 +98,23 @@ fn console_operation(call: &HttpCall, instance: &Instance) -> OperationSpec {
     }
 }
 
-/// Starts a session with the text console.
+/// Starts a session with the text console. `terminal_size` is in columns and rows.
 fn start_text_session(
     call: &HttpCall,
     instance: &Instance,
-    size: (u16, u16),
+    terminal_size: (u16, u16),
     session_ended: CancellationToken,
 ) -> Operation {
     let api = call.api.clone();
     let id = instance.id;
     let lease = call.rights_lease();
     call.start_operation(console_operation(call, instance), |handle| {
-        let (data_secret, data) = handle.expect_socket();
-        let (control_secret, control) = handle.expect_socket();
+        let (data_secret, data_socket) = handle.expect_socket();
+        let (control_secret, control_socket) = handle.expect_socket();
         handle.set_private_metadata("fds", json!({"0": data_secret, "control": control_secret}));
         async move {
-            let session = console::Session {
-                id,
-                terminal_size: size,
-                data_socket: data,
-                control_socket: control,
-                ended: session_ended.clone(),
-            };
+            let session =
+                console::Session { id, terminal_size, data_socket, control_socket, ended: session_ended.clone() };
             lease.run_stream(&session_ended, console::run(&*api.ports.guests, session)).await
         }
     })

@@ -1,4 +1,4 @@
-//! Programs in guests. Their operations run on the instance's owner.
+//! Runs programs in guests (`exec`). The operations run on the instance's owner.
 
 use basalt_model::instance::Instance;
 use basalt_model::keys;
@@ -25,12 +25,12 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Default `DEFAULT_PATH` of programs.
+/// Default value of the environment variable `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Default terminal size, in columns and rows.
 const DEFAULT_TERMINAL_SIZE: (u16, u16) = (80, 25);
 
-/// Returns the size of a terminal that a client asks for.
+/// Returns the terminal size that a client asks for, in columns and rows, or the default size if either is 0.
 pub(super) fn terminal_size(width: u16, height: u16) -> (u16, u16) {
     match (width, height) {
         (0, _) | (_, 0) => DEFAULT_TERMINAL_SIZE,
@@ -97,23 +97,24 @@ fn exec_operation(call: &HttpCall, instance: &Instance, class: Class, body: &Exe
     }
 }
 
-/// Repeats the request in the response. Arguments and variables may contain passwords.
+/// Adds the command and its environment to the response only, and not to the operation, because they may contain
+/// passwords.
 fn set_private_metadata(handle: &OperationHandle, request: &ExecRequest) {
     handle.set_private_metadata("command", json!(request.command));
     handle.set_private_metadata("environment", json!(request.environment));
 }
 
 fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
-    let new = exec_operation(call, instance, Class::Websocket, body);
+    let operation_spec = exec_operation(call, instance, Class::Websocket, body);
     let api = call.api.clone();
     let id = instance.id;
     let lease = call.rights_lease();
-    let names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
-    let started = call.start_operation(new, |handle| {
+    let descriptor_names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
+    let operation = call.start_operation(operation_spec, |handle| {
         // Created before the response is sent: the client attaches with these secrets.
         let mut fds = Map::new();
         let mut data = Vec::new();
-        for name in names {
+        for name in descriptor_names {
             let (secret, socket) = handle.expect_socket();
             fds.insert((*name).to_owned(), json!(secret));
             data.push(socket);
@@ -133,31 +134,31 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
             outcome.map(exec::exit_code_metadata)
         }
     });
-    reply::operation(&started)
+    reply::operation(&operation)
 }
 
 fn start_without_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
-    let new = exec_operation(call, instance, Class::Task, body);
+    let operation_spec = exec_operation(call, instance, Class::Task, body);
     let api = call.api.clone();
     let id = instance.id;
     let name = instance.name.clone();
-    let record = body.record_output;
-    let started = call.start_operation(new, |handle| {
+    let records_output = body.record_output;
+    let operation = call.start_operation(operation_spec, |handle| {
         set_private_metadata(&handle, &request);
         async move {
-            let record = record.then(|| handle.current_state().id);
-            let outcome = exec::run_recorded(&*api.ports.guests, &api.recordings, id, request, record).await;
+            let recording_name = records_output.then(|| handle.current_state().id);
+            let outcome = exec::run_recorded(&*api.ports.guests, &api.recordings, id, request, recording_name).await;
             if outcome.is_err() {
                 handle.set_metadata("return", json!(-1));
             }
-            let (code, recorded) = outcome?;
+            let (code, output_files) = outcome?;
             let mut metadata = exec::exit_code_metadata(code);
-            if let Some([out, err]) = recorded {
-                let url = |file| format!("/1.0/instances/{name}/logs/exec-output/{file}");
-                metadata.insert("output".into(), json!({"1": url(out), "2": url(err)}));
+            if let Some([stdout_file, stderr_file]) = output_files {
+                let url_of = |file| format!("/1.0/instances/{name}/logs/exec-output/{file}");
+                metadata.insert("output".into(), json!({"1": url_of(stdout_file), "2": url_of(stderr_file)}));
             }
             Ok(metadata)
         }
     });
-    reply::operation(&started)
+    reply::operation(&operation)
 }

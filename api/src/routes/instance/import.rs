@@ -29,17 +29,17 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     let owner = owner::choose(&call, &project, &volume_member.map_or_else(|| target.clone(), Target::Member))?;
     call.forward_unless_local(owner)?;
     let options = {
-        let text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
+        let header_text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
         let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
         let share_disks = call.flag("share-disks");
-        ImportOptions { project, target, name: text("name")?, pool: text("pool")?, purpose, share_disks }
+        ImportOptions { project, target, name: header_text("name")?, pool: header_text("pool")?, purpose, share_disks }
     };
     let changes = changes.unwrap_or_default();
-    let import = |instance, volumes, arrived| {
-        restore((*call).clone(), options, Upload { instance, volumes, without_volumes, changes }, arrived)
+    let import = |instance, volumes, received_bytes| {
+        restore((*call).clone(), options, Upload { instance, volumes, without_volumes, changes }, received_bytes)
     };
     match file_lengths {
         Some(lengths) => several::receive(&call, &lengths, |(instance, volumes)| import(instance, volumes, None)).await,
-        None => receive(&call, |file, arrived| import(file, Vec::new(), Some(arrived))).await,
+        None => receive(&call, |file, received_bytes| import(file, Vec::new(), Some(received_bytes))).await,
     }
 }
