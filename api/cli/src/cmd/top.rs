@@ -160,8 +160,8 @@ mod tests {
             full
         };
         let at = Instant::now();
-        let take_sample = |unused, a, b| Sample {
-            taken_at: at + Duration::from_secs(unused),
+        let take_sample = |seconds, a, b| Sample {
+            taken_at: at + Duration::from_secs(seconds),
             members: Vec::new(),
             instances: vec![full("a", a), full("b", b)],
         };

@@ -114,7 +114,7 @@ impl Column {
     pub(super) fn cell(&self, full_instance: &Full) -> String {
         let instance = &full_instance.instance;
         let text = match &self.source {
-            CellSource::BuiltIn(format_cell) => cell(full_instance),
+            CellSource::BuiltIn(format_cell) => format_cell(full_instance),
             CellSource::Key(key) => {
                 instance.config.get(key).or_else(|| instance.expanded_config.get(key)).cloned().unwrap_or_default()
             }
