@@ -6,7 +6,7 @@
 //!                                                 └── GET /1.0/instances, /1.0/metadata/configuration, ...
 //! ```
 //!
-//! Failure: without a reachable member there are no names, no keys and no message, because the user is typing a command.
+//! If no member can be reached, no names or keys are offered, and no error is printed: the user is typing a command.
 
 mod names;
 
@@ -39,8 +39,9 @@ const DEVICE_KEYS: ObjectKinds = &[
     "device-usb",
 ];
 
-/// Commands that take configuration keys, themselves or in their subcommands, and the objects with these keys. Other
-/// groups of commands are named like their object: `network address-set` takes the keys of `network_address_set`.
+/// Commands that take configuration keys, directly or in their subcommands, and the kinds of objects that have those
+/// keys. For other groups of commands, the kind follows from the name: `network address-set` takes the keys of
+/// `network_address_set`.
 const COMMANDS: &[(&str, ObjectKinds)] = &[
     ("config", SERVER_KEYS),
     ("config device", DEVICE_KEYS),
@@ -65,16 +66,20 @@ pub(crate) fn command() -> Command {
     })
 }
 
-fn add_key_completion(command: Command, path: &str, parent: Option<&[String]>) -> Command {
-    let listed = COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, objects)| to_strings(objects));
+/// Adds key completion to the command with the full name `path`, and to its subcommands. `parent_kinds` are the object
+/// kinds of its parent command.
+fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[String]>) -> Command {
+    let listed_kinds = COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, objects)| to_strings(objects));
     if command.has_subcommands() {
-        let objects = listed.unwrap_or_else(|| vec![path.replace([' ', '-'], "_")]);
+        let objects = listed_kinds.unwrap_or_else(|| vec![path.replace([' ', '-'], "_")]);
         return command.mut_subcommands(|command| {
             let path = format!("{path} {}", command.get_name());
             add_key_completion(command, &path, Some(&objects))
         });
     }
-    let Some(objects) = listed.or_else(|| parent.map(<[String]>::to_vec)).filter(|objects| !objects.is_empty()) else {
+    let Some(objects) =
+        listed_kinds.or_else(|| parent_kinds.map(<[String]>::to_vec)).filter(|objects| !objects.is_empty())
+    else {
         return command;
     };
     let name = command.get_name().to_owned();
@@ -100,7 +105,7 @@ fn takes_values(argument: &Arg) -> bool {
     argument.get_value_names().is_some_and(|names| names.iter().any(|name| name.ends_with("KEY=VALUE")))
 }
 
-/// Completes the keys of some objects.
+/// Completes the configuration keys of some kinds of objects.
 struct KeyCompleter {
     objects: Vec<String>,
     /// Name of the command that takes the keys.
@@ -110,20 +115,20 @@ struct KeyCompleter {
 }
 
 impl ValueCompleter for KeyCompleter {
-    fn complete(&self, current: &OsStr) -> Vec<CompletionCandidate> {
+    fn complete(&self, current_word: &OsStr) -> Vec<CompletionCandidate> {
         let words = typed_words();
         let earlier_words = &words[..words.len().saturating_sub(1)];
         let remote = match target::classify_last_word(&Cli::command(), &words) {
             LastWord::Other(remote) => remote,
             LastWord::Name => None,
         };
-        match (query_cluster(earlier_words, remote.as_deref(), reference::read), current.to_str()) {
-            (Some(all), Some(current)) => {
-                let mut matching = self.candidates(&all, earlier_words, current);
+        match (query_cluster(earlier_words, remote.as_deref(), reference::read), current_word.to_str()) {
+            (Some(key_tables), Some(current_word)) => {
+                let mut candidates = self.candidates(&key_tables, earlier_words, current_word);
                 if self.objects == SERVER_KEYS && self.is_first_argument(earlier_words) {
-                    matching.extend(names::complete_instances(current.as_ref()));
+                    candidates.extend(names::complete_instances(current_word.as_ref()));
                 }
-                matching
+                candidates
             }
             _ => Vec::new(),
         }
@@ -131,7 +136,7 @@ impl ValueCompleter for KeyCompleter {
 }
 
 impl KeyCompleter {
-    /// Whether the current word is the command's first positional argument, given the words `earlier_words` it.
+    /// Whether the word that follows `earlier_words` is the command's first positional argument.
     fn is_first_argument(&self, earlier_words: &[String]) -> bool {
         let mut words = earlier_words.iter().map(String::as_str).skip_while(|word| *word != self.command).skip(1);
         while let Some(word) = words.next() {
@@ -147,52 +152,52 @@ impl KeyCompleter {
         true
     }
 
-    /// Candidates for a word that begins with `current` and follows the words `earlier_words`.
+    /// Returns the candidates for a word that begins with `prefix` and follows `earlier_words`.
     fn candidates(
         &self,
         key_tables: &Configuration,
         earlier_words: &[String],
-        current: &str,
+        prefix: &str,
     ) -> Vec<CompletionCandidate> {
         // `config` takes keys of the server, or the name of an instance and its keys.
-        let instance = to_strings(INSTANCE_KEYS);
+        let instance_kinds = to_strings(INSTANCE_KEYS);
         let objects = if self.objects == SERVER_KEYS && !self.is_first_argument(earlier_words) {
-            &instance
+            &instance_kinds
         } else {
             &self.objects
         };
-        // In `KEY VALUE`, this is the value.
+        // After a key, as in `KEY VALUE`, the current word is a value.
         if keys(key_tables, objects)
             .chain(keys(key_tables, &self.objects))
             .any(|(name, _)| earlier_words.last() == Some(name))
         {
             return Vec::new();
         }
-        let mut matching: Vec<(&String, &Key)> =
-            keys(key_tables, objects).filter(|(name, _)| name.starts_with(current) && !name.contains('*')).collect();
-        matching.sort_by_key(|(name, _)| *name);
-        matching.dedup_by_key(|(name, _)| *name);
-        let candidate = |(name, key): (&String, &Key)| {
+        let mut matching_keys: Vec<(&String, &Key)> =
+            keys(key_tables, objects).filter(|(name, _)| name.starts_with(prefix) && !name.contains('*')).collect();
+        matching_keys.sort_by_key(|(name, _)| *name);
+        matching_keys.dedup_by_key(|(name, _)| *name);
+        let to_candidate = |(name, key): (&String, &Key)| {
             let help = match key.condition.as_str() {
                 "" => key.shortdesc.clone(),
                 kind => format!("{} ({kind})", key.shortdesc),
             };
             CompletionCandidate::new(format!("{name}{}", self.suffix)).help(Some(help.into()))
         };
-        matching.into_iter().map(candidate).collect()
+        matching_keys.into_iter().map(to_candidate).collect()
     }
 }
 
 /// Returns the words that the user has typed so far. The shell passes them after `--`.
 fn typed_words() -> Vec<String> {
-    let all = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    all.skip_while(|word| word != "--").skip(1).collect()
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    words.skip_while(|word| word != "--").skip(1).collect()
 }
 
 /// The value of an option among the words: `--project lab` or `--project=lab`.
 fn option_value<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
-    let at = words.iter().position(|word| word.split('=').next() == Some(name))?;
-    words[at].split_once('=').map(|(_, value)| value).or_else(|| words.get(at + 1).map(String::as_str))
+    let index = words.iter().position(|word| word.split('=').next() == Some(name))?;
+    words[index].split_once('=').map(|(_, value)| value).or_else(|| words.get(index + 1).map(String::as_str))
 }
 
 /// Runs `request` on `remote` and the project that the words name, or on the default ones. `None` on any failure.
@@ -202,11 +207,11 @@ fn query_cluster<T>(
     request: impl AsyncFnOnce(&Client) -> Result<T>,
 ) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let read_variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let remote = remote.or_else(|| option_value(words, "--remote"));
-    let remote = remote.map(str::to_owned).or_else(|| variable("BASALT_REMOTE"));
+    let remote = remote.map(str::to_owned).or_else(|| read_variable("BASALT_REMOTE"));
     let client = Conf::new(&Environment::read()).connect(remote.as_deref()).ok()?;
-    let project = option_value(words, "--project").map(str::to_owned).or_else(|| variable("BASALT_PROJECT"));
+    let project = option_value(words, "--project").map(str::to_owned).or_else(|| read_variable("BASALT_PROJECT"));
     let client = if project.is_some() { client.in_project(project.as_deref()) } else { client };
     runtime.block_on(async { tokio::time::timeout(QUERY_TIMEOUT, request(&client)).await }).ok()?.ok()
 }

@@ -40,16 +40,17 @@ pub(crate) struct Environment {
 
 impl Environment {
     pub(crate) fn read() -> Self {
-        let path = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let text = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let path_variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let text_variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
-            socket: path("BASALT_SOCKET"),
-            state_dir: path("BASALT_DIR"),
-            conf_dir: path("BASALT_CONF"),
-            home: path("HOME"),
-            term: text("TERM"),
-            editor: text("VISUAL").or_else(|| text("EDITOR")),
-            token: text("BASALT_TOKEN").map(|token| Credential::Token { token: trim_token(&token).to_owned() }),
+            socket: path_variable("BASALT_SOCKET"),
+            state_dir: path_variable("BASALT_DIR"),
+            conf_dir: path_variable("BASALT_CONF"),
+            home: path_variable("HOME"),
+            term: text_variable("TERM"),
+            editor: text_variable("VISUAL").or_else(|| text_variable("EDITOR")),
+            token: text_variable("BASALT_TOKEN")
+                .map(|token| Credential::Token { token: trim_token(&token).to_owned() }),
         }
     }
 
@@ -99,17 +100,18 @@ impl Remotes {
 
     /// Returns the names of the clusters, and optionally of the image servers.
     pub(crate) fn names(&self, with_image_servers: bool) -> Vec<&str> {
-        let configured = self.remotes.iter().filter(|(_, remote)| with_image_servers || remote.protocol.is_none());
-        let builtin =
+        let configured_remotes =
+            self.remotes.iter().filter(|(_, remote)| with_image_servers || remote.protocol.is_none());
+        let builtin_remotes =
             BUILTIN_REMOTES.iter().filter(|(name, _)| with_image_servers && !self.remotes.contains_key(*name));
-        let configured = configured.map(|(name, _)| name.as_str());
-        [LOCAL].into_iter().chain(configured).chain(builtin.map(|(name, _)| *name)).collect()
+        let configured_remotes = configured_remotes.map(|(name, _)| name.as_str());
+        [LOCAL].into_iter().chain(configured_remotes).chain(builtin_remotes.map(|(name, _)| *name)).collect()
     }
 }
 
 /// The URL of a built-in remote.
 pub(crate) fn builtin_url(name: &str) -> Option<&'static str> {
-    BUILTIN_REMOTES.iter().find(|(known, _)| *known == name).map(|(_, url)| *url)
+    BUILTIN_REMOTES.iter().find(|(builtin_name, _)| *builtin_name == name).map(|(_, url)| *url)
 }
 
 /// The configuration directory and the socket of the local member.
@@ -214,13 +216,13 @@ impl Conf {
         if name == LOCAL {
             return Ok(self.local_client().in_project(remotes.project.as_deref()));
         }
-        let configured = remotes.remotes.get(name);
-        if configured.map_or_else(|| builtin_url(name).is_some(), |configured| configured.protocol.is_some()) {
+        let remote_config = remotes.remotes.get(name);
+        if remote_config.map_or_else(|| builtin_url(name).is_some(), |remote_config| remote_config.protocol.is_some()) {
             bail!(
                 "{name} is an image server, not a cluster: use it as {name}:IMAGE with launch, create and image copy"
             );
         }
-        let Some(configured) = configured else {
+        let Some(remote_config) = remote_config else {
             bail!("there is no remote {name:?}: see `basalt remote list`, or add it with `basalt remote add`");
         };
         let is_chosen = self.chosen_remote.as_deref().or(remotes.default.as_deref()) == Some(name);
@@ -229,10 +231,10 @@ impl Conf {
             Some(_) | None => self.credential(name)?,
         };
         let client = match credential {
-            Some(credential) => self.client_with_credential(configured, Some(&credential))?,
-            None => self.client_at(&configured.address, &configured.fingerprint)?,
+            Some(credential) => self.client_with_credential(remote_config, Some(&credential))?,
+            None => self.client_at(&remote_config.address, &remote_config.fingerprint)?,
         };
-        Ok(client.in_project(configured.project.as_deref()))
+        Ok(client.in_project(remote_config.project.as_deref()))
     }
 
     /// A client of the member on this host, independent of the default remote.

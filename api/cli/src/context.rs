@@ -20,7 +20,7 @@ pub(crate) struct GlobalOptions {
     /// Use this project
     #[arg(long, global = true, env = "BASALT_PROJECT", value_name = "NAME")]
     pub(crate) project: Option<String>,
-    /// Whether the project is from the command line, not from the environment.
+    /// Whether the project was given on the command line, as opposed to the environment.
     #[arg(skip)]
     pub(crate) names_project: bool,
     /// Print only errors and requested data
@@ -42,10 +42,10 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(environment: Environment, selection: GlobalOptions) -> Self {
-        let notices = Arc::new(Notices::new(selection.debug));
-        let conf = Conf::new(&environment).with_remote(selection.remote.clone()).with_observer(notices.clone());
-        Self { conf, term: environment.term, editor: environment.editor, options: selection, notices }
+    pub(crate) fn new(environment: Environment, options: GlobalOptions) -> Self {
+        let notices = Arc::new(Notices::new(options.debug));
+        let conf = Conf::new(&environment).with_remote(options.remote.clone()).with_observer(notices.clone());
+        Self { conf, term: environment.term, editor: environment.editor, options, notices }
     }
 
     /// A client of the chosen remote and project.
@@ -57,8 +57,8 @@ impl Context {
 
     /// The same context with another remote.
     pub(crate) fn at_remote(&self, remote: &str) -> Self {
-        let selection = GlobalOptions { remote: Some(remote.to_owned()), ..self.options.clone() };
-        Self { options: selection, ..self.clone() }
+        let options = GlobalOptions { remote: Some(remote.to_owned()), ..self.options.clone() };
+        Self { options, ..self.clone() }
     }
 
     /// The same context with another project, if there is one.
@@ -82,10 +82,10 @@ impl Context {
         if self.options.quiet {
             return Ok(client.wait(operation).await?);
         }
-        let finished = progress::wait_for(client, operation, activity).await?;
-        let warnings = finished.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
+        let final_operation = progress::wait_for(client, operation, activity).await?;
+        let warnings = final_operation.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
         warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.warn(text));
-        Ok(finished)
+        Ok(final_operation)
     }
 
     /// Reports a completed change, unless `--quiet` is set.
@@ -98,7 +98,7 @@ impl Context {
         self.notices.on_warning(text);
     }
 
-    /// Discards the warnings so far, as they no longer apply.
+    /// Discards the warnings collected so far.
     pub(crate) fn clear_warnings(&self) {
         self.notices.clear();
     }

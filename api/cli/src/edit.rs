@@ -1,6 +1,6 @@
-//! Takes an object as YAML: from the user's editor, or from standard input when that is not a terminal.
+//! Reads an object as YAML: from the user's editor, or from standard input when that is not a terminal.
 //!
-//! The result replaces the object, so [`to_yaml::read`] refuses unknown fields and an empty input.
+//! The result replaces the object, so `yaml::read` refuses unknown fields and an empty input.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
@@ -31,10 +31,10 @@ pub(crate) fn edit<T: Serialize + DeserializeOwned>(
     if !io::stdin().is_terminal() {
         return yaml::read(&read_stdin()?, &full_object);
     }
-    let draft = Draft::write(output::to_yaml(object)?.as_bytes())?;
+    let editor_file = EditorFile::write(output::to_yaml(object)?.as_bytes())?;
     loop {
-        run_editor(editor.unwrap_or("vi"), &draft.path)?;
-        let bytes = std::fs::read(&draft.path).context("cannot read the edited file")?;
+        run_editor(editor.unwrap_or("vi"), &editor_file.path)?;
+        let bytes = std::fs::read(&editor_file.path).context("cannot read the edited file")?;
         match text::decode_document(&bytes)
             .map_err(anyhow::Error::from)
             .and_then(|text| yaml::read(&text, &full_object))
@@ -125,27 +125,27 @@ pub(crate) fn read_file(path: &Path) -> Result<String> {
 
 /// Lets the user edit the content of a file.
 pub(crate) fn edit_bytes(content: &[u8], editor: Option<&str>) -> Result<Vec<u8>> {
-    let draft = Draft::write(content)?;
-    run_editor(editor.unwrap_or("vi"), &draft.path)?;
-    std::fs::read(&draft.path).context("cannot read the edited file")
+    let editor_file = EditorFile::write(content)?;
+    run_editor(editor.unwrap_or("vi"), &editor_file.path)?;
+    std::fs::read(&editor_file.path).context("cannot read the edited file")
 }
 
 /// A temporary file for the editor, removed on drop.
-struct Draft {
+struct EditorFile {
     path: PathBuf,
 }
 
-impl Draft {
+impl EditorFile {
     fn write(content: &[u8]) -> Result<Self> {
-        let stamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
-        let path = std::env::temp_dir().join(format!("basalt-{}-{stamp}.yaml", std::process::id()));
+        let timestamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
+        let path = std::env::temp_dir().join(format!("basalt-{}-{timestamp}.yaml", std::process::id()));
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(content)?;
         Ok(Self { path })
     }
 }
 
-impl Drop for Draft {
+impl Drop for EditorFile {
     fn drop(&mut self) {
         // A leftover in the directory for temporary files does no harm.
         let _ = std::fs::remove_file(&self.path);

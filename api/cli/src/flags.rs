@@ -16,11 +16,11 @@ const REWORDINGS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Returns a refusal in the terms of the command line.
+/// Rewrites an error message of the server in terms of command-line options, if `REWORDINGS` has an entry for it.
 pub(crate) fn reword_error(text: &str) -> String {
-    let reword = |&(field, option, advice): &(&str, &str, &str)| {
-        let rest = text.strip_prefix(field)?;
-        Some(if advice.is_empty() { format!("{option}{rest}") } else { format!("{option}{rest}: {advice}") })
+    let reword = |&(prefix, replacement, advice): &(&str, &str, &str)| {
+        let rest = text.strip_prefix(prefix)?;
+        Some(if advice.is_empty() { format!("{replacement}{rest}") } else { format!("{replacement}{rest}: {advice}") })
     };
     REWORDINGS.iter().find_map(reword).unwrap_or_else(|| text.to_owned())
 }

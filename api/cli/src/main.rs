@@ -51,7 +51,8 @@ fn main() -> ExitCode {
     completion.shells(cmd::completion::SHELLS).complete();
     let environment = Environment::read();
     let mut words: Vec<OsString> = std::env::args_os().collect();
-    // Building and dropping the tree of commands is most of the time of a short command.
+    // Building and dropping the tree of commands takes most of a short command's time, so it is built once and never
+    // dropped.
     let mut program = ManuallyDrop::new(Cli::command());
     let remote = match target::take_remote(&program, &mut words, || Conf::new(&environment).remotes()) {
         Ok(remote) => remote,
@@ -87,8 +88,8 @@ fn is_closed_pipe(error: &anyhow::Error) -> bool {
         Some(basalt_client::Error::Io { source, .. }) => Some(source),
         _ => None,
     };
-    let pipe = error.downcast_ref::<io::Error>().or(client_error);
-    pipe.is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe)
+    let io_error = error.downcast_ref::<io::Error>().or(client_error);
+    io_error.is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe)
 }
 
 fn report_failure(error: &anyhow::Error) -> ExitCode {

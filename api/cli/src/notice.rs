@@ -1,5 +1,5 @@
-//! Warnings of members about what they did, such as a change that another member has not applied yet; and with
-//! `--debug`, each request.
+//! Collects the warnings that members send with their responses, such as about a change that another member has not
+//! applied yet. With `--debug`, also logs each request.
 //!
 //! Warnings are printed once, after the command has ended: until then a progress bar, a list that redraws itself or the
 //! terminal of a guest may be on the screen.
@@ -24,9 +24,9 @@ impl Observer for Notices {
         self.warnings.lock().insert(text.to_owned());
     }
 
-    fn on_request_end(&self, exchange: &RequestSummary<'_>) {
+    fn on_request_end(&self, request: &RequestSummary<'_>) {
         if self.prints_requests {
-            let RequestSummary { method, path, status, time } = exchange;
+            let RequestSummary { method, path, status, time } = request;
             let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
             output::eprint_line(format!("DEBUG {method} {path}: {status} after {} ms", time.as_millis()));
         }

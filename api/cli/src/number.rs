@@ -1,4 +1,4 @@
-//! Whole numbers as arguments.
+//! Parsers for numbers and durations in command-line arguments.
 
 /// Parses a number, as a value parser of clap.
 pub(crate) fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
@@ -8,10 +8,11 @@ pub(crate) fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 
 /// Parses a time of seconds or milliseconds, such as `2s`, `0.5s` or `500ms`. Returns milliseconds.
 pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
-    let with_unit = |unit: &str, factor: f64| Some((text.strip_suffix(unit)?, factor));
-    let parsed = with_unit("ms", 1.0).or_else(|| with_unit("s", 1000.0));
-    let parsed = parsed.and_then(|(number, factor)| Some((number.trim().parse::<f64>().ok()? * factor).round()));
-    match parsed.filter(|time| (1.0..=86_400_000.0).contains(time)) {
+    let strip_unit = |unit: &str, factor: f64| Some((text.strip_suffix(unit)?, factor));
+    let number_and_factor = strip_unit("ms", 1.0).or_else(|| strip_unit("s", 1000.0));
+    let duration_ms =
+        number_and_factor.and_then(|(number, factor)| Some((number.trim().parse::<f64>().ok()? * factor).round()));
+    match duration_ms.filter(|time| (1.0..=86_400_000.0).contains(time)) {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range was checked above")]
         Some(time) => Ok(time as u64),
         None => Err("must be a duration with a unit, from 1ms to one day, such as 2s or 500ms".to_owned()),

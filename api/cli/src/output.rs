@@ -42,17 +42,17 @@ pub(crate) struct Output {
 
 impl Output {
     /// Prints the complete `objects`, or their table.
-    pub(crate) fn print_list<T: Serialize>(self, objects: &[T], table: impl FnOnce() -> Table) -> Result<()> {
+    pub(crate) fn print_list<T: Serialize>(self, objects: &[T], build_table: impl FnOnce() -> Table) -> Result<()> {
         match self.format {
             Format::Table => print(&match terminal_width() {
-                Some(columns) => table().render_to_fit(columns),
-                None => table().render_boxed(),
+                Some(columns) => build_table().render_to_fit(columns),
+                None => build_table().render_boxed(),
             }),
-            Format::Compact => print(&table().render_compact()),
-            Format::Csv => print(&table().render_csv()),
-            Format::BareTable => print(&table().without_headings().render_boxed()),
-            Format::BareCompact => print(&table().without_headings().render_compact()),
-            Format::HeadedCsv => print(&table().render_csv_with_headings()),
+            Format::Compact => print(&build_table().render_compact()),
+            Format::Csv => print(&build_table().render_csv()),
+            Format::BareTable => print(&build_table().without_headings().render_boxed()),
+            Format::BareCompact => print(&build_table().without_headings().render_compact()),
+            Format::HeadedCsv => print(&build_table().render_csv_with_headings()),
             Format::Json => print(&(serde_json::to_string(objects)? + "\n")),
             Format::Yaml => print(&to_yaml(&objects)?),
         }
@@ -72,9 +72,9 @@ pub(crate) fn print(text: &str) -> Result<()> {
 /// Writes to standard output without escaping control characters. Returns an error where `print!` would panic, for
 /// example on a closed pipe.
 pub(crate) fn print_unescaped(text: &str) -> Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())?;
-    out.flush()?;
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(text.as_bytes())?;
+    stdout.flush()?;
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use crate::text::escape_controls;
 /// Whether `--quiet` is set.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// Shows no progress from now on.
+/// Hides all further progress output.
 pub(crate) fn hide() {
     IS_HIDDEN.store(true, Ordering::Relaxed);
 }
@@ -36,12 +36,12 @@ fn set_template(bar: &ProgressBar, template: &str) {
 pub(crate) async fn wait_for(client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
     let bar = spinner(activity);
     let shared_bar = bar.clone();
-    let wait = async move {
+    let wait_task = async move {
         if shared_bar.is_hidden() {
             return client.wait(operation).await;
         }
-        let notify = |current: &Operation| {
-            if let Some(text) = progress_text(current) {
+        let show_progress = |operation_state: &Operation| {
+            if let Some(text) = progress_text(operation_state) {
                 let percentage = parse_percent(&text);
                 set_template(
                     &shared_bar,
@@ -52,13 +52,13 @@ pub(crate) async fn wait_for(client: &Client, operation: &Operation, activity: &
                 shared_bar.set_message(format!("{activity}: {text}"));
             }
         };
-        client.wait_with_progress(operation, notify).await
+        client.wait_with_progress(operation, show_progress).await
     };
-    let wait = Box::pin(wait);
-    let interrupted = tokio::signal::ctrl_c();
+    let wait_task = Box::pin(wait_task);
+    let ctrl_c = tokio::signal::ctrl_c();
     let result = tokio::select! {
-        result = wait => result.map_err(anyhow::Error::from),
-        _ = interrupted => cancel(client, operation).await,
+        result = wait_task => result.map_err(anyhow::Error::from),
+        _ = ctrl_c => cancel(client, operation).await,
     };
     bar.finish_and_clear();
     result
@@ -66,13 +66,13 @@ pub(crate) async fn wait_for(client: &Client, operation: &Operation, activity: &
 
 async fn cancel(client: &Client, operation: &Operation) -> Result<Operation> {
     let id = &operation.id;
-    let current = client.operation(id).await?;
-    if !current.may_cancel {
+    let current_state = client.operation(id).await?;
+    if !current_state.may_cancel {
         bail!("the operation cannot be cancelled and is still running: see `basalt operation show {id}`");
     }
     client.cancel_operation(id).await?;
     tokio::select! {
-        ended = Box::pin(client.wait(operation)) => Ok(ended?),
+        result = Box::pin(client.wait(operation)) => Ok(result?),
         _ = tokio::signal::ctrl_c() => bail!("still cancelling the operation: see `basalt operation show {id}`"),
     }
 }
@@ -104,10 +104,10 @@ pub(crate) fn transfer_bar(activity: &str) -> (ProgressBar, Progress) {
     set_template(&bar, "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec}, {eta} left");
     bar.set_message(activity.to_owned());
     let shared_bar = Arc::new(Mutex::new(bar.clone()));
-    let on_progress: Progress = Box::new(move |done, total| {
+    let on_progress: Progress = Box::new(move |transferred_bytes, total_bytes| {
         let bar = shared_bar.lock();
-        bar.set_length(total);
-        bar.set_position(done);
+        bar.set_length(total_bytes);
+        bar.set_position(transferred_bytes);
     });
     (bar, on_progress)
 }

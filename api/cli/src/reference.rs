@@ -1,4 +1,4 @@
-//! The tables of configuration keys that every member serves.
+//! Looks up configuration keys in the key tables that every member serves at `/1.0/metadata/configuration`.
 
 use basalt_client::{Client, Path, Result};
 use basalt_types::metadata::{Configuration, Key};
@@ -15,23 +15,23 @@ pub(crate) async fn read(client: &Client) -> Result<Configuration> {
 /// All keys of some kinds of objects, with their names.
 pub(crate) fn keys<'a, O: AsRef<str>>(
     key_tables: &'a Configuration,
-    objects: &'a [O],
+    object_kinds: &'a [O],
 ) -> impl Iterator<Item = (&'a String, &'a Key)> {
-    let groups = objects
+    let groups = object_kinds
         .iter()
         .filter_map(|object| key_tables.configs.get(object.as_ref()))
-        .flat_map(|key_tables| key_tables.values());
+        .flat_map(|groups_by_name| groups_by_name.values());
     groups.flat_map(|group| &group.keys).flatten()
 }
 
-/// The entry of a key: its own, or that of its family, such as `user.*`.
-pub(crate) fn find<'a>(key_tables: &'a Configuration, objects: ObjectKinds, key: &str) -> Option<&'a Key> {
-    let exact = keys(key_tables, objects).find(|(name, _)| *name == key);
-    let family = || {
-        keys(key_tables, objects)
-            .find(|(name, _)| name.strip_suffix('*').is_some_and(|beginning| key.starts_with(beginning)))
+/// Returns the entry of a key, or else that of a wildcard that matches it, such as `user.*`.
+pub(crate) fn find<'a>(key_tables: &'a Configuration, object_kinds: ObjectKinds, key: &str) -> Option<&'a Key> {
+    let exact_match = keys(key_tables, object_kinds).find(|(name, _)| *name == key);
+    let find_wildcard = || {
+        keys(key_tables, object_kinds)
+            .find(|(name, _)| name.strip_suffix('*').is_some_and(|prefix| key.starts_with(prefix)))
     };
-    exact.or_else(family).map(|(_, entry)| entry)
+    exact_match.or_else(find_wildcard).map(|(_, entry)| entry)
 }
 
 #[cfg(test)]

@@ -13,12 +13,16 @@ const SENTENCE_WORDS: usize = 4;
 pub(crate) type Column<T> = (char, &'static str, fn(&T) -> String);
 
 /// Returns the columns with these letters, which may be separated by commas. Errors refer to the help of `command`.
-pub(crate) fn select_columns<'a, T>(all: &'a [Column<T>], letters: &str, command: &str) -> Result<Vec<&'a Column<T>>> {
-    let find = |letter| match all.iter().find(|(known, ..)| *known == letter) {
+pub(crate) fn select_columns<'a, T>(
+    columns: &'a [Column<T>],
+    letters: &str,
+    command: &str,
+) -> Result<Vec<&'a Column<T>>> {
+    let find_column = |letter| match columns.iter().find(|(column_letter, ..)| *column_letter == letter) {
         Some(column) => Ok(column),
         None => bail!("unknown column {letter:?}: see `basalt {command} --help`"),
     };
-    letters.chars().filter(|&letter| letter != ',').map(find).collect()
+    letters.chars().filter(|&letter| letter != ',').map(find_column).collect()
 }
 
 /// Headings and rows of text. A cell may have several lines.
@@ -86,19 +90,20 @@ impl Table {
         };
         let min_width: Vec<usize> = (0..widths.len()).map(|index| longest_word(index).max(MIN_WRAP_WIDTH)).collect();
         while widths.iter().map(|width| width + 3).sum::<usize>() >= terminal_width {
-            let wrappable = widths.iter_mut().zip(&min_width).filter(|(width, min_width)| **width > **min_width);
-            match wrappable.max_by_key(|(width, _)| **width) {
+            let wrappable_columns =
+                widths.iter_mut().zip(&min_width).filter(|(width, min_width)| **width > **min_width);
+            match wrappable_columns.max_by_key(|(width, _)| **width) {
                 Some((width, _)) => *width -= 1,
                 None if self.has_sentences() => return self.render_paragraphs(terminal_width),
                 None => return self.render_compact(),
             }
         }
-        let wrap = |row: &Vec<String>| -> Vec<String> {
+        let wrap_row = |row: &Vec<String>| -> Vec<String> {
             row.iter().zip(&widths).map(|(cell, width)| wrap_cell(cell, *width).join("\n")).collect()
         };
         Self {
-            headings: wrap(&self.headings),
-            rows: self.rows.iter().map(wrap).collect(),
+            headings: wrap_row(&self.headings),
+            rows: self.rows.iter().map(wrap_row).collect(),
             omits_headings: self.omits_headings,
         }
         .render_boxed()
@@ -112,7 +117,7 @@ impl Table {
     /// A paragraph for each row, with the heading before each cell that is not empty.
     fn render_paragraphs(&self, terminal_width: usize) -> String {
         let indent = self.headings.iter().map(|heading| text_width(heading)).max().unwrap_or(0) + 2;
-        let record = |row: &Vec<String>| {
+        let format_paragraph = |row: &Vec<String>| {
             let cells = self.headings.iter().zip(row).filter(|(_, cell)| !cell.is_empty());
             let lines = cells.map(|(heading, cell)| {
                 let cell = wrap_cell(cell, terminal_width.saturating_sub(indent)).join(&format!("\n{:indent$}", ""));
@@ -120,7 +125,7 @@ impl Table {
             });
             lines.collect::<String>()
         };
-        self.rows.iter().map(record).collect::<Vec<_>>().join("\n")
+        self.rows.iter().map(format_paragraph).collect::<Vec<_>>().join("\n")
     }
 
     /// Columns separated by spaces, without lines.
@@ -145,8 +150,8 @@ impl Table {
 
     fn column_widths(&self) -> Vec<usize> {
         let mut widths = vec![0; self.headings.len()];
-        let heads = (!self.omits_headings).then_some(&self.headings);
-        for row in heads.into_iter().chain(&self.rows) {
+        let headings = (!self.omits_headings).then_some(&self.headings);
+        for row in headings.into_iter().chain(&self.rows) {
             for (width, cell) in widths.iter_mut().zip(row) {
                 *width = (*width).max(cell.lines().map(text_width).max().unwrap_or(0));
             }
@@ -164,16 +169,16 @@ fn wrap_cell(cell: &str, width: usize) -> Vec<String> {
             continue;
         }
         let mut words = line.split_whitespace();
-        let mut current = words.next().unwrap_or_default().to_owned();
+        let mut current_line = words.next().unwrap_or_default().to_owned();
         for word in words {
-            if text_width(&current) + 1 + text_width(word) > width {
-                lines.push(std::mem::take(&mut current));
+            if text_width(&current_line) + 1 + text_width(word) > width {
+                lines.push(std::mem::take(&mut current_line));
             } else {
-                current.push(' ');
+                current_line.push(' ');
             }
-            current.push_str(word);
+            current_line.push_str(word);
         }
-        lines.push(current);
+        lines.push(current_line);
     }
     lines
 }
@@ -195,8 +200,8 @@ fn compact_row(row: &[String], widths: &[usize]) -> String {
     let mut text = String::new();
     for (cell, width) in row.iter().zip(widths) {
         let line = cell.lines().collect::<Vec<_>>().join(" ");
-        let blanks = width.saturating_sub(text_width(&line)) + 2;
-        text.push_str(&format!("{line}{}", " ".repeat(blanks)));
+        let padding = width.saturating_sub(text_width(&line)) + 2;
+        text.push_str(&format!("{line}{}", " ".repeat(padding)));
     }
     text.truncate(text.trim_end().len());
     text.push('\n');

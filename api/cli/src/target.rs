@@ -30,7 +30,7 @@ enum NamePositions {
     Last,
     /// The one before the last: a pool, between local files and a volume.
     LastButOne,
-    /// None, or the command has its own rules.
+    /// No argument, or the command handles remotes itself.
     None,
 }
 
@@ -81,11 +81,11 @@ pub(crate) fn split_remote(word: &str) -> Option<(&str, &str)> {
 /// Removes the remote from names on the command line, and returns it.
 pub(crate) fn take_remote(
     program: &Command,
-    line: &mut Vec<OsString>,
+    command_line: &mut Vec<OsString>,
     remotes: impl FnOnce() -> Result<Remotes>,
 ) -> Result<Option<String>> {
     // Names are valid text; other words stay as they are.
-    let words: Vec<String> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let words: Vec<String> = command_line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let (path, names) = names(program, &words);
     if names.iter().all(|index| split_remote(&words[*index]).is_none()) {
         return Ok(None);
@@ -94,16 +94,16 @@ pub(crate) fn take_remote(
     // An alias of an image may have a colon too, and so may a file to import.
     let allows_colons = path.starts_with("image ") && path != "image list" || path.starts_with("import");
     let is_remote = |(remote, name): &(&str, &str)| !allows_colons || name.is_empty() || remotes.contains(remote);
-    let split = |word| split_remote(word).filter(is_remote);
-    let named_remotes: BTreeSet<&str> = names.iter().filter_map(|index| Some(split(&words[*index])?.0)).collect();
+    let split_name = |word| split_remote(word).filter(is_remote);
+    let named_remotes: BTreeSet<&str> = names.iter().filter_map(|index| Some(split_name(&words[*index])?.0)).collect();
     let Some(remote) = named_remotes.first().map(|remote| (*remote).to_owned()) else { return Ok(None) };
-    if let Some(unknown) = named_remotes.iter().find(|name| !remotes.contains(name)) {
-        bail!("there is no remote {unknown:?}: see `basalt remote list`");
+    if let Some(unknown_remote) = named_remotes.iter().find(|name| !remotes.contains(name)) {
+        bail!("there is no remote {unknown_remote:?}: see `basalt remote list`");
     }
     // A name without a remote is in the default one.
     let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
     let all_on_remote =
-        names.iter().all(|index| split(&words[*index]).map_or(default_remote, |(remote, _)| remote) == remote);
+        names.iter().all(|index| split_name(&words[*index]).map_or(default_remote, |(remote, _)| remote) == remote);
     if !all_on_remote {
         match path.rsplit(' ').next() {
             // These commands handle names in different clusters themselves.
@@ -112,9 +112,9 @@ pub(crate) fn take_remote(
         }
     }
     for index in names.into_iter().rev() {
-        match split(&words[index]) {
-            Some((_, "")) => drop(line.remove(index)),
-            Some((_, name)) => line[index] = name.into(),
+        match split_name(&words[index]) {
+            Some((_, "")) => drop(command_line.remove(index)),
+            Some((_, name)) => command_line[index] = name.into(),
             None => {}
         }
     }
@@ -124,12 +124,15 @@ pub(crate) fn take_remote(
 /// Classifies the last word of an incomplete command line, for shell completion.
 pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWord {
     let (path, positionals) = find_positionals(program, words);
-    let rule = match name_positions(&path) {
+    let positions = match name_positions(&path) {
         // More words may follow.
         NamePositions::AllButLast | NamePositions::Last | NamePositions::LastButOne => NamePositions::All,
-        known @ (NamePositions::First | NamePositions::AfterImage | NamePositions::All | NamePositions::None) => known,
+        other_positions @ (NamePositions::First
+        | NamePositions::AfterImage
+        | NamePositions::All
+        | NamePositions::None) => other_positions,
     };
-    let indexes = select_names(rule, &positionals, words);
+    let indexes = select_names(positions, &positionals, words);
     if indexes.last().is_some_and(|index| index + 1 == words.len()) {
         return LastWord::Name;
     }
@@ -148,18 +151,20 @@ fn name_positions(path: &str) -> NamePositions {
 }
 
 /// Selects the object names among `positionals`, the indexes of the positional arguments.
-fn select_names(rule: NamePositions, positionals: &[usize], words: &[String]) -> Vec<usize> {
-    let chosen = match rule {
+fn select_names(positions: NamePositions, positionals: &[usize], words: &[String]) -> Vec<usize> {
+    let name_indexes = match positions {
         NamePositions::First => positionals.get(..1),
         NamePositions::AfterImage if words.iter().any(|word| word == "--empty") => positionals.get(..1),
         NamePositions::AfterImage => positionals.get(1..2),
         NamePositions::All => Some(positionals),
-        NamePositions::AllButLast => positionals.split_last().map(|(_, before)| before),
+        NamePositions::AllButLast => positionals.split_last().map(|(_, all_but_last)| all_but_last),
         NamePositions::Last => positionals.last_chunk::<1>().map(|last| &last[..]),
-        NamePositions::LastButOne => positionals.last_chunk::<2>().map(|[one, _]| std::slice::from_ref(one)),
+        NamePositions::LastButOne => {
+            positionals.last_chunk::<2>().map(|[last_but_one, _]| std::slice::from_ref(last_but_one))
+        }
         NamePositions::None => None,
     };
-    chosen.unwrap_or_default().to_vec()
+    name_indexes.unwrap_or_default().to_vec()
 }
 
 /// Returns the canonical name of the command, and the indexes of its positional arguments.
@@ -176,10 +181,10 @@ fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>)
         if word.starts_with('-') && word.len() > 1 {
             index += usize::from(takes_next_word(program, command, word));
         } else if arguments.is_empty()
-            && let Some(inner) = command.find_subcommand(word)
+            && let Some(subcommand) = command.find_subcommand(word)
         {
-            command = inner;
-            path.push(inner.get_name());
+            command = subcommand;
+            path.push(subcommand.get_name());
         } else {
             arguments.push(index);
             // The rest is the program to run in a guest.
@@ -194,17 +199,18 @@ fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>)
 
 /// Whether the value of an option is the next word.
 fn takes_next_word(program: &Command, command: &Command, word: &str) -> bool {
-    let with_value = |is_match: &dyn Fn(&clap::Arg) -> bool| {
-        let mut all = command.get_arguments().chain(program.get_arguments());
-        all.find(|argument| is_match(argument)).is_some_and(|argument| argument.get_action().takes_values())
+    let option_takes_value = |is_match: &dyn Fn(&clap::Arg) -> bool| {
+        let mut arguments = command.get_arguments().chain(program.get_arguments());
+        arguments.find(|argument| is_match(argument)).is_some_and(|argument| argument.get_action().takes_values())
     };
-    if let Some(long) = word.strip_prefix("--") {
-        return !long.contains('=') && with_value(&|argument| argument.get_long() == Some(long));
+    if let Some(long_name) = word.strip_prefix("--") {
+        return !long_name.contains('=') && option_takes_value(&|argument| argument.get_long() == Some(long_name));
     }
     // In `-qc KEY=VALUE` the first option with a value takes the rest of the word, or the next one.
     let mut letters = word.chars().skip(1);
-    let found = letters.find(|letter| with_value(&|argument| argument.get_short() == Some(*letter)));
-    found.is_some() && letters.next().is_none()
+    let letter_with_value =
+        letters.find(|letter| option_takes_value(&|argument| argument.get_short() == Some(*letter)));
+    letter_with_value.is_some() && letters.next().is_none()
 }
 
 #[cfg(test)]

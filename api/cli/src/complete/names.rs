@@ -93,7 +93,8 @@ const COMMAND_COLLECTIONS: &[(&str, &str)] = &[
     ("start", INSTANCES),
     ("stop", INSTANCES),
 ];
-const OWN_OBJECT_ARGUMENTS: [&str; 13] = [
+/// IDs of the positional arguments that name an object in the command's collection, as given by `COMMAND_COLLECTIONS`.
+const COMMAND_OBJECT_ARGUMENTS: [&str; 13] = [
     "name",
     "names",
     "parent_name",
@@ -114,23 +115,26 @@ const CREATING_COMMANDS: [&str; 4] = ["create", "token", "launch", "remote add"]
 
 /// Adds name completion to the arguments of a command and of its subcommands.
 pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
-    let in_guest = path.starts_with("file ");
-    // A new file is in an existing instance.
-    let creates_object = !in_guest && CREATING_COMMANDS.iter().any(|creates_object| path.ends_with(*creates_object));
-    let command_collection =
-        COMMAND_COLLECTIONS.iter().find(|(start, _)| path == *start || path.starts_with(&format!("{start} ")));
+    let is_guest_path = path.starts_with("file ");
+    // `file create` does not count: a new file is in an existing instance.
+    let creates_object = !is_guest_path && CREATING_COMMANDS.iter().any(|name| path.ends_with(*name));
+    let command_collection = COMMAND_COLLECTIONS
+        .iter()
+        .find(|(command_name, _)| path == *command_name || path.starts_with(&format!("{command_name} ")));
     let command_collection = if creates_object { None } else { command_collection.map(|(_, collection)| *collection) };
     let command = command.mut_args(|argument| {
         let id = argument.get_id().as_str();
-        let known = ARGUMENT_COLLECTIONS.iter().find(|(known, _)| *known == id).map(|(_, collection)| *collection);
+        let argument_collection =
+            ARGUMENT_COLLECTIONS.iter().find(|(name, _)| *name == id).map(|(_, collection)| *collection);
         let is_path = id == "paths";
         // In device commands, `name` is a device, which is not in the collection.
         let is_device_name = path.contains(" device ") && id != "parent_name";
-        let is_own = OWN_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !is_device_name;
-        match known.or(if is_own { command_collection } else { None }) {
+        let names_command_object =
+            COMMAND_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !is_device_name;
+        match argument_collection.or(if names_command_object { command_collection } else { None }) {
             Some(collection) => argument.add(ArgValueCompleter::new(NameCompleter {
                 collection,
-                is_guest_path: in_guest,
+                is_guest_path,
                 may_be_local_path: is_path,
             })),
             None => argument,
@@ -142,9 +146,9 @@ pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
     })
 }
 
-/// Instances whose names begin with `current`.
-pub(super) fn complete_instances(current: &OsStr) -> Vec<CompletionCandidate> {
-    NameCompleter { collection: INSTANCES, is_guest_path: false, may_be_local_path: false }.complete(current)
+/// Instances whose names begin with `prefix`.
+pub(super) fn complete_instances(prefix: &OsStr) -> Vec<CompletionCandidate> {
+    NameCompleter { collection: INSTANCES, is_guest_path: false, may_be_local_path: false }.complete(prefix)
 }
 
 /// Completes the names of a collection.
@@ -157,40 +161,42 @@ struct NameCompleter {
 }
 
 impl ValueCompleter for NameCompleter {
-    fn complete(&self, current: &OsStr) -> Vec<CompletionCandidate> {
-        let Some(typed) = current.to_str() else { return Vec::new() };
+    fn complete(&self, current_word: &OsStr) -> Vec<CompletionCandidate> {
+        let Some(typed_text) = current_word.to_str() else { return Vec::new() };
         let remotes = Conf::new(&Environment::read()).remotes().unwrap_or_default();
         if [CLUSTERS, REMOTES].contains(&self.collection) {
-            let known = remotes.names(self.collection == REMOTES).into_iter();
-            return known.filter(|name| name.starts_with(typed)).map(CompletionCandidate::new).collect();
+            let remote_names = remotes.names(self.collection == REMOTES).into_iter();
+            return remote_names.filter(|name| name.starts_with(typed_text)).map(CompletionCandidate::new).collect();
         }
         let words = super::typed_words();
-        let last = target::classify_last_word(&Cli::command(), &words);
+        let last_word = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
-        let is_source_image = self.collection == IMAGES && last != LastWord::Name;
-        let allows_remote = is_source_image || last == LastWord::Name;
-        let typed_remote = target::split_remote(typed).filter(|(remote, _)| allows_remote && remotes.contains(remote));
-        let (remote, beginning) = match (typed_remote, &last) {
+        let is_source_image = self.collection == IMAGES && last_word != LastWord::Name;
+        let allows_remote = is_source_image || last_word == LastWord::Name;
+        let typed_remote =
+            target::split_remote(typed_text).filter(|(remote, _)| allows_remote && remotes.contains(remote));
+        let (remote, name_prefix) = match (typed_remote, &last_word) {
             (Some((remote, rest)), _) => (Some(remote), rest),
-            (None, LastWord::Other(Some(remote))) if !is_source_image => (Some(remote.as_str()), typed),
-            (None, LastWord::Other(_) | LastWord::Name) => (None, typed),
+            (None, LastWord::Other(Some(remote))) if !is_source_image => (Some(remote.as_str()), typed_text),
+            (None, LastWord::Other(_) | LastWord::Name) => (None, typed_text),
         };
         let mut names =
             super::query_cluster(&words, remote, async |client| self.read(client, &words).await).unwrap_or_default();
-        names.retain(|name| name.starts_with(beginning));
+        names.retain(|name| name.starts_with(name_prefix));
         names.sort();
-        let before = &typed[..typed.len() - beginning.len()];
-        let after = if self.is_guest_path { "/" } else { "" };
-        let mut candidates: Vec<String> = names.into_iter().map(|name| format!("{before}{name}{after}")).collect();
+        let remote_prefix = &typed_text[..typed_text.len() - name_prefix.len()];
+        let suffix = if self.is_guest_path { "/" } else { "" };
+        let mut candidates: Vec<String> =
+            names.into_iter().map(|name| format!("{remote_prefix}{name}{suffix}")).collect();
         if allows_remote && typed_remote.is_none() {
             let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
-            let others = remotes
+            let other_remotes = remotes
                 .names(is_source_image)
                 .into_iter()
-                .filter(|name| *name != default_remote && name.starts_with(typed));
-            candidates.extend(others.map(|name| format!("{name}:")));
+                .filter(|name| *name != default_remote && name.starts_with(typed_text));
+            candidates.extend(other_remotes.map(|name| format!("{name}:")));
         }
-        let files = if self.may_be_local_path { PathCompleter::any().complete(current) } else { Vec::new() };
+        let files = if self.may_be_local_path { PathCompleter::any().complete(current_word) } else { Vec::new() };
         candidates.into_iter().map(CompletionCandidate::new).chain(files).collect()
     }
 }
@@ -199,22 +205,22 @@ impl NameCompleter {
     async fn read(&self, client: &Client, words: &[String]) -> Result<Vec<String>> {
         let mut parts = self.collection.split("/{}/");
         let mut path = Path::of(parts.next().unwrap_or_default());
-        let inner: Vec<&str> = parts.collect();
-        let before = &words[..words.len().saturating_sub(1)];
-        let parents = &before[before.len().saturating_sub(inner.len())..];
-        for (owner, inner) in parents.iter().map(String::as_str).zip(inner) {
-            path = path.segment(target::split_remote(owner).map_or(owner, |(_, name)| name));
-            path = inner.split('/').fold(path, Path::segment);
+        let subcollections: Vec<&str> = parts.collect();
+        let earlier_words = &words[..words.len().saturating_sub(1)];
+        let parents = &earlier_words[earlier_words.len().saturating_sub(subcollections.len())..];
+        for (parent, subcollection) in parents.iter().map(String::as_str).zip(subcollections) {
+            path = path.segment(target::split_remote(parent).map_or(parent, |(_, name)| name));
+            path = subcollection.split('/').fold(path, Path::segment);
         }
-        let all: Vec<Value> = client.get(path.with_query("recursion", "1")).await?;
-        let name = |object: &Value| {
+        let objects: Vec<Value> = client.get(path.with_query("recursion", "1")).await?;
+        let name_of = |object: &Value| {
             let keys = ["name", "server_name", "listen_address"];
             let name = keys.iter().find_map(|key| object.get(key)?.as_str())?;
             // The name of a volume snapshot is `VOLUME/SNAPSHOT`.
-            let own = if self.collection.ends_with("snapshots") { name.rsplit('/').next() } else { None };
-            Some(own.unwrap_or(name).to_owned())
+            let snapshot_name = if self.collection.ends_with("snapshots") { name.rsplit('/').next() } else { None };
+            Some(snapshot_name.unwrap_or(name).to_owned())
         };
-        Ok(all.iter().filter_map(name).collect())
+        Ok(objects.iter().filter_map(name_of).collect())
     }
 }
 

@@ -1,4 +1,4 @@
-//! `credentials.toml`: the token or the login of each remote that has one. Only its owner can read it.
+//! `credentials.toml`: the API token or the login of each remote that has one. Only the user can read the file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,11 +28,11 @@ impl Conf {
 
     /// Replaces or removes the credential of a remote atomically.
     pub(crate) fn set_credential(&self, remote: &str, credential: Option<Credential>) -> Result<()> {
-        let mut all = self.credentials()?;
-        if all.remove(remote) == credential {
+        let mut credentials = self.credentials()?;
+        if credentials.remove(remote) == credential {
             return Ok(());
         }
-        all.extend(credential.map(|credential| (remote.to_owned(), credential)));
-        self.replace_file(FILE, &toml::to_string(&all)?, 0o600)
+        credentials.extend(credential.map(|credential| (remote.to_owned(), credential)));
+        self.replace_file(FILE, &toml::to_string(&credentials)?, 0o600)
     }
 }
