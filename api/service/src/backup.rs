@@ -1,9 +1,9 @@
-//! Backups of instances and storage volumes, and the files that are made of them.
+//! Requests that create, list, export and delete the backups of instances and storage volumes.
 //!
 //! ```text
-//!  POST …/backups       a record and a hidden snapshot ---.
-//!  GET  …/{b}/export    the file: made of it on the way to the client, so it takes no space here
-//!  POST …               [`receive`], [`restore`]: a file becomes an instance or a volume on the way in
+//!  POST …/backups       creates a backup record and a hidden snapshot
+//!  GET  …/{b}/export    generates the file from the snapshot while it is sent, so it takes no space here
+//!  POST …               [`restore`]: unpacks an uploaded file into an instance or a volume while it arrives
 //! ```
 
 pub(crate) mod addresses;
@@ -36,10 +36,11 @@ use crate::{host_access, render, saved_disks, volume_resource, wait};
 /// Number of generated names to try if other requests take them first.
 const MAX_NAME_ATTEMPTS: usize = 20;
 
-/// Maximum number of omitted items that a response lists, and the maximum length of each. They are sent as headers, and
-/// a backup file may contain any number of them.
+/// Maximum number of omitted items that a response lists. They are sent as headers, and a backup file may contain any
+/// number of them.
 const MAX_LISTED_OMISSIONS: usize = 20;
 
+/// Maximum length of the description of one omitted item.
 const MAX_OMISSION_CHARS: usize = 300;
 
 /// Metadata key in which clients look for progress.
@@ -50,35 +51,37 @@ fn find_pool(volume: Volume<'_>) -> Result<&Pool, Error> {
 }
 
 fn operation_spec(call: &Call, description: &'static str, volume: Volume<'_>, name: &BackupName) -> OperationSpec {
-    let mut new = volume_resource::operation_spec(call, description, volume);
-    // Clients take the name of the new backup from here.
-    new.resources.push(("backups", format!("/1.0/backups/{name}")));
-    new
+    let mut spec = volume_resource::operation_spec(call, description, volume);
+    // Clients read the name of the new backup from this resource.
+    spec.resources.push(("backups", format!("/1.0/backups/{name}")));
+    spec
 }
 
 fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, name: &BackupName) -> LifecycleEvent {
     volume_resource::prepare_event(call, volume, action, format!("{}/backups/{name}", volume.path()))
 }
 
-/// Returns the index that describes a backup's instance or volume for a restore; `None` if that was deleted.
+/// Returns the index that describes a backup's instance or volume for a restore; `None` if the instance or volume was
+/// deleted.
 pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     let volume = view.volume(backup.volume)?;
     let mut index = index::build_index(view, volume, backup, volume.pool()?).0;
     index.volumes = attached_volumes(view, backup.volume, backup.id)?;
     index.project_created_at = view.projects.get(volume.project()).map(|project| clock::text(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
-    if let (Record::Custom(found), Some(described)) = (volume.record, &mut index.config.volume)
-        && let Some(member) = view.members.get(&found.owner)
+    if let (Record::Custom(custom_volume), Some(wire_volume)) = (volume.record, &mut index.config.volume)
+        && let Some(member) = view.members.get(&custom_volume.owner)
     {
-        described.location = member.name.to_string();
+        wire_volume.location = member.name.to_string();
     }
     Some(index)
 }
 
 fn find(view: &StateView, volume: VolumeId, name: &str) -> Result<Backup, Error> {
-    let mut ready = view.backups_of(volume).filter(|backup| backup.is_ready() && !view.is_in_transit_to_target(backup));
-    let found = ready.find(|backup| backup.name.as_str() == name);
-    found.cloned().ok_or_else(|| Error::NotFound(format!("Backup {name:?}")))
+    let mut ready_backups =
+        view.backups_of(volume).filter(|backup| backup.is_ready() && !view.is_in_transit_to_target(backup));
+    let matching_backup = ready_backups.find(|backup| backup.name.as_str() == name);
+    matching_backup.cloned().ok_or_else(|| Error::NotFound(format!("Backup {name:?}")))
 }
 
 pub fn get(call: &Call, volume: Volume<'_>, name: &str) -> ObjectResult<wire::Backup> {
@@ -93,8 +96,8 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
         return Err(Error::restricted(key.name(), &format!("project {project:?} does not allow backups")));
     }
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
-    let pool = find_pool(volume)?.kind;
-    let mut left_out = Vec::new();
+    let pool_kind = find_pool(volume)?.kind;
+    let mut warnings = Vec::new();
     if body.with_volumes && body.without_volumes {
         return Err(Error::invalid("without_volumes", "cannot be combined with with_volumes"));
     }
@@ -105,39 +108,41 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
             saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
         // Volumes that the client has excluded explicitly need no warning.
-        left_out = omission_warnings(saved_disks::describe_omitted_disks(&call.view, instance, true));
+        warnings = omission_warnings(saved_disks::describe_omitted_disks(&call.view, instance, true));
     }
     let may_be_written = volume.users().iter().any(|user| user.may_run());
     let options = Options {
         with_volumes,
         alone: body.instance_only || body.container_only || body.volume_only,
         // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
-        optimized: body.optimized_storage && volume.instance().is_some() && pool.has_common_streams(),
-        // Clients that give no name download the file at once.
-        in_place: body.name.is_empty() && !with_volumes && !pool.has_instant_clones() && !may_be_written,
+        optimized: body.optimized_storage && volume.instance().is_some() && pool_kind.has_common_streams(),
+        // Read the volume itself (`in_place`) instead of a snapshot only if the client gives no name: such clients
+        // download the file at once.
+        in_place: body.name.is_empty() && !with_volumes && !pool_kind.has_instant_clones() && !may_be_written,
         compression: choose_compression(call, volume, &body.compression_algorithm)?,
     };
-    left_out.extend(saved_memory_warning(volume, options.alone));
+    warnings.extend(saved_memory_warning(volume, options.alone));
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
     let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
-    let at = clock::now();
+    let created_at = clock::now();
     let volume_id = volume.id;
-    let planned =
-        |name| Command::Backup(BackupCommand::Create { volume: volume_id, id, name, options, at, expires_at });
+    let create_command = |name| {
+        Command::Backup(BackupCommand::Create { volume: volume_id, id, name, options, at: created_at, expires_at })
+    };
     let name = if body.name.is_empty() {
-        propose_with_generated_name(call, volume_id, planned).await?
+        propose_with_generated_name(call, volume_id, create_command).await?
     } else {
         let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
-        call.propose(planned(name.clone())).await?;
+        call.propose(create_command(name.clone())).await?;
         name
     };
-    let created = prepare_event(call, volume, "backup-created", &name);
-    let started =
+    let created_event = prepare_event(call, volume, "backup-created", &name);
+    let response =
         call.continue_in_operation(operation_spec(call, "Backing up", volume, &name), |call, handle| async move {
             handle.set_progress(PROGRESS_KEY, "Taking a snapshot");
             wait::backup::created_or_delete(&call.tasks, volume_id, id).await?;
-            call.tasks.events.publish_lifecycle(created);
+            call.tasks.events.publish_lifecycle(created_event);
             if options.with_volumes {
                 let volumes = attached_volumes(&call.latest_view(), volume_id, id).ok_or_else(volume_deleted_error)?;
                 handle.set_metadata("volumes", serde_json::json!(volumes));
@@ -146,29 +151,30 @@ pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcom
         });
     let warning = (body.optimized_storage && !options.optimized)
         .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
-    outcome::with_warnings(started, warning.into_iter().chain(left_out))
+    outcome::with_warnings(response, warning.into_iter().chain(warnings))
 }
 
 /// Returns a warning if the instance or one of the snapshots in its backup has saved memory.
-fn saved_memory_warning(volume: Volume<'_>, alone: bool) -> Option<String> {
+fn saved_memory_warning(volume: Volume<'_>, excludes_snapshots: bool) -> Option<String> {
     let instance = volume.instance()?;
-    let snapshots = volume.state.snapshots_of(instance.id).filter(|snapshot| !alone && snapshot.is_ready());
+    let snapshots =
+        volume.state.snapshots_of(instance.id).filter(|snapshot| !excludes_snapshots && snapshot.is_ready());
     let mut specs = snapshots.map(|snapshot| &snapshot.spec).chain([&instance.spec]);
     let why = "saved memory is not included: after an import, the VM and its snapshots boot from their disks";
     specs.any(|spec| spec.saved_memory().is_some()).then(|| why.to_owned())
 }
 
-/// Describes the storage volumes in the backup of an instance, with the name of each one's backup as its id. `None` if one
-/// is gone.
+/// Describes the storage volumes in the backup `id` of the instance whose root volume is `root`. The id of each entry
+/// is the name of that volume's backup. `None` if a volume has been deleted.
 fn attached_volumes(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
-    let described = view.group_volumes(root, id).iter().map(|part| {
-        let volume = view.volumes.get(&part.volume)?;
-        let backup = view.backups.get(&part.key())?;
+    let entries = view.group_volumes(root, id).iter().map(|group_volume| {
+        let volume = view.volumes.get(&group_volume.volume)?;
+        let backup = view.backups.get(&group_volume.key())?;
         let pool = volume.pool.to_string();
         let name = volume.name.to_string();
-        Some(AttachedVolume { id: backup.name.to_string(), pool, name, devices: part.devices.clone() })
+        Some(AttachedVolume { id: backup.name.to_string(), pool, name, devices: group_volume.devices.clone() })
     });
-    described.collect()
+    entries.collect()
 }
 
 fn volume_deleted_error() -> Error {
@@ -176,28 +182,30 @@ fn volume_deleted_error() -> Error {
 }
 
 /// Returns the compression in the request, or else that of the project, or else that of the cluster.
-fn choose_compression(call: &Call, volume: Volume<'_>, given: &str) -> Result<Compression, Error> {
+fn choose_compression(call: &Call, volume: Volume<'_>, requested_algorithm: &str) -> Result<Compression, Error> {
     let project = call.view.projects.get(volume.project());
-    let of_project = project.and_then(|project| keys::project::BACKUPS_COMPRESSION_ALGORITHM.of(&project.config));
+    let project_algorithm =
+        project.and_then(|project| keys::project::BACKUPS_COMPRESSION_ALGORITHM.of(&project.config));
     let default_algorithm =
-        || of_project.unwrap_or_else(|| keys::cluster::BACKUPS_COMPRESSION_ALGORITHM.of(&call.view.config));
-    let chosen = if given.is_empty() { default_algorithm() } else { given };
-    chosen.parse().map_err(|why| Error::invalid("compression_algorithm", format!("{chosen:?} {why}")))
+        || project_algorithm.unwrap_or_else(|| keys::cluster::BACKUPS_COMPRESSION_ALGORITHM.of(&call.view.config));
+    let algorithm = if requested_algorithm.is_empty() { default_algorithm() } else { requested_algorithm };
+    algorithm.parse().map_err(|why| Error::invalid("compression_algorithm", format!("{algorithm:?} {why}")))
 }
 
 /// Proposes the backup under the next free name.
 async fn propose_with_generated_name(
     call: &Call,
     volume: VolumeId,
-    planned: impl Fn(BackupName) -> Command,
+    create_command: impl Fn(BackupName) -> Command,
 ) -> Result<BackupName, Error> {
     for _ in 0..MAX_NAME_ATTEMPTS {
         let view = call.tasks.cluster.linearizable().await?;
-        let number = |backup: &Backup| backup.name.as_str().strip_prefix("backup")?.parse::<u32>().ok();
-        let last = view.backups_of(volume).filter_map(number).max();
-        let name = BackupName::new(format!("backup{}", last.map_or(0, |last| u64::from(last) + 1)));
+        let backup_number = |backup: &Backup| backup.name.as_str().strip_prefix("backup")?.parse::<u32>().ok();
+        let last_number = view.backups_of(volume).filter_map(backup_number).max();
+        let name =
+            BackupName::new(format!("backup{}", last_number.map_or(0, |last_number| u64::from(last_number) + 1)));
         let name = name.map_err(|why| Error::invalid("name", why))?;
-        match call.propose(planned(name.clone())).await {
+        match call.propose(create_command(name.clone())).await {
             Ok(_) => return Ok(name),
             Err(Error::Conflict(_)) => {}
             Err(error) => return Err(error),
@@ -207,23 +215,23 @@ async fn propose_with_generated_name(
 }
 
 pub async fn rename(call: &Call, volume: Volume<'_>, name: &str, body: wire::Rename) -> Outcome {
-    let found = find(&call.view, volume.id, name)?;
-    let to = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
-    let rename = BackupCommand::Rename { volume: found.volume, id: found.id, name: to.clone() };
-    call.propose(Command::Backup(rename)).await?;
-    call.tasks.events.publish_lifecycle(prepare_event(call, volume, "backup-renamed", &to));
-    call.completed_operation(operation_spec(call, "Renaming backup", volume, &to))
+    let backup = find(&call.view, volume.id, name)?;
+    let new_name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
+    let command = BackupCommand::Rename { volume: backup.volume, id: backup.id, name: new_name.clone() };
+    call.propose(Command::Backup(command)).await?;
+    call.tasks.events.publish_lifecycle(prepare_event(call, volume, "backup-renamed", &new_name));
+    call.completed_operation(operation_spec(call, "Renaming backup", volume, &new_name))
 }
 
 pub async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
-    let found = find(&call.view, volume.id, name)?;
-    fail_if_some(wait::owner_offline_error(&call.view, found.volume))?;
-    call.propose(Command::Backup(BackupCommand::Delete { volume: found.volume, id: found.id })).await?;
-    let new = operation_spec(call, "Deleting backup", volume, &found.name);
-    let deleted = prepare_event(call, volume, "backup-deleted", &found.name);
-    call.continue_in_operation(new, |call, _| async move {
-        wait::backup::gone(&call.tasks, found.volume, found.id).await?;
-        call.tasks.events.publish_lifecycle(deleted);
+    let backup = find(&call.view, volume.id, name)?;
+    fail_if_some(wait::owner_offline_error(&call.view, backup.volume))?;
+    call.propose(Command::Backup(BackupCommand::Delete { volume: backup.volume, id: backup.id })).await?;
+    let spec = operation_spec(call, "Deleting backup", volume, &backup.name);
+    let deleted_event = prepare_event(call, volume, "backup-deleted", &backup.name);
+    call.continue_in_operation(spec, |call, _| async move {
+        wait::backup::gone(&call.tasks, backup.volume, backup.id).await?;
+        call.tasks.events.publish_lifecycle(deleted_event);
         Ok(Map::new())
     })
 }
@@ -243,25 +251,25 @@ pub async fn export(
     let backup = find(&call.view, volume_id, name)?;
     let volume = call.view.volume(volume_id).ok_or_else(volume_deleted_error)?;
     let name = backup.name.clone();
-    let mut planned = plan_export(&call.view, volume, backup)?;
+    let mut export_plan = plan_export(&call.view, volume, backup)?;
     if !without_volumes {
-        for part in call.view.group_volumes(planned.backup.volume, planned.backup.id) {
-            let volume = call.view.volumes.get(&part.volume).ok_or_else(volume_deleted_error)?;
+        for group_volume in call.view.group_volumes(export_plan.backup.volume, export_plan.backup.id) {
+            let volume = call.view.volumes.get(&group_volume.volume).ok_or_else(volume_deleted_error)?;
             host_access::check_volume(&call.caller, &call.view, volume)?;
-            let mut backup = call.view.backups.get(&part.key()).ok_or_else(volume_deleted_error)?.clone();
+            let mut backup = call.view.backups.get(&group_volume.key()).ok_or_else(volume_deleted_error)?.clone();
             // The enclosing file is compressed as a whole.
             backup.options.compression = Compression::None;
             backup.options.optimized = false;
-            let enclosed = plan_export(&call.view, Volume::custom(&call.view, volume), backup)?;
-            planned.index.enclosed.push(enclosed.index.clone());
-            planned.enclosed.push(enclosed);
+            let volume_export = plan_export(&call.view, Volume::custom(&call.view, volume), backup)?;
+            export_plan.index.enclosed.push(volume_export.index.clone());
+            export_plan.enclosed.push(volume_export);
         }
     }
-    let suggested_name = file_name(&planned.index.name, planned.backup.options.compression);
-    let file = call.ports.backups.export(planned).await?;
+    let suggested_name = file_name(&export_plan.index.name, export_plan.backup.options.compression);
+    let file = call.ports.backups.export(export_plan).await?;
     call.tasks.events.publish_lifecycle(prepare_event(&call, volume, "backup-retrieved", &name));
-    let new = operation_spec(&call, wire::EXPORT_DESCRIPTION, volume, &name);
-    Ok((suggested_name, with_reported_failure(call, new, file)))
+    let spec = operation_spec(&call, wire::EXPORT_DESCRIPTION, volume, &name);
+    Ok((suggested_name, with_reported_failure(call, spec, file)))
 }
 
 /// Describes the file of one backup.
@@ -276,28 +284,28 @@ fn plan_export(view: &StateView, volume: Volume<'_>, backup: Backup) -> Result<E
 }
 
 /// Records an error in the stream as a failed operation before the client sees it, because a response that has begun
-/// can only be aborted.
-fn with_reported_failure(call: Call, new: OperationSpec, file: ChunkStream) -> ChunkStream {
-    let reported = file.then(move |piece| {
-        let failed = piece.as_ref().err().map(|error| {
+/// can only be aborted, without a message.
+fn with_reported_failure(call: Call, spec: OperationSpec, file: ChunkStream) -> ChunkStream {
+    let reporting_stream = file.then(move |chunk| {
+        let failure = chunk.as_ref().err().map(|error| {
             let why = Error::Refused(error.to_string());
-            (call.clone(), call.start_operation(new.clone(), |_| async { Err(why) }))
+            (call.clone(), call.start_operation(spec.clone(), |_| async { Err(why) }))
         });
         async move {
-            if let Some((call, started)) = failed {
-                wait_for_operation(&call, started).await;
+            if let Some((call, operation)) = failure {
+                wait_for_operation(&call, operation).await;
             }
-            piece
+            chunk
         }
     });
-    reported.boxed()
+    reporting_stream.boxed()
 }
 
 /// Waits for the end of an operation of this member.
-pub(crate) async fn wait_for_operation(call: &Call, started: Operation) -> Operation {
-    match started.id.parse().ok().and_then(|id| call.tasks.operations.get(id)) {
+pub(crate) async fn wait_for_operation(call: &Call, operation: Operation) -> Operation {
+    match operation.id.parse().ok().and_then(|id| call.tasks.operations.get(id)) {
         Some(handle) => handle.wait_until_done().await,
-        None => started,
+        None => operation,
     }
 }
 
@@ -316,14 +324,15 @@ fn file_name(source_name: &str, compression: Compression) -> String {
 }
 
 /// Formats the omitted items as a limited number of warnings.
-pub(crate) fn omission_warnings(mut left_out: Vec<String>) -> Vec<String> {
-    left_out.sort();
-    left_out.dedup();
-    let more = left_out.len().saturating_sub(MAX_LISTED_OMISSIONS);
-    left_out.truncate(MAX_LISTED_OMISSIONS);
-    left_out.extend((more > 0).then(|| format!("{more} more")));
-    let shown = |what: String| format!("left out: {}", what.chars().take(MAX_OMISSION_CHARS).collect::<String>());
-    left_out.into_iter().map(shown).collect()
+pub(crate) fn omission_warnings(mut omitted_items: Vec<String>) -> Vec<String> {
+    omitted_items.sort();
+    omitted_items.dedup();
+    let unlisted_count = omitted_items.len().saturating_sub(MAX_LISTED_OMISSIONS);
+    omitted_items.truncate(MAX_LISTED_OMISSIONS);
+    omitted_items.extend((unlisted_count > 0).then(|| format!("{unlisted_count} more")));
+    let format_warning =
+        |item: String| format!("left out: {}", item.chars().take(MAX_OMISSION_CHARS).collect::<String>());
+    omitted_items.into_iter().map(format_warning).collect()
 }
 
 /// Parses a time from another server; `NEVER` if it is invalid.

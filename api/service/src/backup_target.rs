@@ -1,8 +1,9 @@
-//! Backup targets: where scheduled backups go. Only administrators manage them: a target holds the data of all projects.
+//! Requests that manage backup targets, the destinations of scheduled backups. Only administrators manage them, because
+//! a target holds the data of all projects. A series consists of the backups of one volume in one target.
 //!
 //! ```text
-//!  create --begin: the place is there, and opens with this member's key--> record --> the leader requests backups
-//!  backups, verify --> the target itself, which knows what it holds
+//!  create --check: the directory or bucket opens with this member's key--> record --> the leader requests backups
+//!  list, verify --> the target itself, which holds the list of its backups
 //! ```
 
 mod series;
@@ -31,9 +32,9 @@ pub const COLLECTION_URL: &str = "/1.0/backup-targets";
 
 /// Finds a backup target by name.
 pub fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
-    let missing = || Error::NotFound(format!("Backup target {name:?}"));
-    let valid = BackupTargetName::new(name).map_err(|_| missing())?;
-    call.view.backup_targets.get(&valid).cloned().ok_or_else(missing)
+    let not_found = || Error::NotFound(format!("Backup target {name:?}"));
+    let valid_name = BackupTargetName::new(name).map_err(|_| not_found())?;
+    call.view.backup_targets.get(&valid_name).cloned().ok_or_else(not_found)
 }
 
 fn url(name: &BackupTargetName) -> String {
@@ -43,7 +44,7 @@ fn url(name: &BackupTargetName) -> String {
 fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
     let view = &call.view;
     let owner = backup_target.owner.and_then(|owner| view.members.get(&owner));
-    let runs = view.series.iter().filter(|((_, of), _)| *of == backup_target.name);
+    let target_series = view.series.iter().filter(|((_, target_name), _)| *target_name == backup_target.name);
     wire::BackupTarget {
         name: backup_target.name.to_string(),
         description: backup_target.description.clone(),
@@ -52,7 +53,7 @@ fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
         location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
         verdict: protection::backup::assess_target(view, &call.tasks.cluster.raft_status(), backup_target),
         used_by: view.backup_target_users(&backup_target.name),
-        runs: runs.filter_map(|((volume, _), series)| run_to_wire(view, *volume, series)).collect(),
+        runs: target_series.filter_map(|((volume, _), series)| run_to_wire(view, *volume, series)).collect(),
         verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
             at: clock::text(verified.at),
             backup: verified.what.clone(),
@@ -85,13 +86,13 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::BackupTarget> {
     outcome::with_etag(to_wire(&call, &backup_target), &compute_etag(&backup_target))
 }
 
-/// Checks the configuration that replaces the `old_config` one, and removes unset keys.
+/// Checks the configuration that replaces `old_config`, and removes unset keys.
 fn check_config(call: &Call, config: Map, old_config: &Map) -> Result<Map, Error> {
     spec::check_changed_config(&call.view, keys::TABLE, &config, old_config)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
-/// The member that handles the request owns the directory.
+/// Creates a backup target. For a directory, the member that handles the request becomes its owner.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     call.forward_to_target()?;
     let kind = match body.driver.as_str() {
@@ -111,7 +112,9 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let expect = match call.view.backup_targets.get(&backup_target.name) {
         None => Expect::Absent,
         // A target whose member is lost is replaced in place, because it cannot be deleted while instances refer to it.
-        Some(lost) if lost.kind == kind && lost.has_lost_owner(&call.view) => Expect::Present(Some(lost.generation)),
+        Some(old_target) if old_target.kind == kind && old_target.has_lost_owner(&call.view) => {
+            Expect::Present(Some(old_target.generation))
+        }
         Some(_) => {
             return Err(Error::Conflict(format!("Backup target {:?} already exists", backup_target.name.as_str())));
         }
@@ -154,13 +157,13 @@ async fn update(call: &Call, old_target: &BackupTarget, description: String, con
         return Err(Error::invalid(format!("config.{}", keys::PATH), why));
     }
     let s3_settings = |config: &Map| -> Map {
-        let of_store = config.iter().filter(|(key, _)| keys::is_s3_key(key));
-        of_store.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let s3_entries = config.iter().filter(|(key, _)| keys::is_s3_key(key));
+        s3_entries.map(|(key, value)| (key.clone(), value.clone())).collect()
     };
-    let is_moved = s3_settings(&config) != s3_settings(&old_target.config);
+    let has_new_s3_settings = s3_settings(&config) != s3_settings(&old_target.config);
     let backup_target = BackupTarget { description, config, ..old_target.clone() };
     validate_target(call, &backup_target)?;
-    if is_moved {
+    if has_new_s3_settings {
         call.ports.backup_targets.check_and_initialize(&backup_target).await?;
     }
     let expect = Expect::Present(call.expected_generation(old_target.generation));

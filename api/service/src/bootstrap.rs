@@ -14,8 +14,8 @@ use crate::service::Service;
 /// An address for documentation (RFC 5737), which is reached only through the default route.
 const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// Returns the state of a new cluster, without its member.
-pub fn placeholder_state(current: &StateView) -> StateView {
+/// Returns the state that a host shows before it is in a cluster: that of a new cluster, without any member.
+pub fn placeholder_state(current_view: &StateView) -> StateView {
     let mut state = ClusterState::default();
     let project = ProjectName::default_project();
     let profile = ProfileName::default_profile();
@@ -42,7 +42,7 @@ pub fn placeholder_state(current: &StateView) -> StateView {
             generation,
         },
     );
-    StateView::new(current.version, Arc::new(state))
+    StateView::new(current_view.version, Arc::new(state))
 }
 
 /// Creates a cluster with this host as its only member, named after the host.
@@ -50,24 +50,24 @@ pub fn placeholder_state(current: &StateView) -> StateView {
 /// # Errors
 /// The host name cannot be the name of a member, or the cluster cannot be created.
 pub async fn create_cluster(service: &Service, address: Option<SocketAddr>) -> Result<(), Error> {
-    let host = service.ports.membership.host_facts().hostname;
-    let name = MemberName::new(host.split('.').next().unwrap_or_default());
+    let hostname = service.ports.membership.host_facts().hostname;
+    let name = MemberName::new(hostname.split('.').next().unwrap_or_default());
     let name =
         name.map_err(|e| Error::Refused(format!("the host name is not a valid member name: {e}; run `basalt init`")))?;
     let api_address = address.map_or_else(|| reachable_address(service.ports.listen), |address| address.to_string());
     let request = Bootstrap { name, api_address };
     match service.ports.membership.bootstrap(request).await {
-        // Another request came first.
+        // A concurrent request has created the cluster.
         Err(_) if service.latest_view().is_initialised() => Ok(()),
-        done => Ok(done?),
+        result => Ok(result?),
     }
 }
 
-/// Returns the address at which other hosts reach this one: the one that the API listens on, or else the source address
-/// of the default route.
+/// Returns the address at which other hosts reach this host: the address that the API listens on or, if that is a
+/// wildcard, the source address of the default route.
 pub(crate) fn reachable_address(listen: SocketAddr) -> String {
     let ip = match listen.ip() {
-        any if any.is_unspecified() => default_route_source().unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        wildcard if wildcard.is_unspecified() => default_route_source().unwrap_or(Ipv4Addr::LOCALHOST.into()),
         ip => ip,
     };
     SocketAddr::new(ip, listen.port()).to_string()

@@ -1,4 +1,5 @@
-//! The IPv4 addresses that networks have assigned to an instance. Forwards, ACLs and DNS records refer to them.
+//! Preserves the IPv4 addresses that networks have assigned to an instance across a backup and restore, because
+//! forwards, ACLs and DNS records refer to them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,8 +15,7 @@ use crate::call::Call;
 /// Addresses by the name of their interface.
 pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
-/// Returns the dynamically assigned addresses of an instance, including former addresses that it is waiting to get
-/// back.
+/// Returns the dynamically assigned addresses of an instance, including its `former_addresses`.
 pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addresses {
     let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
     let mut addresses = former_addresses(&instance.spec);
@@ -23,23 +23,25 @@ pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addres
     addresses
 }
 
-/// Returns the addresses that interfaces had before a restore set them aside.
+/// Returns the addresses that interfaces had before a restore, as recorded in the instance's configuration. The
+/// instance is waiting to get them back.
 pub(crate) fn former_addresses(spec: &Spec) -> Addresses {
-    let address = |device: &String| Some((device.clone(), spec.config.get(&last_ipv4_key(device))?.parse().ok()?));
-    spec.devices.keys().filter_map(address).collect()
+    let recorded_address =
+        |device: &String| Some((device.clone(), spec.config.get(&last_ipv4_key(device))?.parse().ok()?));
+    spec.devices.keys().filter_map(recorded_address).collect()
 }
 
-/// Gives a restored instance the `saved` addresses that are free. Returns a warning for each of the others.
-pub(crate) async fn reassign(call: &Call, id: InstanceId, saved: &Addresses) -> Vec<String> {
+/// Gives a restored instance those of `saved_addresses` that are free. Returns a warning for each of the others.
+pub(crate) async fn reassign(call: &Call, id: InstanceId, saved_addresses: &Addresses) -> Vec<String> {
     let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut allocations = Vec::new();
     for port in port::addressed_ports_of(&view, instance) {
-        let Some(&address) = saved.get(&port.device) else { continue };
+        let Some(&address) = saved_addresses.get(&port.device) else { continue };
         if port.fixed.0.is_some() || port.filter.no_ipv4 || port.addresses().0 == Some(address) {
             continue;
         }
-        let ipv6 = port.address.and_then(|current| current.ipv6);
+        let ipv6 = port.address.and_then(|current_address| current_address.ipv6);
         let allocation =
             Allocation { instance: id, device: port.device, network: port.network.id(), ipv4: Some(address), ipv6 };
         allocations.push((address, allocation));

@@ -17,7 +17,7 @@ use basalt_types::{Devices, Map, volume as wire};
 use super::addresses;
 use crate::render;
 
-/// Returns the index, and the snapshots in the file.
+/// Returns the index, and the ids of the snapshots in the file.
 pub(crate) fn build_index(
     view: &StateView,
     volume: Volume<'_>,
@@ -26,10 +26,10 @@ pub(crate) fn build_index(
 ) -> (Index, Vec<SnapshotId>) {
     let includes_snapshot =
         |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
-    let (config, ids) = describe_for_export(view, volume, &backup.subject, includes_snapshot);
+    let (config, snapshot_ids) = describe_for_export(view, volume, &backup.subject, includes_snapshot);
     let (name, kind) = match volume.record {
-        Record::Root(found) => (found.name.to_string(), found.spec.kind.as_str()),
-        Record::Custom(found) => (found.name.to_string(), "custom"),
+        Record::Root(instance) => (instance.name.to_string(), instance.spec.kind.as_str()),
+        Record::Custom(custom_volume) => (custom_volume.name.to_string(), "custom"),
     };
     let wire_pool = basalt_types::pool::Pool {
         name: pool.name.to_string(),
@@ -41,7 +41,7 @@ pub(crate) fn build_index(
         name,
         backend: pool.kind.as_str().into(),
         pool: pool.name.to_string(),
-        snapshots: config.volume_snapshots.iter().map(|one| one.name.clone()).collect(),
+        snapshots: config.volume_snapshots.iter().map(|snapshot| snapshot.name.clone()).collect(),
         optimized: false,
         optimized_header: false,
         kind: kind.into(),
@@ -54,21 +54,23 @@ pub(crate) fn build_index(
         enclosed: Vec::new(),
         addresses: Default::default(),
     };
-    if let (Record::Root(found), Subject::Instance(spec)) = (volume.record, &backup.subject) {
-        let snapshots = view.snapshots_of(found.id).filter(|one| ids.contains(&one.id));
+    if let (Record::Root(instance), Subject::Instance(spec)) = (volume.record, &backup.subject) {
+        let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot_ids.contains(&snapshot.id));
         let mut volumes = BTreeSet::new();
-        for (name, spec) in snapshots.map(|one| (one.name.as_str(), &one.spec)).chain([("", spec.as_ref())]) {
+        for (name, spec) in
+            snapshots.map(|snapshot| (snapshot.name.as_str(), &snapshot.spec)).chain([("", spec.as_ref())])
+        {
             if !spec.devices.values().any(device::is_root) {
                 index.inherited_roots.push(name.to_owned());
             }
-            for (_, disk) in view.volume_disks(&found.project, spec) {
-                volumes.extend(view.volumes_named(&disk.pool, &found.project, &disk.volume).map(|volume| volume.id));
+            for (_, disk) in view.volume_disks(&instance.project, spec) {
+                volumes.extend(view.volumes_named(&disk.pool, &instance.project, &disk.volume).map(|volume| volume.id));
             }
         }
-        index.addresses = addresses::dynamic_addresses(view, found);
+        index.addresses = addresses::dynamic_addresses(view, instance);
         index.volume_ids = volumes.iter().map(ToString::to_string).collect();
     }
-    (index, ids)
+    (index, snapshot_ids)
 }
 
 /// Describes an instance or a volume for another server, with the configuration in `subject`. Also returns the ids of
@@ -80,47 +82,56 @@ pub(crate) fn describe_for_export(
     includes_snapshot: impl Fn(Timestamp) -> bool,
 ) -> (Config, Vec<SnapshotId>) {
     match volume.record {
-        Record::Root(found) => {
-            let all = view.snapshots_of(found.id).filter(|one| one.is_ready() && includes_snapshot(one.created_at));
-            let mut all: Vec<&Snapshot> = all.collect();
-            all.sort_by_key(|one| (one.created_at, one.id));
+        Record::Root(instance) => {
+            let snapshots = view
+                .snapshots_of(instance.id)
+                .filter(|snapshot| snapshot.is_ready() && includes_snapshot(snapshot.created_at));
+            let mut snapshots: Vec<&Snapshot> = snapshots.collect();
+            snapshots.sort_by_key(|snapshot| (snapshot.created_at, snapshot.id));
             let spec = match subject {
                 Subject::Instance(spec) => spec.as_ref(),
-                Subject::Volume { .. } => &found.spec,
+                Subject::Volume { .. } => &instance.spec,
             };
-            (describe_instance(view, found, spec, &all), all.iter().map(|one| one.id).collect())
+            (
+                describe_instance(view, instance, spec, &snapshots),
+                snapshots.iter().map(|snapshot| snapshot.id).collect(),
+            )
         }
-        Record::Custom(found) => {
-            let all =
-                view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && includes_snapshot(one.created_at));
-            let mut all: Vec<&Snapshot<VolumeSpec>> = all.collect();
-            all.sort_by_key(|one| (one.created_at, one.id));
-            (describe_custom_volume(found, subject, &all), all.iter().map(|one| one.id).collect())
+        Record::Custom(custom_volume) => {
+            let snapshots = view
+                .snapshots_of_volume(custom_volume.id)
+                .filter(|snapshot| snapshot.is_ready() && includes_snapshot(snapshot.created_at));
+            let mut snapshots: Vec<&Snapshot<VolumeSpec>> = snapshots.collect();
+            snapshots.sort_by_key(|snapshot| (snapshot.created_at, snapshot.id));
+            (
+                describe_custom_volume(custom_volume, subject, &snapshots),
+                snapshots.iter().map(|snapshot| snapshot.id).collect(),
+            )
         }
     }
 }
 
-fn describe_instance(view: &StateView, current: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
-    let saved_instance = Instance { spec: spec.clone(), ..current.clone() };
+fn describe_instance(view: &StateView, current_instance: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
+    let saved_instance = Instance { spec: spec.clone(), ..current_instance.clone() };
     let mut container = render::instance(view, &saved_instance);
     container.status = Status::Stopped.as_str().into();
     container.status_code = Status::Stopped.code();
     container.config.retain(|key, _| is_portable(key));
     container.expanded_config.retain(|key, _| is_portable(key));
-    add_inherited_root_disk(view, &current.project, spec, &mut container.devices);
+    add_inherited_root_disk(view, &current_instance.project, spec, &mut container.devices);
     let content = Content::from(spec.kind);
-    let describe_snapshot = |one: &&Snapshot| {
-        let mut shown = render::snapshot(view, current, one);
-        shown.config.retain(|key, _| is_portable(key));
-        shown.expanded_config.retain(|key, _| is_portable(key));
-        add_inherited_root_disk(view, &current.project, &one.spec, &mut shown.devices);
-        shown
+    let describe_snapshot = |snapshot: &&Snapshot| {
+        let mut wire_snapshot = render::snapshot(view, current_instance, snapshot);
+        wire_snapshot.config.retain(|key, _| is_portable(key));
+        wire_snapshot.expanded_config.retain(|key, _| is_portable(key));
+        add_inherited_root_disk(view, &current_instance.project, &snapshot.spec, &mut wire_snapshot.devices);
+        wire_snapshot
     };
-    let describe_root_snapshot = |one: &&Snapshot| wire::Snapshot {
-        name: one.name.to_string(),
+    let describe_root_snapshot = |snapshot: &&Snapshot| wire::Snapshot {
+        name: snapshot.name.to_string(),
         content_type: content.as_str().into(),
-        created_at: clock::text(one.created_at),
-        expires_at: Some(clock::text(one.expires_at)),
+        created_at: clock::text(snapshot.created_at),
+        expires_at: Some(clock::text(snapshot.expires_at)),
         ..wire::Snapshot::default()
     };
     let volume = wire::Volume {
@@ -143,14 +154,14 @@ fn describe_instance(view: &StateView, current: &Instance, spec: &Spec, snapshot
 
 /// Whether another server accepts a key. LXD refuses an instance with a volatile key that it does not know.
 fn is_portable(key: &str) -> bool {
-    let known = [
+    let portable_keys = [
         instance::VOLATILE_BASE_IMAGE.name(),
         instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name(),
         instance::VOLATILE_UUID.name(),
     ];
     instance::VOLATILE.wildcard_part(key).is_none()
         || instance::VOLATILE_HWADDR.wildcard_part(key).is_some()
-        || known.contains(&key)
+        || portable_keys.contains(&key)
 }
 
 /// Adds the root disk, if it comes from a profile: LXD and Incus look for it in the instance itself.
@@ -160,29 +171,33 @@ fn add_inherited_root_disk(view: &StateView, project: &ProjectName, spec: &Spec,
     }
 }
 
-fn describe_custom_volume(custom: &CustomVolume, subject: &Subject, snapshots: &[&Snapshot<VolumeSpec>]) -> Config {
+fn describe_custom_volume(
+    custom_volume: &CustomVolume,
+    subject: &Subject,
+    snapshots: &[&Snapshot<VolumeSpec>],
+) -> Config {
     let (description, config) = match subject {
         Subject::Volume { description, config } => (description, config),
-        Subject::Instance(_) => (&custom.description, &custom.config),
+        Subject::Instance(_) => (&custom_volume.description, &custom_volume.config),
     };
     let volume = wire::Volume {
-        name: custom.name.to_string(),
+        name: custom_volume.name.to_string(),
         kind: "custom".into(),
-        content_type: custom.content.as_str().into(),
+        content_type: custom_volume.content.as_str().into(),
         description: description.clone(),
         config: without_initial_keys(config),
         used_by: Vec::new(),
         location: "none".into(),
-        project: custom.project.to_string(),
-        created_at: clock::text(custom.created_at),
+        project: custom_volume.project.to_string(),
+        created_at: clock::text(custom_volume.created_at),
     };
-    let describe_snapshot = |one: &&Snapshot<VolumeSpec>| wire::Snapshot {
-        name: one.name.to_string(),
-        description: one.spec.description.clone(),
-        content_type: custom.content.as_str().into(),
-        config: without_initial_keys(&one.spec.config),
-        created_at: clock::text(one.created_at),
-        expires_at: Some(clock::text(one.expires_at)),
+    let describe_snapshot = |snapshot: &&Snapshot<VolumeSpec>| wire::Snapshot {
+        name: snapshot.name.to_string(),
+        description: snapshot.spec.description.clone(),
+        content_type: custom_volume.content.as_str().into(),
+        config: without_initial_keys(&snapshot.spec.config),
+        created_at: clock::text(snapshot.created_at),
+        expires_at: Some(clock::text(snapshot.expires_at)),
     };
     let volume_snapshots = snapshots.iter().map(describe_snapshot).collect();
     Config { volume: Some(volume), volume_snapshots, ..Config::default() }
@@ -190,6 +205,10 @@ fn describe_custom_volume(custom: &CustomVolume, subject: &Subject, snapshots: &
 
 /// Leaves out the keys that only the creation of an empty file system reads. LXD does not know them.
 fn without_initial_keys(config: &Map) -> Map {
-    let initial = [keys::INITIAL_GID.name(), keys::INITIAL_MODE.name(), keys::INITIAL_UID.name()];
-    config.iter().filter(|(key, _)| !initial.contains(&key.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()
+    let initial_keys = [keys::INITIAL_GID.name(), keys::INITIAL_MODE.name(), keys::INITIAL_UID.name()];
+    config
+        .iter()
+        .filter(|(key, _)| !initial_keys.contains(&key.as_str()))
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect()
 }

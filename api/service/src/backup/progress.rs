@@ -22,7 +22,7 @@ impl ReceivedBytes {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
-                done = &mut work => return done,
+                result = &mut work => return result,
                 () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                     let bytes = self.0.load(Ordering::Relaxed);
                     handle.set_progress(PROGRESS_KEY, format!("Unpacking: {:.2}MB", bytes as f64 / 1e6));

@@ -28,7 +28,7 @@ use crate::{instance_resource, volume_resource, wait};
 /// The instance or volume to create from a backup. This member is its owner.
 #[derive(Debug)]
 pub(crate) enum RestoredRecord {
-    /// Includes the saved addresses, which are assigned again if they are free.
+    /// An instance, its snapshots, and its saved IP addresses, which are assigned again if they are free.
     Instance(Box<Instance>, Vec<Snapshot>, Addresses),
     Volume(Box<CustomVolume>, Vec<Snapshot<VolumeSpec>>),
 }
@@ -43,23 +43,23 @@ impl Restore {
     /// Creates the record and starts an operation that restores the content. Both happen even if the client
     /// disconnects, so that no record is left without content. `received_bytes` counts the received bytes of an upload.
     pub(crate) async fn start(self, call: Call, received_bytes: Option<ReceivedBytes>) -> Result<Operation, Error> {
-        let (new, action, source, project) = match &self.record {
-            RestoredRecord::Instance(restored, ..) => {
-                let new = instance_resource::creation_operation_spec(&restored.name, &restored.project);
-                (new, "instance-created", format!("/1.0/instances/{}", restored.name), restored.project.clone())
+        let (spec, action, source, project) = match &self.record {
+            RestoredRecord::Instance(instance, ..) => {
+                let spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
+                (spec, "instance-created", format!("/1.0/instances/{}", instance.name), instance.project.clone())
             }
-            RestoredRecord::Volume(restored, _) => {
-                let new = volume_resource::operation_spec(
+            RestoredRecord::Volume(volume, _) => {
+                let spec = volume_resource::operation_spec(
                     &call,
                     "Creating storage volume",
-                    Volume::custom(&call.view, restored),
+                    Volume::custom(&call.view, volume),
                 );
-                (new, "storage-volume-created", volume_resource::url(restored), restored.project.clone())
+                (spec, "storage-volume-created", volume_resource::url(volume), volume.project.clone())
             }
         };
         run_to_completion(&call.clone(), async move {
             let content = self.create_record(&call).await?;
-            Ok(call.service.clone().start_operation(new, |handle| async move {
+            Ok(call.service.clone().start_operation(spec, |handle| async move {
                 content.deliver(&call, &handle, received_bytes).await?;
                 call.publish_event(action, source, Some(&project));
                 Ok(Map::new())
@@ -68,10 +68,11 @@ impl Restore {
         .await
     }
 
-    /// Like [`Restore::start`] for a file in the body of a request. The response ends the body, so this waits for the operation.
+    /// Like [`Restore::start`], for a file in the body of a request. Sending the response would end the upload, so this
+    /// waits for the operation.
     pub(crate) async fn start_and_wait(self, call: Call, received_bytes: ReceivedBytes) -> Outcome {
-        let begun = self.start(call.clone(), Some(received_bytes)).await?;
-        outcome::started(&wait_for_operation(&call, begun).await)
+        let operation = self.start(call.clone(), Some(received_bytes)).await?;
+        outcome::started(&wait_for_operation(&call, operation).await)
     }
 
     /// Creates the record and restores the content within an existing operation.
@@ -83,26 +84,26 @@ impl Restore {
         let Restore { record, file } = self;
         let mut addresses = Addresses::new();
         let (id, snapshots, command) = match record {
-            RestoredRecord::Instance(instance, snapshots, saved) => {
-                addresses = saved;
+            RestoredRecord::Instance(instance, snapshots, saved_addresses) => {
+                addresses = saved_addresses;
                 let id = RestoredId::Instance(instance.id);
-                let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-                (id, ids, Command::Instance(InstanceCommand::Import { instance, snapshots }))
+                let snapshot_ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+                (id, snapshot_ids, Command::Instance(InstanceCommand::Import { instance, snapshots }))
             }
             RestoredRecord::Volume(volume, snapshots) => {
                 let id = RestoredId::Volume(volume.id);
-                let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-                (id, ids, Command::Volume(VolumeCommand::Create { volume, snapshots }))
+                let snapshot_ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+                (id, snapshot_ids, Command::Volume(VolumeCommand::Create { volume, snapshots }))
             }
         };
         call.propose(command).await?;
-        let (sender, raised) = oneshot::channel();
+        let (size_sender, size_receiver) = oneshot::channel();
         let growth =
-            GrowthAllowance { spare_bytes: size::spare_bytes(&call.latest_view(), id.volume()), new_size: sender };
+            GrowthAllowance { spare_bytes: size::spare_bytes(&call.latest_view(), id.volume()), new_size: size_sender };
         Ok(PendingContent {
             id,
             incoming_volume: file.restore(id.volume(), snapshots, growth),
-            raised_size: raised,
+            raised_size: size_receiver,
             addresses,
         })
     }
@@ -124,10 +125,11 @@ impl RestoredId {
     }
 }
 
-/// The content still missing from a record.
+/// The content of a new instance or volume, which has a record but no data yet.
 struct PendingContent {
     id: RestoredId,
     incoming_volume: Box<dyn IncomingVolume>,
+    /// Receives the new size in bytes, if the volume had to be enlarged.
     raised_size: oneshot::Receiver<u64>,
     addresses: Addresses,
 }
@@ -140,7 +142,7 @@ impl PendingContent {
         handle: &OperationHandle,
         received_bytes: Option<ReceivedBytes>,
     ) -> Result<(), Error> {
-        let PendingContent { id, incoming_volume, raised_size: mut raised, addresses } = self;
+        let PendingContent { id, incoming_volume, mut raised_size, addresses } = self;
         let tasks = &call.tasks;
         let creation = async {
             match id {
@@ -152,26 +154,26 @@ impl PendingContent {
                 }
             }
         };
-        let delivered = match received_bytes {
+        let delivery_result = match received_bytes {
             Some(received_bytes) => received_bytes.report_progress_during(handle, creation).await,
             None => wait::with_transfer_progress(tasks, handle, PROGRESS_KEY, id.volume(), creation).await,
         };
-        if let Err(error) = delivered {
-            let is_gone = call.latest_view().volume(id.volume()).is_none();
-            return Err(if is_gone { with_retry_advice(error) } else { error });
+        if let Err(error) = delivery_result {
+            let is_removed = call.latest_view().volume(id.volume()).is_none();
+            return Err(if is_removed { with_retry_advice(error) } else { error });
         }
         if let RestoredId::Instance(id) = id {
             add_warnings(handle, addresses::reassign(call, id, &addresses).await);
         }
-        let flattened = call.ports.volumes.flattened_subvolumes(id.volume());
-        if flattened > 0 {
+        let flattened_count = call.ports.volumes.flattened_subvolumes(id.volume());
+        if flattened_count > 0 {
             let warning = format!(
-                "{flattened} Btrfs subvolumes were restored as plain directories, which Docker's btrfs driver cannot \
+                "{flattened_count} Btrfs subvolumes were restored as plain directories, which Docker's btrfs driver cannot \
                  use: restore into a Btrfs pool to keep them"
             );
             add_warnings(handle, vec![warning]);
         }
-        let Ok(bytes) = raised.try_recv() else { return Ok(()) };
+        let Ok(bytes) = raised_size.try_recv() else { return Ok(()) };
         match size::record_raised_size(call, id.volume(), bytes).await {
             Ok(warning) => add_warnings(handle, vec![warning]),
             Err(error) => {
@@ -199,7 +201,8 @@ fn add_warnings(handle: &OperationHandle, warnings: Vec<String>) {
     if warnings.is_empty() {
         return;
     }
-    let earlier = handle.current_state().metadata.and_then(|all| all.get("warnings")?.as_array().cloned());
-    let added = warnings.into_iter().map(|warning| json!(warning));
-    handle.set_metadata("warnings", earlier.into_iter().flatten().chain(added).collect());
+    let earlier_warnings =
+        handle.current_state().metadata.and_then(|metadata| metadata.get("warnings")?.as_array().cloned());
+    let new_warnings = warnings.into_iter().map(|warning| json!(warning));
+    handle.set_metadata("warnings", earlier_warnings.into_iter().flatten().chain(new_warnings).collect());
 }

@@ -1,5 +1,5 @@
-//! Raises the size of a restored instance or volume whose content needs more. The record then says what the pool enforces, and
-//! the limits of the project count it.
+//! Records the larger size of a restored instance or volume whose content did not fit. The configuration then matches
+//! the size that the pool enforces, and the project's limits count that size.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{self, Config, Intent};
@@ -12,62 +12,66 @@ use crate::error::Error;
 
 const MIB: u64 = 1 << 20;
 
-/// Returns the bytes by which the limits of its project let a volume grow; `None` if there are none. The root volume of an
-/// instance has the instance's id.
+/// Returns the bytes by which the limits of its project let a volume grow; `None` if the project has no such limits.
+/// The root volume of an instance has the instance's id.
 pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
     let project = view.volume(id)?.project();
-    let shares = quota::limits_and_use(view, view.projects.get(project)?);
+    let quotas = quota::limits_and_use(view, view.projects.get(project)?);
     let remaining_bytes = |resource: Resource| {
-        let share = shares.get(&resource)?;
-        Some(share.limit?.saturating_sub(share.used))
+        let quota_use = quotas.get(&resource)?;
+        Some(quota_use.limit?.saturating_sub(quota_use.used))
     };
-    let spare = [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(remaining_bytes).min()?;
+    let available_bytes =
+        [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(remaining_bytes).min()?;
     // The spare bytes are not reserved, so parallel restores could each take all of them.
-    Some(if unfinished_restores(view, project).any(|other| other != id) { 0 } else { spare })
+    Some(if unfinished_restores(view, project).any(|other_id| other_id != id) { 0 } else { available_bytes })
 }
 
 /// Returns the volumes of a project whose content is still being received.
 fn unfinished_restores<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
-    let instances = view.instances.values().filter(move |found| {
-        let is_pending = !found.has_root_volume() && found.run.intent != Intent::Deleted;
-        found.project == *project && found.spec.origin == instance::Origin::External && is_pending
+    let instances = view.instances.values().filter(move |instance| {
+        let is_pending = !instance.has_root_volume() && instance.run.intent != Intent::Deleted;
+        instance.project == *project && instance.spec.origin == instance::Origin::External && is_pending
     });
-    let volumes = view.volumes.values().filter(move |found| {
-        found.project == *project && found.origin == volume::Origin::External && found.stage == volume::Stage::Pending
+    let volumes = view.volumes.values().filter(move |volume| {
+        volume.project == *project
+            && volume.origin == volume::Origin::External
+            && volume.stage == volume::Stage::Pending
     });
-    instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id))
+    instances.map(|instance| VolumeId::from(instance.id)).chain(volumes.map(|volume| volume.id))
 }
 
 /// Records the new size of a volume, and returns the warning for its user.
 ///
 /// # Errors
-/// The limits of the project do not allow it any more, or the volume is gone.
+/// The limits of the project do not allow the size, or the volume has been deleted.
 pub(crate) async fn record_raised_size(call: &Call, id: VolumeId, bytes: u64) -> Result<String, Error> {
     let view = call.latest_view();
     let size = if bytes.is_multiple_of(MIB) { format!("{}MiB", bytes / MIB) } else { bytes.to_string() };
-    // Storage volumes have the same key.
-    let set = |config: &mut Config| config.insert(disk::SIZE.name().to_owned(), size.clone()).unwrap_or_default();
+    // Storage volumes have the same `size` key as disk devices.
+    let replace_size =
+        |config: &mut Config| config.insert(disk::SIZE.name().to_owned(), size.clone()).unwrap_or_default();
     let deleted_error = || Error::Refused("it was deleted while it was being restored".into());
-    let (volume_name, old, command) = match view.instances.get(&InstanceId(id.0)) {
+    let (volume_name, old_size, command) = match view.instances.get(&InstanceId(id.0)) {
         Some(instance) => {
             let mut spec = Box::new(instance.spec.clone());
-            let (device, mut root) = view.root_device(&instance.project, &spec).ok_or_else(deleted_error)?;
-            let old = set(&mut root);
-            spec.devices.insert(device, root);
+            let (device, mut root_device) = view.root_device(&instance.project, &spec).ok_or_else(deleted_error)?;
+            let old_size = replace_size(&mut root_device);
+            spec.devices.insert(device, root_device);
             let update = InstanceCommand::UpdateSpec { id: instance.id, expect: None, spec };
-            (format!("the root disk of {}", instance.name), old, Command::Instance(update))
+            (format!("the root disk of {}", instance.name), old_size, Command::Instance(update))
         }
         None => {
             let volume = view.volumes.get(&id).ok_or_else(deleted_error)?;
             let description = volume.description.clone();
             let mut config = volume.config.clone();
-            let old = set(&mut config);
+            let old_size = replace_size(&mut config);
             let update = VolumeCommand::Update { id, expect: None, description, config };
-            (format!("storage volume {}", volume.name), old, Command::Volume(update))
+            (format!("storage volume {}", volume.name), old_size, Command::Volume(update))
         }
     };
     call.propose(command).await?;
-    Ok(format!("the size of {volume_name} was raised from {old} to {size}, because the saved data did not fit"))
+    Ok(format!("the size of {volume_name} was raised from {old_size} to {size}, because the saved data did not fit"))
 }
 
 #[cfg(test)]

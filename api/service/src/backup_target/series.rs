@@ -1,4 +1,5 @@
-//! Names a series of backups after what its instance or volume is called now, rather than at its last backup.
+//! Shows a series (the backups of one instance or volume) under the current name of the instance or volume, rather than
+//! its name at the last backup.
 
 use basalt_model::volume::Record;
 use basalt_port::backup_targets::StoredSeries;
@@ -10,9 +11,9 @@ use crate::call::Call;
 /// the caller may see it.
 pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
     let view = &call.view;
-    // A volume that was moved has another id than its series.
-    let recorded = view.series.iter().find(|(_, recorded)| recorded.id == series.id);
-    let id = recorded.map_or(series.id, |((volume, _), _)| *volume);
+    // After a move, a volume's id differs from the id of its series.
+    let series_record = view.series.iter().find(|(_, series_record)| series_record.id == series.id);
+    let id = series_record.map_or(series.id, |((volume, _), _)| *volume);
     let Some(volume) = view.volume(id).filter(|volume| call.caller.is_allowed_in(volume.project())) else { return };
     let index = &mut series.index;
     match volume.record {
@@ -22,21 +23,21 @@ pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
             index.pool = custom.pool.to_string();
         }
     }
-    if let Some(saved) = &mut index.config.container {
-        saved.project = volume.project().to_string();
+    if let Some(saved_instance) = &mut index.config.container {
+        saved_instance.project = volume.project().to_string();
     }
-    if let Some(saved) = &mut index.config.volume {
-        saved.project = volume.project().to_string();
+    if let Some(saved_volume) = &mut index.config.volume {
+        saved_volume.project = volume.project().to_string();
     }
 }
 
-/// Changes the name of what an index describes.
+/// Sets the name of the instance or volume that an index describes.
 pub(super) fn set_name_in_index(index: &mut Index, name: &str) {
     name.clone_into(&mut index.name);
-    if let Some(saved) = &mut index.config.container {
-        name.clone_into(&mut saved.name);
+    if let Some(saved_instance) = &mut index.config.container {
+        name.clone_into(&mut saved_instance.name);
     }
-    if let Some(saved) = &mut index.config.volume {
-        name.clone_into(&mut saved.name);
+    if let Some(saved_volume) = &mut index.config.volume {
+        name.clone_into(&mut saved_volume.name);
     }
 }

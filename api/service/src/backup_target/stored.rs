@@ -1,4 +1,5 @@
-//! Requests that create, list, restore and delete the backups in a backup target.
+//! Requests that create, list, restore and delete the backups in a backup target. A series consists of the backups of
+//! one instance or volume.
 
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
@@ -24,15 +25,15 @@ use crate::{saved_disks, volume_resource, wait};
 /// Returns the member that owns the storage volume of a series, or else owned it at the last backup. Empty for an
 /// instance, and if the backup does not record it.
 fn owner_member_name(view: &StateView, series: &StoredSeries) -> String {
-    let mut sources =
-        view.series.iter().filter(|(_, recorded)| recorded.id == series.id).map(|((volume, _), _)| volume);
-    let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
+    let mut source_volumes =
+        view.series.iter().filter(|(_, record)| record.id == series.id).map(|((volume, _), _)| volume);
+    let volume = view.volumes.get(source_volumes.next().unwrap_or(&series.id));
     let current_owner = volume.and_then(|volume| view.members.get(&volume.owner)).map(|member| member.name.to_string());
     let saved_owner = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
     current_owner.or_else(|| saved_owner().filter(|member| member != "none")).unwrap_or_default()
 }
 
-/// Returns the backups with their times.
+/// Returns the backups of a series in their API form, each with its creation time.
 fn backups_to_wire(
     view: &StateView,
     target: &BackupTargetName,
@@ -40,9 +41,10 @@ fn backups_to_wire(
 ) -> Vec<(Timestamp, wire::StoredBackup)> {
     let Index { name, pool, kind, .. } = &series.index;
     let location = owner_member_name(view, series);
-    let recorded = view.series.iter().find(|((_, of), recorded)| of == target && recorded.id == series.id);
-    let verified_at = recorded.and_then(|(_, recorded)| recorded.verified_at).map(clock::text).unwrap_or_default();
-    let shown = |backup: &StoredBackup| wire::StoredBackup {
+    let series_record =
+        view.series.iter().find(|((_, target_name), record)| target_name == target && record.id == series.id);
+    let verified_at = series_record.and_then(|(_, record)| record.verified_at).map(clock::text).unwrap_or_default();
+    let to_wire = |backup: &StoredBackup| wire::StoredBackup {
         id: backup.id.clone(),
         series: series.id.to_string(),
         location: location.clone(),
@@ -57,29 +59,32 @@ fn backups_to_wire(
         volumes: backup.volumes.clone(),
         verified_at: verified_at.clone(),
     };
-    series.backups.iter().map(|backup| (backup.created_at, shown(backup))).collect()
+    series.backups.iter().map(|backup| (backup.created_at, to_wire(backup))).collect()
 }
 
 pub async fn list(call: Call, name: String) -> ListResult<wire::StoredBackup> {
     let backup_target = visible::find_target(&call, &name)?;
-    let all = visible::list(&call, &backup_target).await?;
-    let mut all: Vec<(Timestamp, wire::StoredBackup)> =
-        all.iter().flat_map(|series| backups_to_wire(&call.view, &backup_target, series)).collect();
-    all.sort_by_key(|(created_at, _)| *created_at);
-    Ok(all.into_iter().map(|(_, shown)| (format!("{COLLECTION_URL}/{name}/backups/{}", shown.id), shown)).collect())
+    let all_series = visible::list(&call, &backup_target).await?;
+    let mut backups: Vec<(Timestamp, wire::StoredBackup)> =
+        all_series.iter().flat_map(|series| backups_to_wire(&call.view, &backup_target, series)).collect();
+    backups.sort_by_key(|(created_at, _)| *created_at);
+    Ok(backups
+        .into_iter()
+        .map(|(_, backup)| (format!("{COLLECTION_URL}/{name}/backups/{}", backup.id), backup))
+        .collect())
 }
 
 /// Returns the volume id and the URL of the instance or custom volume that the request names.
 fn find_backup_source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
     if body.pool.is_empty() {
-        let found = call.find_instance(&body.name)?;
-        return Ok((found.id.into(), format!("/1.0/instances/{}", found.name)));
+        let instance = call.find_instance(&body.name)?;
+        return Ok((instance.id.into(), format!("/1.0/instances/{}", instance.name)));
     }
     call.remote_target_member()?;
     let pool = call.find_pool(&body.pool)?;
     let project = call.project()?;
-    let found = by_name(&call.view, &pool.name, &project, &body.name, call.target())?;
-    Ok((found.id, volume_resource::url(found)))
+    let volume = by_name(&call.view, &pool.name, &project, &body.name, call.target())?;
+    Ok((volume.id, volume_resource::url(volume)))
 }
 
 /// Returns the timestamp for a manual backup. It avoids whole minutes, which retention treats as scheduled backups.
@@ -92,59 +97,62 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
     let (volume, source) = find_backup_source(&call, &body)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
-    let at = manual_backup_time(clock::now());
+    let requested_at = manual_backup_time(clock::now());
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),
         volume,
         id,
-        at,
+        at: requested_at,
     }))
     .await?;
     call.trace("backup-requested", source.clone(), &call.project()?);
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Backing up",
         project: call.project().ok(),
         resources: vec![("backup_targets", url(&backup_target)), ("sources", source)],
         ..OperationSpec::default()
     };
     let instance = call.view.instances.get(&InstanceId(volume.0));
-    let left_out =
+    let omitted_disks =
         instance.map(|instance| saved_disks::describe_omitted_disks(&call.view, instance, true)).unwrap_or_default();
-    let started = call.continue_in_operation(new, |call, _| async move {
+    let response = call.continue_in_operation(spec, |call, _| async move {
         wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
     });
     outcome::with_warnings(
-        started,
-        omission_warnings(left_out)
+        response,
+        omission_warnings(omitted_disks)
             .into_iter()
-            .chain(instance.and_then(|found| saved_disks::long_pause_warning(&call.view, found))),
+            .chain(instance.and_then(|instance| saved_disks::long_pause_warning(&call.view, instance))),
     )
 }
 
-/// The member that handles the request owns what is restored.
-pub async fn restore(call: Call, name: String, backup: String, body: wire::RestorePost) -> Outcome {
+/// Restores a backup as a new instance or volume. The request is forwarded to the member that is chosen as its owner.
+pub async fn restore(call: Call, name: String, backup_id: String, body: wire::RestorePost) -> Outcome {
     let backup_target = visible::find_target(&call, &name)?;
     let project = call.project()?;
     let target = new_instance::allowed_target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.forward_unless_local(owner)?;
     let wire::RestorePost { name, share_disks, pool, instance_only } = body;
-    let file = visible::open(&call, &backup_target, &backup, false).await?;
+    let file = visible::open(&call, &backup_target, &backup_id, false).await?;
     let mut index = file.index().clone();
-    let all = visible::list(&call, &backup_target).await?;
-    if let Some(listed) = all.iter().find(|listed| listed.backups.iter().any(|one| one.id == backup)) {
-        series::set_name_in_index(&mut index, &listed.index.name);
+    let all_series = visible::list(&call, &backup_target).await?;
+    if let Some(stored_series) = all_series
+        .iter()
+        .find(|stored_series| stored_series.backups.iter().any(|stored_backup| stored_backup.id == backup_id))
+    {
+        series::set_name_in_index(&mut index, &stored_series.index.name);
     }
     if index.config.container.is_some() {
         if instance_only {
             index.volumes.clear();
         }
         let options = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
-        let planned = volumes::plan_volume_restores(&call, &backup_target, false, &options, index).await?;
-        let (instance, snapshots, warnings) = planned.instance_records(&options)?;
-        let started = Box::pin(planned.start((instance, snapshots, file), call, None)).await?;
-        return outcome::with_warnings(outcome::started(&started), warnings);
+        let restore_plan = volumes::plan_volume_restores(&call, &backup_target, false, &options, index).await?;
+        let (instance, snapshots, warnings) = restore_plan.instance_records(&options)?;
+        let operation = Box::pin(restore_plan.start((instance, snapshots, file), call, None)).await?;
+        return outcome::with_warnings(outcome::started(&operation), warnings);
     }
     let pool = import::choose_pool(&call.view, &project, &pool, &index)?;
     let name = if name.is_empty() { &index.name } else { &name };
@@ -152,12 +160,12 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     outcome::with_warnings(outcome::started(&restore.start(call, None).await?), warnings)
 }
 
-pub async fn delete(call: Call, name: String, backup: String) -> Outcome {
+pub async fn delete(call: Call, name: String, backup_id: String) -> Outcome {
     let backup_target = find(&call, &name)?;
     // A damaged backup cannot be opened, and must still be removed.
-    let opened = call.ports.backup_targets.open(&backup_target.name, &backup, false).await;
-    let index = opened.map(|file| file.index().clone());
-    call.ports.backup_targets.remove(&backup_target.name, &backup).await?;
+    let open_result = call.ports.backup_targets.open(&backup_target.name, &backup_id, false).await;
+    let index = open_result.map(|file| file.index().clone());
+    call.ports.backup_targets.remove(&backup_target.name, &backup_id).await?;
     if let Ok(index) = index {
         call.trace_backup("backup-deleted", &index);
     }

@@ -1,7 +1,7 @@
-//! Restores a backup into a throw-away instance or volume, and records whether that worked.
+//! Verifies a backup: restores it into a temporary instance or volume, and records whether that worked.
 //!
 //! ```text
-//!  choose --> restore, compared with what was saved --> start: without network and profiles --> runs? --> delete --> Verified
+//!  choose --> restore and compare with the saved data --> start without network and profiles --> check that it runs --> delete --> Verified
 //! ```
 //! The temporary instance or volume is marked with this member's id, so that the member deletes it when it restarts
 //! after a crash. If the member is lost, the leader deletes it.
@@ -42,8 +42,9 @@ const TRIAL_RUN_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) enum BackupChoice {
     Id(String),
+    /// The newest backup of this series, which consists of the backups of one instance or volume.
     NewestOf(VolumeId),
-    /// The newest one of a random series: over time, all series are covered.
+    /// The newest backup of a random series: over time, all series are covered.
     Random,
 }
 
@@ -66,20 +67,20 @@ pub(super) fn start_verification(
 ) -> Operation {
     // Everything is created in the default project, so that no tenant's quota is used.
     call.parameters.project = None;
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Verifying backup",
         resources: vec![("backup_targets", url(&backup_target.name))],
         ..OperationSpec::default()
     };
-    call.service.clone().start_operation(new, |handle| async move {
+    call.service.clone().start_operation(spec, |handle| async move {
         let mut series = if let BackupChoice::NewestOf(series) = choice { Some(series) } else { None };
         let name = backup_target.name.clone();
         let (backup_label, outcome) = match call.ports.backup_targets.list(&name).await {
-            Ok(all) => match (choose_backup(&all, &choice), &choice) {
-                (Some((of, backup)), _) => {
-                    series = Some(of.id);
+            Ok(all_series) => match (choose_backup(&all_series, &choice), &choice) {
+                (Some((chosen_series, backup)), _) => {
+                    series = Some(chosen_series.id);
                     handle.set_metadata("backup", backup.id.clone().into());
-                    let backup_label = format!("{} of {}", of.index.name, clock::text(backup.created_at));
+                    let backup_label = format!("{} of {}", chosen_series.index.name, clock::text(backup.created_at));
                     (backup_label, verify_backup(&call, &backup_target, &backup.id, &pool, &handle).await)
                 }
                 (None, BackupChoice::Id(_)) => return Err(Error::NotFound("Backup".into())),
@@ -94,25 +95,28 @@ pub(super) fn start_verification(
             },
             Err(error) => ("any backup".to_owned(), Err(error.into())),
         };
-        let failed = outcome.as_ref().err().map(ToString::to_string);
-        let verified = Verified { at: clock::now(), what: backup_label.clone(), failed };
+        let error_message = outcome.as_ref().err().map(ToString::to_string);
+        let verified = Verified { at: clock::now(), what: backup_label.clone(), failed: error_message };
         call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
             .await?;
         outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {backup_label}: {error}")))
     })
 }
 
-fn choose_backup<'a>(all: &'a [StoredSeries], choice: &BackupChoice) -> Option<(&'a StoredSeries, &'a StoredBackup)> {
+fn choose_backup<'a>(
+    all_series: &'a [StoredSeries],
+    choice: &BackupChoice,
+) -> Option<(&'a StoredSeries, &'a StoredBackup)> {
     let series = match choice {
         BackupChoice::Id(id) => {
-            return all
+            return all_series
                 .iter()
                 .find_map(|series| Some((series, series.backups.iter().find(|backup| backup.id == *id)?)));
         }
-        BackupChoice::NewestOf(id) => all.iter().find(|series| series.id == *id)?,
+        BackupChoice::NewestOf(id) => all_series.iter().find(|series| series.id == *id)?,
         BackupChoice::Random => {
             let random = uuid::Uuid::new_v4().as_u64_pair().1;
-            all.get(usize::try_from(random % all.len().max(1) as u64).ok()?)?
+            all_series.get(usize::try_from(random % all_series.len().max(1) as u64).ok()?)?
         }
     };
     Some((series, series.backups.last()?))
@@ -154,36 +158,36 @@ async fn verify_instance(
         share_disks: false,
     };
     let index = isolated_index(file.index());
-    let mut planned = plan_volume_restores(call, backup_target, true, &options, index).await?;
-    planned.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
-    let (mut restored_instance, _, _) = import::build_records(&planned.preview, &options, &planned.index)?;
+    let mut restore_plan = plan_volume_restores(call, backup_target, true, &options, index).await?;
+    restore_plan.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
+    let (mut restored_instance, _, _) = import::build_records(&restore_plan.preview, &options, &restore_plan.index)?;
     restored_instance.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.local_member_id().to_string());
     let id = restored_instance.id;
-    let root = (restored_instance, Vec::new(), file);
-    planned.check_instance(&root)?;
-    let restored = planned.restore(root, call, handle).await?;
+    let instance_restore = (restored_instance, Vec::new(), file);
+    restore_plan.check_instance(&instance_restore)?;
+    let restored_volume_ids = restore_plan.restore(instance_restore, call, handle).await?;
     let outcome = start_and_check_running(call, id).await;
     let request = call.force_run_intent(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
-    new_volumes::delete_and_wait(call, &restored).await?;
+    new_volumes::delete_and_wait(call, &restored_volume_ids).await?;
     outcome
 }
 
 /// Returns the index without the settings that a verification does not need or that would affect others: networks,
 /// schedules, and disks that are not in the backup.
 fn isolated_index(index: &Index) -> Index {
-    let mut isolated = index.clone();
-    let Some(saved) = &mut isolated.config.container else { return isolated };
+    let mut new_index = index.clone();
+    let Some(saved_instance) = &mut new_index.config.container else { return new_index };
     let is_root = |device: &basalt_types::Map| disk::PATH.text(device) == Some("/");
-    saved.devices.retain(|_, device| is_root(device));
-    saved
+    saved_instance.devices.retain(|_, device| is_root(device));
+    saved_instance
         .expanded_devices
         .retain(|name, device| is_root(device) || index.volumes.iter().any(|volume| volume.devices.contains(name)));
     // Keep the expanded configuration, because the guest may need the settings of its profiles.
-    saved.config = std::mem::take(&mut saved.expanded_config);
-    saved.profiles.clear();
-    saved.ephemeral = false;
-    let unwanted = [
+    saved_instance.config = std::mem::take(&mut saved_instance.expanded_config);
+    saved_instance.profiles.clear();
+    saved_instance.ephemeral = false;
+    let unwanted_keys = [
         instance::BACKUPS_SCHEDULE.name(),
         instance::BACKUPS_TARGET.name(),
         instance::BOOT_AUTORESTART.name(),
@@ -193,8 +197,8 @@ fn isolated_index(index: &Index) -> Index {
         instance::SECURITY_PROTECTION_DELETE.name(),
         instance::SNAPSHOTS_SCHEDULE.name(),
     ];
-    saved.config.retain(|key, _| !unwanted.contains(&key.as_str()));
-    isolated
+    saved_instance.config.retain(|key, _| !unwanted_keys.contains(&key.as_str()));
+    new_index
 }
 
 /// Starts the instance, and checks that it keeps running.
@@ -226,12 +230,12 @@ async fn verify_volume(
 
 /// Removes the schedules of a volume, and marks it for deletion after a crash.
 fn make_temporary(volume: &mut CustomVolume) {
-    let unwanted = [
+    let unwanted_keys = [
         volume_keys::BACKUPS_SCHEDULE.name(),
         volume_keys::BACKUPS_TARGET.name(),
         volume_keys::SNAPSHOTS_SCHEDULE.name(),
     ];
-    volume.config.retain(|key, _| !unwanted.contains(&key.as_str()));
+    volume.config.retain(|key, _| !unwanted_keys.contains(&key.as_str()));
     volume.config.insert(volume_keys::VOLATILE_VERIFIES.to_string(), volume.owner.to_string());
 }
 

@@ -1,8 +1,8 @@
 //! Starts the backup verifications that `verify.schedule` requests.
 //!
 //! Each member verifies the backups of its own instances and volumes, one at a time, because it is known to have their
-//! engine and pool. A verification is due if none has ended since the last scheduled time, so a missed or interrupted
-//! one runs later.
+//! engine and pool. A series (the backups of one instance or volume) is due if none of its verifications has ended
+//! since the last scheduled time, so a missed or interrupted verification runs later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,47 +34,47 @@ pub async fn run(service: Arc<Service>) {
 
 /// Runs the verifications that are due now.
 pub async fn run_due(service: &Arc<Service>) {
-    let me = service.tasks.cluster.raft_status().me;
-    let all = due_verifications(&service.latest_view(), me, clock::now());
-    for (target, series) in all {
-        // Confirm the state again: the previous verification may have taken hours, and each would fail without a
-        // quorum.
+    let local_member = service.tasks.cluster.raft_status().me;
+    let verifications = due_verifications(&service.latest_view(), local_member, clock::now());
+    for (target, series) in verifications {
+        // Read the state again, with a quorum: the previous verification may have taken hours, and a verification would
+        // fail without a quorum.
         let Ok(view) = service.confirmed_view().await else { return };
-        if !due_verifications(&view, me, clock::now())
+        if !due_verifications(&view, local_member, clock::now())
             .iter()
-            .any(|(other, id)| other.name == target.name && *id == series)
+            .any(|(due_target, id)| due_target.name == target.name && *id == series)
         {
             continue;
         }
-        let who = Identity::with_trust(Trust::Full);
+        let caller = Identity::with_trust(Trust::Full);
         let parameters = Parameters::default();
-        let call = Call { service: Arc::clone(service), caller: who, view, parameters };
-        let started = verify::start_verification(call, target, BackupChoice::NewestOf(series), String::new());
-        if let Some(handle) = started.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
+        let call = Call { service: Arc::clone(service), caller, view, parameters };
+        let operation = verify::start_verification(call, target, BackupChoice::NewestOf(series), String::new());
+        if let Some(handle) = operation.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
             handle.wait_until_done().await;
         }
     }
 }
 
-/// Returns the backup series that this member has to verify now.
-fn due_verifications(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
-    let mut due = Vec::new();
-    if state.members.get(&me).is_none_or(|member| member.duty != Duty::Active) {
-        return due;
+/// Returns the series that this member has to verify now, each as its target and its id.
+fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
+    let mut verifications = Vec::new();
+    if state.members.get(&local_member).is_none_or(|member| member.duty != Duty::Active) {
+        return verifications;
     }
     let minute = now.0 / MINUTE_MICROS;
     let first_minute = minute.saturating_sub(LOOK_BACK_MINUTES);
     for target in state.backup_targets.values() {
         let Some(schedule) = VERIFY_SCHEDULE.of(&target.config) else { continue };
-        let Some(scheduled) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
-        let own = state.backup_sources(me, &target.name).into_iter();
-        let series = own.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
+        let Some(scheduled_at) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
+        let local_volumes = state.backup_sources(local_member, &target.name).into_iter();
+        let series = local_volumes.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
         let series = series.filter(|series| {
-            series.newest != Timestamp::NEVER && series.trial.as_ref().is_none_or(|trial| trial.at < scheduled)
+            series.newest != Timestamp::NEVER && series.trial.as_ref().is_none_or(|trial| trial.at < scheduled_at)
         });
-        due.extend(series.map(|series| (target.clone(), series.id)));
+        verifications.extend(series.map(|series| (target.clone(), series.id)));
     }
-    due
+    verifications
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The backups that a caller may list and restore. For a restricted client, these are the backups of its projects, in the
-//! targets that those may use.
+//! The backups that a caller may list and restore. For a restricted client, these are the backups of its projects, in
+//! the targets that those projects may use. A series consists of the backups of one instance or volume.
 
 use basalt_model::{BackupTargetName, ProjectName, restriction};
 use basalt_port::backup_targets::StoredSeries;
@@ -13,13 +13,13 @@ use crate::error::Error;
 
 /// Finds a target that the caller may read from.
 pub(super) fn find_target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
-    let found = super::find(call, name).map(|target| target.name);
+    let find_result = super::find(call, name).map(|target| target.name);
     if call.caller.has_full_access() {
-        return found;
+        return find_result;
     }
-    let mut own = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
-    let is_allowed = own.any(|project| restriction::allows_backup_target(project, name));
-    match found {
+    let mut caller_projects = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
+    let is_allowed = caller_projects.any(|project| restriction::allows_backup_target(project, name));
+    match find_result {
         Ok(target) if is_allowed => Ok(target),
         Ok(_) | Err(_) => Err(Error::NotFound("Backup target".into())),
     }
@@ -27,10 +27,11 @@ pub(super) fn find_target(call: &Call, name: &str) -> Result<BackupTargetName, E
 
 /// Returns the series whose newest backup the caller may restore.
 pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<StoredSeries>, Error> {
-    let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redact_error(call, target, error))?;
-    all.retain(|series| is_visible(call, target, &series.index));
-    all.iter_mut().for_each(|found| series::apply_current_names(call, found));
-    Ok(all)
+    let mut visible_series =
+        call.ports.backup_targets.list(target).await.map_err(|error| redact_error(call, target, error))?;
+    visible_series.retain(|series| is_visible(call, target, &series.index));
+    visible_series.iter_mut().for_each(|stored_series| series::apply_current_names(call, stored_series));
+    Ok(visible_series)
 }
 
 /// Opens a backup. Access is decided by the backup's own index, as an instance may have changed projects within a
