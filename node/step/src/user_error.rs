@@ -11,73 +11,86 @@ use basalt_model::{ClusterState, InstanceId, NodeId};
 /// Paths that are the same on every system, and may be what the user has to know.
 const COMMON_PATHS: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
 /// Directories whose direct entries are the same on every system.
-const COMMON_FILES: [&str; 2] = ["/dev", "/sbin"];
+const COMMON_DIRECTORIES: [&str; 2] = ["/dev", "/sbin"];
 /// Directories whose whole trees may be shown. The first is the API's path prefix.
 const COMMON_TREES: [&str; 5] = ["/1.0", "/etc", "/lib/modules", "/proc/sys", "/var/lib/cloud"];
 /// Texts that follow a quoted command in the error of a host's program.
 const FAILURE_MARKERS: [&str; 2] = [" failed (", " did not end within "];
 
-/// Shortens each path of the host to its last name, and each failed command to its program. The paths in `own`, and
-/// those below them, are known to the user and stay.
-pub fn redact(text: &str, own: &[String]) -> String {
+/// Shortens each path of the host to its last component, and each failed command to its program. The paths in
+/// `user_paths`, and those below them, are known to the user and stay unchanged.
+pub fn redact(text: &str, user_paths: &[String]) -> String {
     let text = without_commands(text);
-    let mut out = String::with_capacity(text.len());
+    let mut output = String::with_capacity(text.len());
     let mut rest = text.as_str();
-    let mut before = ' ';
-    while let Some(next) = rest.chars().next() {
-        let (shown, length) = match leading_path(rest, before) {
-            Some(path) if may_be_shown(path, own) => (path, path.len()),
+    let mut previous_char = ' ';
+    while let Some(next_char) = rest.chars().next() {
+        let (visible_text, length) = match leading_path(rest, previous_char) {
+            Some(path) if may_be_shown(path, user_paths) => (path, path.len()),
             // A user's path may contain characters that normally end a path, as in `/srv/Windows 11 (x64).iso`.
-            Some(path) => match own.iter().find(|own| own.len() > path.len() && rest.starts_with(own.as_str())) {
-                Some(own) => (own.as_str(), own.len()),
+            Some(path) => match user_paths
+                .iter()
+                .find(|user_path| user_path.len() > path.len() && rest.starts_with(user_path.as_str()))
+            {
+                Some(user_path) => (user_path.as_str(), user_path.len()),
                 None => (last_component(path), path.len()),
             },
-            None => (&rest[..next.len_utf8()], next.len_utf8()),
+            None => (&rest[..next_char.len_utf8()], next_char.len_utf8()),
         };
-        out.push_str(shown);
-        before = rest[..length].chars().next_back().unwrap_or(next);
+        output.push_str(visible_text);
+        previous_char = rest[..length].chars().next_back().unwrap_or(next_char);
         rest = &rest[length..];
     }
-    out
+    output
 }
 
-/// Like [`redact`], for the problems of an instance or its move that member `me` records.
-pub fn recorded_reason(view: &ClusterState, id: InstanceId, me: NodeId, problems: &[Problem]) -> Reason {
-    let own = view.instances.get(&id).map(|instance| configured_paths(view, instance)).unwrap_or_default();
-    redacted_reason(view, me, problems, &own).for_level(view.feature_level)
+/// Like [`redact`], for the problems of an instance or its move that the member `local_member` records.
+pub fn recorded_reason(view: &ClusterState, id: InstanceId, local_member: NodeId, problems: &[Problem]) -> Reason {
+    let user_paths = view.instances.get(&id).map(|instance| configured_paths(view, instance)).unwrap_or_default();
+    redacted_reason(view, local_member, problems, &user_paths).for_level(view.feature_level)
 }
 
 /// Like [`recorded_reason`], for an error that is recorded only as text.
-pub fn redact_for_record(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
-    recorded_reason(view, id, me, &[Problem::other(text)]).to_string()
+pub fn redact_for_record(view: &ClusterState, id: InstanceId, local_member: NodeId, text: &str) -> String {
+    recorded_reason(view, id, local_member, &[Problem::other(text)]).to_string()
 }
 
-/// Like [`redact`], for a recorded error of member `me`. Adds a hint where the full text can be read.
-pub fn redact_with_hint(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
-    redacted_reason(view, me, &[Problem::other(text)], own).to_string()
+/// Like [`redact`], for an error that the member `local_member` records. Adds a hint where the full text can be read.
+pub fn redact_with_hint(view: &ClusterState, local_member: NodeId, text: &str, user_paths: &[String]) -> String {
+    redacted_reason(view, local_member, &[Problem::other(text)], user_paths).to_string()
 }
 
-fn redacted_reason(view: &ClusterState, me: NodeId, full: &[Problem], own: &[String]) -> Reason {
-    let problems: Vec<Problem> = full.iter().map(|one| Problem::new(one.cause, redact(&one.text, own))).collect();
-    let logged_on = if problems == full { None } else { view.members.get(&me).map(|member| member.name.clone()) };
+fn redacted_reason(
+    view: &ClusterState,
+    local_member: NodeId,
+    full_problems: &[Problem],
+    user_paths: &[String],
+) -> Reason {
+    let problems: Vec<Problem> =
+        full_problems.iter().map(|problem| Problem::new(problem.cause, redact(&problem.text, user_paths))).collect();
+    let logged_on = if problems == full_problems {
+        None
+    } else {
+        view.members.get(&local_member).map(|member| member.name.clone())
+    };
     Reason::Problems { problems, logged_on }
 }
 
 /// Like [`redact`], for an error in the response to a request. Logs the full text.
 pub fn redact_for_response(text: String) -> String {
-    let shorter = redact(&text, &[]);
-    if shorter != text {
+    let redacted_text = redact(&text, &[]);
+    if redacted_text != text {
         tracing::warn!(error = text, "a request failed; paths are omitted from the client's error");
     }
-    shorter
+    redacted_text
 }
 
 /// Paths in the configuration of an instance.
 pub fn configured_paths(view: &ClusterState, instance: &Instance) -> Vec<String> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
-    let raw = config.iter().filter(|(key, _)| key.starts_with("raw."));
-    let words = raw.flat_map(|(_, lines)| lines.split(|c: char| c.is_whitespace() || c == ','));
+    let raw_keys = config.iter().filter(|(key, _)| key.starts_with("raw."));
+    let words = raw_keys.flat_map(|(_, lines)| lines.split(|c: char| c.is_whitespace() || c == ','));
     let values = devices.values().flat_map(BTreeMap::values).map(String::as_str);
     // A path may have a prefix, as in `unix:/run/web.sock`.
     let paths = words.chain(values).filter_map(|text| text.find('/').map(|start| &text[start..]));
@@ -87,64 +100,71 @@ pub fn configured_paths(view: &ClusterState, instance: &Instance) -> Vec<String>
 
 /// Replaces failed commands by the names of their programs.
 fn without_commands(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
+    let mut output = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some((start, quoted)) = rest.split_once('`') {
-        out.push_str(start);
-        match quoted.split_once('`') {
-            Some((command, end)) if FAILURE_MARKERS.iter().any(|failed| end.starts_with(failed)) => {
-                out.push_str(last_component(command.split(' ').next().unwrap_or_default()));
-                rest = end;
+    while let Some((leading_text, after_backtick)) = rest.split_once('`') {
+        output.push_str(leading_text);
+        match after_backtick.split_once('`') {
+            Some((command, trailing_text))
+                if FAILURE_MARKERS.iter().any(|marker| trailing_text.starts_with(marker)) =>
+            {
+                output.push_str(last_component(command.split(' ').next().unwrap_or_default()));
+                rest = trailing_text;
             }
             Some(_) | None => {
-                out.push('`');
-                rest = quoted;
+                output.push('`');
+                rest = after_backtick;
             }
         }
     }
-    out + rest
+    output + rest
 }
 
-/// Returns the path at the start of `text`, if a path can begin after the character `before`.
-fn leading_path(text: &str, before: char) -> Option<&str> {
-    if !before.is_whitespace() && !"\"'(=:[<,".contains(before) {
+/// Returns the path at the start of `text`, if a path can begin after `previous_char`.
+fn leading_path(text: &str, previous_char: char) -> Option<&str> {
+    if !previous_char.is_whitespace() && !"\"'(=:[<,".contains(previous_char) {
         return None;
     }
-    let quoted = matches!(before, '"' | '\'').then(|| text.split_once(before)).flatten().map(|(quoted, _)| quoted);
-    if before == '\''
-        && let Some(dataset) = quoted
+    let quoted_text = matches!(previous_char, '"' | '\'')
+        .then(|| text.split_once(previous_char))
+        .flatten()
+        .map(|(quoted_text, _)| quoted_text);
+    if previous_char == '\''
+        && let Some(dataset) = quoted_text
         && is_dataset(dataset)
     {
         return Some(dataset);
     }
-    let found = match quoted {
-        Some(quoted) => quoted,
+    let path = match quoted_text {
+        Some(quoted_text) => quoted_text,
         None => {
-            let end = |c: char| c.is_whitespace() || "\"'`),;]>".contains(c);
-            text[..text.find(end).unwrap_or(text.len())].trim_end_matches([':', '.'])
+            let ends_path = |c: char| c.is_whitespace() || "\"'`),;]>".contains(c);
+            text[..text.find(ends_path).unwrap_or(text.len())].trim_end_matches([':', '.'])
         }
     };
-    let inner = found.strip_prefix('/')?;
+    let relative_path = path.strip_prefix('/')?;
     // Skip `https://…`, and paths with a single component, such as the `/64` of a network: they reveal nothing.
-    (!inner.starts_with('/') && inner.trim_end_matches('/').contains('/')).then_some(found)
+    (!relative_path.starts_with('/') && relative_path.trim_end_matches('/').contains('/')).then_some(path)
 }
 
 /// Whether a quoted text is a ZFS dataset, as in `'tank/basalt/c1'`.
-fn is_dataset(quoted: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.@%".contains(c);
-    quoted.starts_with(|c: char| c.is_ascii_alphabetic()) && quoted.contains('/') && quoted.chars().all(plain)
+fn is_dataset(quoted_text: &str) -> bool {
+    let is_dataset_char = |c: char| c.is_ascii_alphanumeric() || "/-_.@%".contains(c);
+    quoted_text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && quoted_text.contains('/')
+        && quoted_text.chars().all(is_dataset_char)
 }
 
 fn last_component(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
-fn may_be_shown(path: &str, own: &[String]) -> bool {
-    let mut trees = COMMON_TREES.into_iter().chain(own.iter().map(String::as_str));
+fn may_be_shown(path: &str, user_paths: &[String]) -> bool {
+    let mut trees = COMMON_TREES.into_iter().chain(user_paths.iter().map(String::as_str));
     let path = Path::new(path);
     let directory = path.parent();
-    COMMON_PATHS.iter().any(|known| path == Path::new(known))
-        || COMMON_FILES.iter().any(|known| directory == Some(Path::new(known)))
+    COMMON_PATHS.iter().any(|common_path| path == Path::new(common_path))
+        || COMMON_DIRECTORIES.iter().any(|common_path| directory == Some(Path::new(common_path)))
         || trees.any(|tree| path.starts_with(tree))
 }
 

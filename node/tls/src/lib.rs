@@ -19,8 +19,8 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
-/// Returns the provider for servers. It has no P-384 key exchange: if it had, rustls would demand that of every client that
-/// supports it, at the cost of another round trip. TLS 1.3 requires all clients to support P-256.
+/// Returns the provider for servers. It has no P-384 key exchange, because rustls would then demand P-384 of every
+/// client that supports it, at the cost of another round trip. TLS 1.3 requires all clients to support P-256.
 pub fn server_provider() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(provider());
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);

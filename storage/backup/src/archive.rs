@@ -1,4 +1,5 @@
-//! Backup files of instances and storage volumes, in the format of LXD and Incus.
+//! Backup files of instances and storage volumes, in the format of LXD and Incus. A file holds several states of a
+//! volume: each of its snapshots, and its content at the time of the backup.
 //!
 //! ```text
 //!  Export: index, snapshots, volume --TreeViews--> tar, compressed --chunks--> download
@@ -17,7 +18,7 @@
 //! [`basalt_storage::confined`] in a private directory, and Btrfs streams are applied by [`btrfs`], never by a program
 //! with the host's privileges. **Failure.** A refused or truncated file leaves nothing behind.
 //!
-//! **Not here.** The caller interprets the index.
+//! **Out of scope.** The caller interprets the index.
 
 mod btrfs;
 mod layout;

@@ -1,4 +1,5 @@
-//! The files of a backup as the guest saw them: its volumes are at their mount points, and links are resolved among them.
+//! Browses the files of a backup as the guest saw them: the volumes are at their mount points, and symbolic links are
+//! resolved across them.
 
 use std::ffi::OsStr;
 use std::io;
@@ -26,18 +27,19 @@ pub struct Mount {
     pub path: PathBuf,
     /// The mounted directory or file, relative to the top of the volume.
     pub source_path: PathBuf,
-    /// The backup of the volume; `None` if it was left out.
+    /// The backup of the volume, as the id of the backed-up volume and the GUID of the backup; `None` if the volume was
+    /// left out.
     pub backup: Option<(VolumeId, Guid)>,
 }
 
 impl Mount {
-    /// Returns the disks of the instance in a backup, or the only volume.
+    /// Returns the disks of the instance in a backup. The backup of a storage volume has only that volume.
     pub fn list(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
         let devices = index.config.container.iter().flat_map(|instance| &instance.expanded_devices);
         let disks = devices.filter(|(_, device)| device.get("type").is_some_and(|kind| kind == "disk"));
-        let attached = disks.filter_map(|(name, device)| {
-            let saved = index.volumes.iter().find(|volume| volume.devices.contains(name));
-            let id = saved.and_then(|volume| volume.id.split_once('.'));
+        let attached_mounts = disks.filter_map(|(name, device)| {
+            let saved_volume = index.volumes.iter().find(|volume| volume.devices.contains(name));
+            let id = saved_volume.and_then(|volume| volume.id.split_once('.'));
             Some(Mount {
                 path: Path::new("/").join(device.get("path")?),
                 // The source of a volume is NAME or NAME/PATH. The root disk has none.
@@ -46,7 +48,7 @@ impl Mount {
             })
         });
         let root = Mount { path: "/".into(), source_path: PathBuf::new(), backup: Some(backup) };
-        std::iter::once(root).chain(attached).collect()
+        std::iter::once(root).chain(attached_mounts).collect()
     }
 }
 
@@ -88,58 +90,62 @@ impl Browser {
     /// Returns the path of each mount, for a lookup of `path`. A device's path may lead through links, such as `/var/run`.
     async fn mount_points(&self, path: &Path) -> Result<Vec<PathBuf>, FileError> {
         let mut mount_points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
-        let (root, attached) = mount_points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
+        let (root, attached_points) = mount_points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
         // Resolving the mount points would read the root disk, which this lookup does not need.
-        if attached.iter().any(|point| path.starts_with(point)) {
+        if attached_points.iter().any(|mount_point| path.starts_with(mount_point)) {
             return Ok(mount_points);
         }
         self.find_entry(root, Path::new("/")).await?;
-        for point in attached {
-            let mut resolved = PathBuf::new();
-            for name in point.iter() {
-                resolved.push(name);
-                // The root disk lacks the mount points within other volumes, and all of them before the first start.
-                resolved = self.resolve(root, &resolved.join(".")).await.unwrap_or(resolved);
+        for mount_point in attached_points {
+            let mut resolved_path = PathBuf::new();
+            for name in mount_point.iter() {
+                resolved_path.push(name);
+                // The root disk lacks the mount points that are inside other volumes. Before the first start, it lacks
+                // all mount points.
+                resolved_path = self.resolve(root, &resolved_path.join(".")).await.unwrap_or(resolved_path);
             }
-            *point = resolved;
+            *mount_point = resolved_path;
         }
         Ok(mount_points)
     }
 
     /// Returns the absolute path of a file, without `.`, `..` or links to directories.
     async fn resolve(&self, mount_points: &[PathBuf], path: &Path) -> Result<PathBuf, FileError> {
-        let reversed = |path: &[u8]| path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let mut resolved = PathBuf::from("/");
-        let mut rest = reversed(path.as_os_str().as_bytes());
-        let mut links = 0;
-        while let Some(name) = rest.pop() {
+        let reversed_components =
+            |path: &[u8]| path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
+        let mut resolved_path = PathBuf::from("/");
+        let mut remaining_components = reversed_components(path.as_os_str().as_bytes());
+        let mut link_count = 0;
+        while let Some(name) = remaining_components.pop() {
             match name.as_slice() {
                 b"" | b"." => continue,
                 b".." => {
-                    resolved.pop();
+                    resolved_path.pop();
                     continue;
                 }
-                name => resolved.push(OsStr::from_bytes(name)),
+                name => resolved_path.push(OsStr::from_bytes(name)),
             }
             // A file in a volume is found without reading the root disk.
-            if rest.is_empty() || mount_points.iter().any(|point| point.starts_with(&resolved)) {
+            if remaining_components.is_empty()
+                || mount_points.iter().any(|mount_point| mount_point.starts_with(&resolved_path))
+            {
                 continue;
             }
-            match &self.find_entry(mount_points, &resolved).await?.1.content {
+            match &self.find_entry(mount_points, &resolved_path).await?.1.content {
                 Content::Directory(_) => {}
-                Content::Symlink(_) if links == MAX_LINKS => return Err(FileError::Loop),
+                Content::Symlink(_) if link_count == MAX_LINKS => return Err(FileError::Loop),
                 Content::Symlink(target) => {
-                    links += 1;
-                    resolved.pop();
+                    link_count += 1;
+                    resolved_path.pop();
                     if target.starts_with(b"/") {
-                        resolved = PathBuf::from("/");
+                        resolved_path = PathBuf::from("/");
                     }
-                    rest.extend(reversed(target));
+                    remaining_components.extend(reversed_components(target));
                 }
                 Content::File(_) | Content::Special => return Err(FileError::NotDir),
             }
         }
-        Ok(resolved)
+        Ok(resolved_path)
     }
 
     /// Looks up a resolved path in the innermost volume that contains it.
@@ -152,7 +158,7 @@ impl Browser {
             .mounts
             .iter()
             .zip(mount_points)
-            .filter_map(|(mount, point)| Some((mount, path.strip_prefix(point).ok()?)));
+            .filter_map(|(mount, mount_point)| Some((mount, path.strip_prefix(mount_point).ok()?)));
         let ((mount, files), rest) = mounts.min_by_key(|(_, rest)| rest.iter().count()).ok_or(FileError::NotFound)?;
         let files = files.get_or_try_init(|| self.load_files(mount)).await?;
         let mut entry = &files.root;
@@ -163,10 +169,12 @@ impl Browser {
     }
 
     async fn load_files(&self, mount: &Mount) -> Result<Arc<SavedFiles>, FileError> {
-        let left_out = || FileError::Invalid(format!("the disk at {} is not in this backup", mount.path.display()));
-        let (series, guid) = mount.backup.ok_or_else(left_out)?;
+        let missing_disk_error =
+            || FileError::Invalid(format!("the disk at {} is not in this backup", mount.path.display()));
+        let (series, guid) = mount.backup.ok_or_else(missing_disk_error)?;
         let files = self.repository.list_files(series, guid).await.map_err(|error| FileError::Other(chain(&error)))?;
-        let disk = "files cannot be read from a VM's disk or a block volume: restore the backup under a new name";
-        files.map(Arc::new).ok_or_else(|| FileError::Invalid(disk.into()))
+        let disk_message =
+            "files cannot be read from a VM's disk or a block volume: restore the backup under a new name";
+        files.map(Arc::new).ok_or_else(|| FileError::Invalid(disk_message.into()))
     }
 }

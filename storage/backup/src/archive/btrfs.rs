@@ -1,4 +1,5 @@
-//! Applies a `btrfs send` stream to a directory in any pool, to import an optimized backup.
+//! Applies a `btrfs send` stream to a directory in any pool, to import a backup that was made with
+//! `--optimized-storage`. Each stream produces one state of the volume: a snapshot, or its final content.
 //!
 //! A stream is a list of file commands, either complete or relative to the previous state. `btrfs receive` would need a
 //! Btrfs pool, and would run untrusted input with the host's privileges. Here each command goes through
@@ -31,7 +32,8 @@ use uuid::Uuid;
 
 use super::layout::Subject;
 
-/// Prefix for top-level names that Basalt does not use. New files have such names, too, until the stream renames them.
+/// Prefix for top-level names that Basalt does not use. A stream creates new files under temporary top-level names,
+/// which get this prefix too.
 const UNUSED_PREFIX: &str = "stream.";
 
 /// The allowed mode bits of each inode whose ACL could not be stored. The mode is set after the ACL, perhaps in a later
@@ -48,12 +50,13 @@ pub(super) struct StreamApplier<'a> {
     target_directory: Option<&'static str>,
     /// The top-level names that Basalt uses.
     top_level_names: [&'static str; 3],
-    /// The file that was written last, by the path in the stream.
+    /// The file that was written last, with its path in the stream.
     open_file: Option<(Vec<u8>, File)>,
     /// Whether the stream is incremental to the previous one.
     is_increment: bool,
-    /// Paths and inodes that an incremental stream has changed, and that differ from the previous state.
+    /// Paths that an incremental stream has changed, and that differ from the previous state.
     changed_paths: HashSet<PathBuf>,
+    /// Device and inode numbers of the files to which an incremental stream has written.
     written_inodes: HashSet<(u64, u64)>,
     mode_limits: &'a mut ModeLimits,
 }
@@ -66,15 +69,13 @@ impl<'a> StreamApplier<'a> {
         subject: Subject,
         ids: &'a ForeignIdMap,
         attached: &Attached,
-        limits: &'a mut ModeLimits,
+        mode_limits: &'a mut ModeLimits,
     ) -> Self {
         let (target_directory, root) = match attached {
             Attached::Directory(_) if subject == Subject::Volume => (Some(ROOTFS), ROOTFS),
             Attached::Directory(_) => (None, ROOTFS),
             Attached::Device { .. } => (None, DISK_FILE),
         };
-        let renamed = HashSet::new();
-        let written = HashSet::new();
         let top_level_names = [root, METADATA, TEMPLATES];
         StreamApplier {
             tree,
@@ -84,9 +85,9 @@ impl<'a> StreamApplier<'a> {
             top_level_names,
             open_file: None,
             is_increment: false,
-            changed_paths: renamed,
-            written_inodes: written,
-            mode_limits: limits,
+            changed_paths: HashSet::new(),
+            written_inodes: HashSet::new(),
+            mode_limits,
         }
     }
 
@@ -147,11 +148,11 @@ impl<'a> StreamApplier<'a> {
 
     /// Makes the state empty.
     fn clear(&self) -> io::Result<()> {
-        if let Some(within) = self.target_directory {
-            return self.tree.subtree(within)?.clear();
+        if let Some(directory) = self.target_directory {
+            return self.tree.subtree(directory)?.clear();
         }
         for entry in self.tree.read_dir("")? {
-            let is_known = self.top_level_names.iter().any(|known| entry.name == *known);
+            let is_known = self.top_level_names.iter().any(|name| entry.name == *name);
             if is_known || entry.name.as_bytes().starts_with(UNUSED_PREFIX.as_bytes()) {
                 self.tree.remove_all(&entry.name)?;
             }
@@ -163,16 +164,16 @@ impl<'a> StreamApplier<'a> {
     /// not change.
     fn volume_path(&self, path: &[u8]) -> Option<PathBuf> {
         let path = Path::new(OsStr::from_bytes(path));
-        if let Some(within) = self.target_directory {
-            return Some(Path::new(within).join(path).components().collect());
+        if let Some(directory) = self.target_directory {
+            return Some(Path::new(directory).join(path).components().collect());
         }
         let mut parts = path.components().map(|part| part.as_os_str());
-        let top = parts.next()?;
-        if self.top_level_names.iter().any(|known| top == *known) {
+        let top_name = parts.next()?;
+        if self.top_level_names.iter().any(|name| top_name == *name) {
             Some(path.to_owned())
         } else {
             let mut prefixed_name = OsStr::new(UNUSED_PREFIX).to_owned();
-            prefixed_name.push(top);
+            prefixed_name.push(top_name);
             Some(std::iter::once(prefixed_name.as_os_str()).chain(parts).collect())
         }
     }
@@ -255,7 +256,7 @@ impl<'a> StreamApplier<'a> {
 
     /// Opens a file for writing. The last file stays open, as consecutive commands usually concern the same one.
     fn open_for_write(&mut self, path: &[u8]) -> io::Result<&File> {
-        if self.open_file.as_ref().is_none_or(|(open, _)| open != path) {
+        if self.open_file.as_ref().is_none_or(|(open_path, _)| open_path != path) {
             let volume_path = self.entry_path(path)?;
             if self.is_increment {
                 self.written_inodes.insert(self.tree.stat(&volume_path)?.identity);
@@ -268,9 +269,9 @@ impl<'a> StreamApplier<'a> {
     /// Copies a range from another file of this state or of the previous one.
     fn clone_range(&mut self, command: &Command<'_>, state_uuid: Uuid) -> io::Result<()> {
         let source = self.entry_path(command.value(A::ClonePath)?)?;
-        let is_earlier = command.uuid(A::CloneUuid)? != state_uuid;
-        if is_earlier && self.previous_state.is_none() {
-            let is_renamed = source.ancestors().any(|above| self.changed_paths.contains(above));
+        let is_from_previous_state = command.uuid(A::CloneUuid)? != state_uuid;
+        if is_from_previous_state && self.previous_state.is_none() {
+            let is_renamed = source.ancestors().any(|ancestor| self.changed_paths.contains(ancestor));
             if is_renamed || self.written_inodes.contains(&self.tree.stat(&source)?.identity) {
                 return Err(malformed_error(
                     "needs a file that has changed since: import it into a Btrfs or directory pool",
@@ -278,11 +279,11 @@ impl<'a> StreamApplier<'a> {
             }
         }
         let tree = match &self.previous_state {
-            Some(before) if is_earlier => before,
+            Some(previous_state) if is_from_previous_state => previous_state,
             Some(_) | None => self.tree,
         };
-        let from = tree.open_file(&source)?;
-        apply::copy_range(&from, self.open_for_write(command.value(A::Path)?)?, *command)
+        let source_file = tree.open_file(&source)?;
+        apply::copy_range(&source_file, self.open_for_write(command.value(A::Path)?)?, *command)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The layout of the members of a backup file. Pure.
+//! Classifies the members of a backup's tar archive by their paths, and decides where they are unpacked. This module
+//! does no I/O.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -43,7 +44,7 @@ impl Subject {
         }
     }
 
-    /// The directory of a snapshot, or of the volume itself, which has no name.
+    /// The directory of a snapshot or, for an empty name, of the volume itself.
     pub(super) fn state_directory(self, snapshot: &str) -> String {
         match snapshot {
             "" => format!("backup/{}", self.main_directory()),
@@ -62,7 +63,7 @@ pub(super) enum State {
 /// The role of a member of the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MemberRole<'a> {
-    /// Part of the tree of a state.
+    /// Part of the file tree of a state, with the components of its path in that tree.
     Tree(State, Vec<&'a [u8]>),
     /// The disk of a state.
     Disk(State),
@@ -84,20 +85,21 @@ impl Layout {
     /// Classifies a member by its path.
     pub(super) fn classify_member<'a>(&self, path: &'a [u8]) -> Result<MemberRole<'a>, &'static str> {
         let parts = split_member_path(path)?;
-        let (top, rest) = match parts.as_slice() {
-            [b"backup", top, rest @ ..] => (*top, rest),
+        let (top_name, rest) = match parts.as_slice() {
+            [b"backup", top_name, rest @ ..] => (*top_name, rest),
             _ => return Ok(MemberRole::Other),
         };
-        if top != self.subject.snapshots_directory().as_bytes() {
-            return self.classify_in_state(top, rest, |name| {
+        if top_name != self.subject.snapshots_directory().as_bytes() {
+            return self.classify_in_state(top_name, rest, |name| {
                 (name == self.subject.main_directory().as_bytes()).then_some(State::Main)
             });
         }
         let [name, rest @ ..] = rest else { return Ok(MemberRole::Other) };
-        let number = |name: &[u8]| self.snapshots.iter().position(|known| known.as_bytes() == name);
-        match self.classify_in_state(name, rest, |name| number(name).map(State::Snapshot))? {
+        let snapshot_number =
+            |name: &[u8]| self.snapshots.iter().position(|snapshot_name| snapshot_name.as_bytes() == name);
+        match self.classify_in_state(name, rest, |name| snapshot_number(name).map(State::Snapshot))? {
             MemberRole::Other => Err("belongs to a snapshot that the index does not list"),
-            found => Ok(found),
+            role => Ok(role),
         }
     }
 
@@ -110,16 +112,16 @@ impl Layout {
         if let Some(state) = find_state(name) {
             return Ok(MemberRole::Tree(state, rest.to_vec()));
         }
-        let file = |ending: &[u8]| if rest.is_empty() { name.strip_suffix(ending) } else { None };
-        if let Some(state) = file(b".img").and_then(&find_state) {
+        let strip_ending = |ending: &[u8]| if rest.is_empty() { name.strip_suffix(ending) } else { None };
+        if let Some(state) = strip_ending(b".img").and_then(&find_state) {
             return Ok(MemberRole::Disk(state));
         }
-        let Some(stream) = file(b".bin") else { return Ok(MemberRole::Other) };
+        let Some(stream) = strip_ending(b".bin") else { return Ok(MemberRole::Other) };
         if let Some(state) = find_state(stream) {
             return Ok(MemberRole::Stream(state));
         }
-        let is_nested =
-            (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && find_state(&stream[..at]).is_some());
+        let is_nested = (1..stream.len())
+            .any(|offset| matches!(stream[offset], b'_' | b'-') && find_state(&stream[..offset]).is_some());
         if is_nested {
             Err("is part of a volume that only its own file system can reassemble: export it again without \
                  --optimized-storage")
@@ -144,8 +146,8 @@ impl Layout {
         if depth > MAX_DEPTH + usize::from(member.kind != MemberKind::Dir) {
             return Err("is nested too deeply");
         }
-        let is_top = depth == 1;
-        if is_top && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
+        let is_top_level = depth == 1;
+        if is_top_level && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
             // If the root were a symbolic link, it could point to a directory of the host.
             return Err("is not a directory");
         }
@@ -166,15 +168,16 @@ impl Layout {
             MemberKind::Symlink => Action::Symlink(path),
             MemberKind::HardLink => {
                 let outside_error = "is a hard link to something other than a file in the same volume";
-                let existing = match self.classify_member(&member.link).map_err(|_| outside_error)? {
+                let link_target = match self.classify_member(&member.link).map_err(|_| outside_error)? {
                     MemberRole::Tree(link_state, components) if link_state == state => self.volume_path(&components),
                     MemberRole::Tree(..) | MemberRole::Disk(_) | MemberRole::Stream(_) | MemberRole::Other => None,
                 };
-                let same_top = |existing: &PathBuf| existing.components().next() == path.components().next();
-                match existing.filter(same_top) {
+                let has_same_top_directory =
+                    |link_target: &PathBuf| link_target.components().next() == path.components().next();
+                match link_target.filter(has_same_top_directory) {
                     // This is how `tar` stores a file that it was given twice.
-                    Some(existing) if existing == path => Action::Skip,
-                    Some(existing) => Action::HardLink { path, existing },
+                    Some(link_target) if link_target == path => Action::Skip,
+                    Some(link_target) => Action::HardLink { path, existing: link_target },
                     None => return Err(outside_error),
                 }
             }
@@ -193,15 +196,15 @@ impl Layout {
             (Subject::Vm, [name]) if is_uefi_variables(name) => {
                 Some(Path::new(STATE_DIRECTORY).join(OsStr::from_bytes(name)))
             }
-            (Subject::Vm, [top, rest @ ..]) if is_tpm_directory(top) && !rest.is_empty() => {
+            (Subject::Vm, [top_name, rest @ ..]) if is_tpm_directory(top_name) && !rest.is_empty() => {
                 let rest = rest.iter().map(|part| OsStr::from_bytes(part));
                 Some(Path::new(STATE_DIRECTORY).join(VM_TPM_DIRECTORY).join(rest.collect::<PathBuf>()))
             }
-            (Subject::Container | Subject::Vm, [top, ..]) => {
-                let is_kept = *top == TEMPLATES.as_bytes()
-                    || *top == METADATA.as_bytes() && components.len() == 1
-                    || *top == ROOTFS.as_bytes() && self.subject == Subject::Container;
-                is_kept.then(inner_path)
+            (Subject::Container | Subject::Vm, [top_name, ..]) => {
+                let is_restored = *top_name == TEMPLATES.as_bytes()
+                    || *top_name == METADATA.as_bytes() && components.len() == 1
+                    || *top_name == ROOTFS.as_bytes() && self.subject == Subject::Container;
+                is_restored.then(inner_path)
             }
         }
     }

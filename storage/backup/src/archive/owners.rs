@@ -1,5 +1,5 @@
-//! The ID mappings of the files in a backup. LXD and Incus leave the owners shifted, and store the mapping that the
-//! container had on disk.
+//! Reads the UID and GID mappings of the files in a backup. LXD and Incus export files with shifted owner IDs, and
+//! store the mapping that the container had on disk.
 
 use basalt_model::keys::{instance, volume};
 use basalt_port::PortError;
@@ -8,26 +8,29 @@ use basalt_types::Map;
 use basalt_types::backup_file::{Config, Index};
 use serde::Deserialize;
 
-/// Maps of the volume itself, and of its snapshots, in the order of the index.
+/// Returns the map of the volume itself, and the maps of its snapshots in the order of the index.
 pub fn id_maps(index: &Index) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
-    index.check_size_limits().map_err(|why| PortError::Invalid(format!("snapshots: the index {why}")))?;
+    index.check_size_limits().map_err(|reason| PortError::Invalid(format!("snapshots: the index {reason}")))?;
     let Config { container, snapshots, volume, volume_snapshots, .. } = &index.config;
     let empty_config = Map::new();
     let Some(container) = container else {
         let key = volume::VOLATILE_IDMAP_LAST.name();
-        let snapshot_ids = |name: &String| {
-            let found = volume_snapshots.iter().find(|snapshot| snapshot.name == *name);
-            parse_id_map(found.map_or(&empty_config, |snapshot| &snapshot.config), key)
+        let snapshot_id_map = |name: &String| {
+            let snapshot_record = volume_snapshots.iter().find(|snapshot| snapshot.name == *name);
+            parse_id_map(snapshot_record.map_or(&empty_config, |snapshot| &snapshot.config), key)
         };
-        let main = volume.as_ref().map_or(&empty_config, |volume| &volume.config);
-        return Ok((parse_id_map(main, key)?, index.snapshots.iter().map(snapshot_ids).collect::<Result<_, _>>()?));
+        let volume_config = volume.as_ref().map_or(&empty_config, |volume| &volume.config);
+        return Ok((
+            parse_id_map(volume_config, key)?,
+            index.snapshots.iter().map(snapshot_id_map).collect::<Result<_, _>>()?,
+        ));
     };
     let key = &instance::last_idmap_key();
-    let snapshot_ids = |name: &String| {
-        let found = snapshots.iter().find(|snapshot| snapshot.name == *name);
-        parse_id_map(found.map_or(&container.config, |snapshot| &snapshot.config), key)
+    let snapshot_id_map = |name: &String| {
+        let snapshot_record = snapshots.iter().find(|snapshot| snapshot.name == *name);
+        parse_id_map(snapshot_record.map_or(&container.config, |snapshot| &snapshot.config), key)
     };
-    Ok((parse_id_map(&container.config, key)?, index.snapshots.iter().map(snapshot_ids).collect::<Result<_, _>>()?))
+    Ok((parse_id_map(&container.config, key)?, index.snapshots.iter().map(snapshot_id_map).collect::<Result<_, _>>()?))
 }
 
 /// One range of ids, with the field names of LXD and Incus.
@@ -48,8 +51,8 @@ fn parse_id_map(config: &Map, key: &str) -> Result<ForeignIdMap, PortError> {
         .map_err(|error| PortError::Invalid(format!("{key} in the index of the backup cannot be read: {error}")))?;
     let ranges = ranges.unwrap_or_default();
     let select_ranges = |is_chosen: fn(&Range) -> bool| {
-        let all = ranges.iter().filter(|range| is_chosen(range));
-        all.map(|range| IdRange { disk: range.hostid, guest: range.nsid, count: range.maprange }).collect()
+        let chosen_ranges = ranges.iter().filter(|range| is_chosen(range));
+        chosen_ranges.map(|range| IdRange { disk: range.hostid, guest: range.nsid, count: range.maprange }).collect()
     };
     Ok(ForeignIdMap { users: select_ranges(|range| range.isuid), groups: select_ranges(|range| range.isgid) })
 }

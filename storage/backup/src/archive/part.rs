@@ -6,7 +6,7 @@ use basalt_storage::image::publish::output::Compressor;
 
 pub(super) type ArchiveWriter = Archive<Compressor>;
 
-/// A state of the volume in the file.
+/// A part of the file: one snapshot of the volume, or the volume itself.
 #[derive(Debug, Clone)]
 pub struct Part {
     pub point: Point,

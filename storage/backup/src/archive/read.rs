@@ -1,4 +1,5 @@
-//! Reads a backup file from a stream: first its index, then state by state.
+//! Reads a backup file from a stream: first its index, then one state (a snapshot, or the volume itself) after another.
+//! A member is an entry of the tar archive.
 
 use std::fmt::{self, Debug};
 use std::io::{self, BufReader, Cursor, Read};
@@ -21,7 +22,7 @@ use super::btrfs::ModeLimits;
 use super::layout::{Layout, MemberRole, State};
 use super::{CONFIG_FILE, ENCLOSED_DIRECTORY, ERROR_SUBJECT, INDEX_PATH, MAX_PIECE_BYTES};
 
-/// Largest index: that of an instance with a thousand snapshots has some megabytes.
+/// Size limit of the index. The index of an instance with a thousand snapshots has a few megabytes.
 const MAX_INDEX_BYTES: u64 = 8 << 20;
 /// Limits on the number and the total size of the small files next to the disk of a virtual machine.
 const MAX_SMALL_FILES: usize = 1024;
@@ -45,16 +46,17 @@ impl Debug for BackupFile {
 }
 
 impl BackupFile {
-    /// Reads the beginning of a file, up to its index. The first bytes decide on the compression, never a name.
+    /// Reads the beginning of a file, up to its index. The compression is detected from the first bytes, never from a
+    /// file name.
     pub async fn open(mut input: Box<dyn AsyncRead + Send + Unpin>) -> Result<Self, Error> {
         let (chunks, feed) = feed::blocking_channel();
-        let begin = spawn_blocking("read backup", move || {
+        let open_task = spawn_blocking("read backup", move || {
             let mut reader = Reader::begin(feed)?;
             let index = reader.read_index()?;
             Ok::<_, Error>((reader, index))
         });
         let (reader, index) = tokio::select! {
-            begun = begin => begun??,
+            result = open_task => result??,
             never = feed::pump(&mut *input, &chunks, |_| {}) => match never {},
         };
         Ok(BackupFile { input, chunks, reader, index })
@@ -65,25 +67,27 @@ impl BackupFile {
         &self.index
     }
 
-    /// The first copy of the configuration in the file. Old exports have it only there. It is that of the oldest
-    /// snapshot, if there is one.
+    /// Reads the first copy of the configuration in the file, because old exports do not have it in the index. That
+    /// copy belongs to the oldest snapshot, if there is one.
     pub async fn read_config(mut self) -> Result<(Self, Vec<u8>), Error> {
         let mut reader = self.reader;
-        let search = spawn_blocking("read backup", move || reader.read_config().map(|config| (reader, config)));
+        let search_task = spawn_blocking("read backup", move || reader.read_config().map(|config| (reader, config)));
         let (reader, config) = tokio::select! {
-            found = search => found??,
+            result = search_task => result??,
             never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
         };
         self.reader = reader;
         Ok((self, config))
     }
 
-    /// Returns the next piece of the enclosed file with this number; `None` at its end.
-    pub async fn read_enclosed_piece(mut self, file: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
+    /// Returns the next piece of an enclosed file (the backup of one of the instance's storage volumes); `None` at its
+    /// end.
+    pub async fn read_enclosed_piece(mut self, file_number: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
         let mut reader = self.reader;
-        let read = spawn_blocking("read backup", move || reader.read_enclosed_piece(file).map(|piece| (reader, piece)));
+        let read_task =
+            spawn_blocking("read backup", move || reader.read_enclosed_piece(file_number).map(|piece| (reader, piece)));
         let (reader, piece) = tokio::select! {
-            read = read => read??,
+            result = read_task => result??,
             never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
         };
         self.reader = reader;
@@ -117,30 +121,31 @@ pub(super) struct Reader {
     pub(super) peeked_member: Option<Member>,
     /// Files next to the disk that follows.
     pub(super) small_files: Vec<SmallFile>,
-    /// The last file system stream, which is the base of the next one.
+    /// The UUID of the last Btrfs stream, which is the base of the next one.
     pub(super) last_stream_uuid: Option<Uuid>,
     pub(super) mode_limits: ModeLimits,
 }
 
 impl Reader {
     fn begin(mut feed: BlockingReader) -> Result<Self, Error> {
-        let received = feed.received.clone();
+        let received_bytes = feed.received.clone();
         let mut head = Vec::with_capacity(512);
         (&mut feed).take(512).read_to_end(&mut head).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         let compression = match codec::classify(&head) {
             Ok(Format::Tar(compression)) => compression,
             Ok(Format::Squashfs) => {
-                let why = "is a squashfs, which cannot be streamed: convert it to a tarball with `sqfs2tar`";
-                return Err(Error::invalid(ERROR_SUBJECT, why));
+                let reason = "is a squashfs, which cannot be streamed: convert it to a tarball with `sqfs2tar`";
+                return Err(Error::invalid(ERROR_SUBJECT, reason));
             }
             Ok(Format::Qcow2) => return Err(Error::invalid(ERROR_SUBJECT, "is a disk: import it as an image")),
-            Err(why) => return Err(Error::invalid(ERROR_SUBJECT, why)),
+            Err(reason) => return Err(Error::invalid(ERROR_SUBJECT, reason)),
         };
         let stream = BufReader::with_capacity(128 << 10, Cursor::new(head).chain(feed));
         let stream = codec::decoder(compression, stream).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
-        let bounded: Box<dyn Read + Send> = Box::new(BoundedReader { inner: stream, unpacked: 0, received });
+        let bounded_stream: Box<dyn Read + Send> =
+            Box::new(BoundedReader { inner: stream, unpacked: 0, received: received_bytes });
         Ok(Reader {
-            tar: TarReader::new(bounded),
+            tar: TarReader::new(bounded_stream),
             peeked_member: None,
             small_files: Vec::new(),
             last_stream_uuid: None,
@@ -161,9 +166,9 @@ impl Reader {
                 return self.read_content(&member, MAX_INDEX_BYTES);
             }
             if member.kind != MemberKind::Dir {
-                let why = "Backup is missing at \"backup/index.yaml\", which must come first: unpack the file, and pack \
+                let reason = "Backup is missing at \"backup/index.yaml\", which must come first: unpack the file, and pack \
                            it again with `tar -cf NEW.tar backup/index.yaml backup`";
-                return Err(Error::invalid(ERROR_SUBJECT, why));
+                return Err(Error::invalid(ERROR_SUBJECT, reason));
             }
         }
         Err(Error::invalid(ERROR_SUBJECT, "Backup is missing at \"backup/index.yaml\""))
@@ -178,12 +183,12 @@ impl Reader {
                 break;
             }
         }
-        let why = "Backup file is missing required information: neither its index nor its first files describe the \
+        let reason = "Backup file is missing required information: neither its index nor its first files describe the \
              instance";
-        Err(Error::invalid(ERROR_SUBJECT, why))
+        Err(Error::invalid(ERROR_SUBJECT, reason))
     }
 
-    fn read_enclosed_piece(&mut self, file: usize) -> Result<Option<Vec<u8>>, Error> {
+    fn read_enclosed_piece(&mut self, file_number: usize) -> Result<Option<Vec<u8>>, Error> {
         while let Some(member) = self.next_member()? {
             let path = trim_dot_slash(&member.path);
             // A file that was packed again by hand has members for the directories.
@@ -191,7 +196,7 @@ impl Reader {
             {
                 continue;
             }
-            if path.starts_with(format!("{ENCLOSED_DIRECTORY}/{file}/").as_bytes()) {
+            if path.starts_with(format!("{ENCLOSED_DIRECTORY}/{file_number}/").as_bytes()) {
                 return self.read_content(&member, MAX_PIECE_BYTES as u64).map(Some);
             }
             self.peeked_member = Some(member);
@@ -210,33 +215,33 @@ impl Reader {
             return Err(Error::invalid(ERROR_SUBJECT, format!("{name} is larger than {max_size} bytes")));
         }
         let mut content = vec![0; usize::try_from(member.size).unwrap_or(0)];
-        let copied = self.tar.data(member, &mut |offset, extent| {
-            let at = usize::try_from(offset).unwrap_or(usize::MAX);
-            let destination = content.get_mut(at..at.saturating_add(extent.len()));
+        let result = self.tar.data(member, &mut |offset, extent| {
+            let start = usize::try_from(offset).unwrap_or(usize::MAX);
+            let destination = content.get_mut(start..start.saturating_add(extent.len()));
             destination.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?.copy_from_slice(extent);
             Ok(())
         });
-        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
+        result.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         Ok(content)
     }
 
     /// Moves to the beginning of the next state; `None` at the end of the file.
     pub(super) fn next_state(&mut self, layout: &Layout) -> Result<Option<NextState>, Error> {
-        let mut bytes = 0;
+        let mut small_file_bytes = 0;
         while let Some(member) = self.next_member()? {
             let (state, form) =
-                match layout.classify_member(&member.path).map_err(|why| refused_member_error(&member, why))? {
+                match layout.classify_member(&member.path).map_err(|reason| refused_member_error(&member, reason))? {
                     MemberRole::Other => continue,
                     MemberRole::Disk(state) => (state, StateFormat::Disk(member.size)),
                     MemberRole::Stream(state) => (state, StateFormat::Stream),
                     // Buffer these files: the disk must be created first, and only its own member has its size.
-                    MemberRole::Tree(_, inner) if layout.subject == super::Subject::Vm => {
+                    MemberRole::Tree(_, components) if layout.subject == super::Subject::Vm => {
                         let action = layout
-                            .unpack_action(State::Main, &inner, &member)
-                            .map_err(|why| refused_member_error(&member, why))?;
+                            .unpack_action(State::Main, &components, &member)
+                            .map_err(|reason| refused_member_error(&member, reason))?;
                         if let Action::File(path) = action {
-                            bytes += member.size;
-                            if self.small_files.len() >= MAX_SMALL_FILES || bytes > MAX_SMALL_BYTES {
+                            small_file_bytes += member.size;
+                            if self.small_files.len() >= MAX_SMALL_FILES || small_file_bytes > MAX_SMALL_BYTES {
                                 return Err(refused_member_error(
                                     &member,
                                     "is too large, or one of too many files, to accompany a disk",
@@ -267,32 +272,34 @@ fn trim_dot_slash(path: &[u8]) -> &[u8] {
 }
 
 /// Returns the error that refuses a member.
-pub(super) fn refused_member_error(member: &Member, why: &str) -> Error {
+pub(super) fn refused_member_error(member: &Member, reason: &str) -> Error {
     let name: String = String::from_utf8_lossy(&member.path).chars().take(200).collect();
-    Error::invalid("backup refused", format!("{name:?} {why}"))
+    Error::invalid("backup refused", format!("{name:?} {reason}"))
 }
 
 /// A reader that fails on a decompression bomb.
 struct BoundedReader {
     inner: Box<dyn Read + Send>,
+    /// Bytes that were unpacked so far.
     unpacked: u64,
+    /// Compressed bytes that were received so far.
     received: Arc<AtomicU64>,
 }
 
 impl Read for BoundedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let got = self.inner.read(buffer)?;
-        self.unpacked = self.unpacked.saturating_add(got as u64);
+        let byte_count = self.inner.read(buffer)?;
+        self.unpacked = self.unpacked.saturating_add(byte_count as u64);
         let max_size = self
             .received
             .load(Ordering::Relaxed)
             .saturating_mul(MAX_COMPRESSION_RATIO)
             .saturating_add(UNPACKED_ALLOWANCE_BYTES);
         if self.unpacked <= max_size {
-            Ok(got)
+            Ok(byte_count)
         } else {
-            let why = "it unpacks to far more bytes than expected for a file of its size";
-            Err(io::Error::new(io::ErrorKind::InvalidData, why))
+            let reason = "it unpacks to far more bytes than expected for a file of its size";
+            Err(io::Error::new(io::ErrorKind::InvalidData, reason))
         }
     }
 }

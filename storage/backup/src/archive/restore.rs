@@ -1,4 +1,4 @@
-//! Restores a volume from a backup file.
+//! Restores a volume from a backup file. The file has one state for each snapshot, and one for the volume itself.
 //!
 //! ```text
 //!  file:    index | snapshots/a/... | snapshots/b/... | container/...
@@ -37,7 +37,8 @@ pub struct Snapshot {
     pub name: String,
     /// Its id in the new volume.
     pub id: SnapshotId,
-    /// How its owner ids were shifted: a later start of the instance may have shifted them again.
+    /// How the owner IDs of the snapshot's files were shifted. A later start of the instance may have shifted the
+    /// volume differently.
     pub ids: ForeignIdMap,
 }
 
@@ -79,11 +80,11 @@ impl BackupFile {
             error_context: error_context.to_owned(),
             progress: progress.clone(),
         });
-        let filled = tokio::select! {
-            done = build_states(&mut *build, reader, job, contents) => done,
+        let build_result = tokio::select! {
+            result = build_states(&mut *build, reader, job, contents) => result,
             never = feed::pump(&mut *input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
-        filled?;
+        build_result?;
         build.finish().await?;
         Ok(())
     }
@@ -96,10 +97,11 @@ async fn build_states(
     job: Arc<Job>,
     contents: &Contents,
 ) -> Result<(), Error> {
-    let mut missing: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
+    let mut missing_snapshots: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
     let mut is_first = true;
     loop {
-        let (next_state, next) = run_blocking(&job, move |job| Ok((reader.next_state(&job.layout)?, reader))).await?;
+        let (next_state, advanced_reader) =
+            run_blocking(&job, move |job| Ok((reader.next_state(&job.layout)?, reader))).await?;
         let NextState { state, form } =
             next_state.ok_or_else(|| Error::invalid(ERROR_SUBJECT, "ends without the volume itself"))?;
         if let (StateFormat::Disk(disk_bytes), Some(max_bytes)) = (form, contents.max_disk_bytes)
@@ -112,21 +114,23 @@ async fn build_states(
         // Each stream holds only the changes since the one before.
         let attached = build.begin_state(form == StateFormat::Stream && !is_first, length).await?;
         is_first = false;
-        reader = run_blocking(&job, move |job| job.fill_state(state, form, &attached, previous_state.as_deref(), next))
-            .await?;
+        reader = run_blocking(&job, move |job| {
+            job.fill_state(state, form, &attached, previous_state.as_deref(), advanced_reader)
+        })
+        .await?;
         match state {
             State::Snapshot(number) => {
                 let Snapshot { name, id, .. } = &contents.snapshots[number];
-                if !missing.contains(&name.as_str()) {
+                if !missing_snapshots.contains(&name.as_str()) {
                     return Err(Error::invalid(ERROR_SUBJECT, format!("holds snapshot {name} twice")));
                 }
-                missing.retain(|other| *other != name.as_str());
+                missing_snapshots.retain(|missing_name| *missing_name != name.as_str());
                 build.snapshot(*id, (*id).into()).await?;
             }
             State::Main => break,
         }
     }
-    if let Some(name) = missing.first() {
+    if let Some(name) = missing_snapshots.first() {
         return Err(Error::invalid(
             ERROR_SUBJECT,
             format!("is missing snapshot {name}, or has it after the volume itself"),
@@ -157,7 +161,7 @@ struct Job {
 }
 
 impl Job {
-    /// How the owners in a state were shifted.
+    /// Returns how the owner IDs of the files in a state were shifted.
     fn id_map(&self, state: State) -> &ForeignIdMap {
         match state {
             State::Snapshot(number) => &self.contents.snapshots[number].ids,
@@ -199,23 +203,26 @@ impl Job {
             unpacker.mark_as_move();
         }
         while let Some(mut member) = reader.next_member()? {
-            let action =
-                match self.layout.classify_member(&member.path).map_err(|why| refused_member_error(&member, why))? {
-                    MemberRole::Other => continue,
-                    MemberRole::Tree(member_state, inner) if member_state == state => {
-                        self.layout.unpack_action(state, &inner, &member)
-                    }
-                    MemberRole::Tree(..) | MemberRole::Disk(_) | MemberRole::Stream(_) => {
-                        reader.peeked_member = Some(member);
-                        break;
-                    }
-                };
-            let action = action.map_err(|why| refused_member_error(&member, why))?;
+            let action = match self
+                .layout
+                .classify_member(&member.path)
+                .map_err(|reason| refused_member_error(&member, reason))?
+            {
+                MemberRole::Other => continue,
+                MemberRole::Tree(member_state, components) if member_state == state => {
+                    self.layout.unpack_action(state, &components, &member)
+                }
+                MemberRole::Tree(..) | MemberRole::Disk(_) | MemberRole::Stream(_) => {
+                    reader.peeked_member = Some(member);
+                    break;
+                }
+            };
+            let action = action.map_err(|reason| refused_member_error(&member, reason))?;
             member.uid = ids.user(member.uid);
             member.gid = ids.group(member.gid);
-            if let Action::HardLink { existing, .. } = &action
+            if let Action::HardLink { existing: link_target, .. } = &action
                 && unpacker.has_skipped_devices()
-                && !tree.exists(existing).unwrap_or(false)
+                && !tree.exists(link_target).unwrap_or(false)
             {
                 continue;
             }
@@ -234,35 +241,35 @@ impl Job {
 
     fn unpack_disk(&self, disk: &Path, reader: &mut Reader) -> Result<(), Error> {
         let Some(member) = reader.next_member()? else { return Err(Error::invalid(ERROR_SUBJECT, "ends too early")) };
-        let failed = |error| Error::io(&self.error_context, "write disk", error);
-        let file = File::options().write(true).open(disk).map_err(failed)?;
+        let to_write_error = |error| Error::io(&self.error_context, "write disk", error);
+        let file = File::options().write(true).open(disk).map_err(to_write_error)?;
         let mut write_error = None;
-        let copied = reader.tar.data(&member, &mut |offset, extent| {
+        let copy_result = reader.tar.data(&member, &mut |offset, extent| {
             write_without_zeros(&file, offset, extent).map_err(|error| {
                 write_error = Some(error);
                 io::Error::other("not written")
             })
         });
         match write_error {
-            Some(error) => Err(failed(error)),
-            None => copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error)),
+            Some(error) => Err(to_write_error(error)),
+            None => copy_result.map_err(|error| archive_read_error(ERROR_SUBJECT, &error)),
         }
     }
 
     /// Creates a small file next to a disk.
     fn write_small_file(&self, tree: &Tree, path: &Path, content: &[u8]) -> Result<(), Error> {
-        let make = || -> io::Result<()> {
+        let create_file = || -> io::Result<()> {
             let ancestors: Vec<&Path> =
                 path.ancestors().skip(1).filter(|ancestors| !ancestors.as_os_str().is_empty()).collect();
             for directory in ancestors.into_iter().rev() {
                 match tree.mkdir(directory, 0o755) {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                    made => made?,
+                    result => result?,
                 }
             }
             tree.replace(path, content, 0o644)
         };
-        make().map_err(|error| {
+        create_file().map_err(|error| {
             blame_invalid_input(Error::io(&self.error_context, format!("unpack {}", path.display()), error))
         })
     }
@@ -277,15 +284,15 @@ impl Job {
     ) -> Result<(), Error> {
         let backend = &self.contents.backend;
         if backend != BTRFS {
-            let why = format!("was made with --optimized-storage on {backend}: export it again without that option");
-            return Err(Error::unsupported(ERROR_SUBJECT, why));
+            let reason = format!("was made with --optimized-storage on {backend}: export it again without that option");
+            return Err(Error::unsupported(ERROR_SUBJECT, reason));
         }
         if let Attached::Device { disk, .. } = attached
             && disk.parent() != Some(attached.volume())
         {
-            let why = "was made with --optimized-storage, and this pool does not store disks as files: import it into \
+            let reason = "was made with --optimized-storage, and this pool does not store disks as files: import it into \
                  another one, or export it again without that option";
-            return Err(Error::unsupported(ERROR_SUBJECT, why));
+            return Err(Error::unsupported(ERROR_SUBJECT, reason));
         }
         let Some(member) = reader.next_member()? else { return Err(Error::invalid(ERROR_SUBJECT, "ends too early")) };
         let mut data = reader.tar.stream(&member).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;

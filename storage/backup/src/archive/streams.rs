@@ -1,4 +1,5 @@
-//! Exports an instance in a Btrfs pool as native streams, each incremental to the previous state.
+//! Exports an instance in a Btrfs pool as `btrfs send` streams. There is one stream for each part (a snapshot, or the
+//! volume itself), and each is incremental to the previous part.
 //!
 //! A tar member begins with its length. To avoid a temporary file, each stream is generated twice, the first time only
 //! to measure it.
@@ -22,14 +23,14 @@ const BUFFER_SIZE: usize = 1 << 20;
 /// Bytes of file data per write command, as in the kernel's streams.
 const WRITE_COMMAND_SIZE: usize = 48 << 10;
 
-/// The streams of a volume that can be exported as such.
+/// The Btrfs streams of a volume, after they have been measured.
 #[derive(Debug, Clone)]
 pub struct Streams {
     /// Their lengths, in the order of the parts.
     lengths: Vec<u64>,
 }
 
-/// A state, with its incremental base if there is one.
+/// The volume, the snapshot that is the incremental base if there is one, and the snapshot to send.
 type StreamSource = (VolumeId, Option<SnapshotId>, SnapshotId);
 
 /// Identifies one part of an export.
@@ -42,7 +43,7 @@ pub(super) struct PartSource<'a> {
 }
 
 impl Streams {
-    /// Measures the streams of an instance. `None` if its pool has none that other servers can read.
+    /// Measures the streams of an instance. Returns `None` if its pool has no streams that other servers can read.
     pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
         let Some(native) = btrfs_streams(store) else { return Ok(None) };
         let mut lengths = Vec::new();
@@ -56,7 +57,8 @@ impl Streams {
         Ok(Some(Streams { lengths }))
     }
 
-    /// Adds the stream of one part to the archive. The copy of the configuration is a file in the volume.
+    /// Adds the stream of one part to the archive. The copy of the configuration is inserted into the stream, as a file
+    /// in the volume.
     pub(super) async fn write(
         &self,
         source: PartSource<'_>,
@@ -65,24 +67,26 @@ impl Streams {
         progress: &Progress,
     ) -> Result<ArchiveWriter, Error> {
         let PartSource { store, volume, parts, number } = source;
-        let point = |number: usize| match parts.get(number).map(|part| part.point) {
+        let snapshot_of = |number: usize| match parts.get(number).map(|part| part.point) {
             Some(Point::Snapshot(point)) => Some(point),
             Some(Point::Now) | None => None,
         };
-        let (Some(native), Some(state), Some(length)) = (btrfs_streams(store), point(number), self.lengths.get(number))
+        let (Some(native), Some(snapshot), Some(length)) =
+            (btrfs_streams(store), snapshot_of(number), self.lengths.get(number))
         else {
             return Err(Error::unsupported("backup", "its streams are no longer available"));
         };
-        let base = number.checked_sub(1).and_then(point);
+        let base = number.checked_sub(1).and_then(snapshot_of);
         let config = parts[number].config.as_deref().map(config_commands).unwrap_or_default();
         let length = *length;
         progress.add(length);
-        read(native, (volume, base, state), move |mut feed| {
+        read(native, (volume, base, snapshot), move |mut feed| {
             archive.append_file(&entry, &dense_layout(length + config.len() as u64), &mut |out| {
-                let before = io::copy(&mut (&mut feed).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
+                let head_bytes =
+                    io::copy(&mut (&mut feed).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
                 out.write_all(&config)?;
-                let after = io::copy(&mut feed, out)?;
-                if before + after == length {
+                let tail_bytes = io::copy(&mut feed, out)?;
+                if head_bytes + tail_bytes == length {
                     Ok(())
                 } else {
                     Err(io::Error::other("the second stream of a snapshot differs from the first"))
@@ -112,29 +116,30 @@ fn config_commands(content: &[u8]) -> Vec<u8> {
     let path = (Attribute::Path, CONFIG_FILE.as_bytes());
     // `btrfs receive` insists on an inode number, and ignores it.
     let mut commands = encode(Kind::File, &[path, (Attribute::Inode, &[0; 8])]);
-    let mut at = 0u64;
+    let mut written_bytes = 0u64;
     for piece in content.chunks(WRITE_COMMAND_SIZE) {
-        let offset = at.to_le_bytes();
+        let offset = written_bytes.to_le_bytes();
         commands.extend(encode(Kind::Write, &[path, (Attribute::Offset, &offset), (Attribute::Data, piece)]));
-        at += piece.len() as u64;
+        written_bytes += piece.len() as u64;
     }
     commands.extend(encode(Kind::Mode, &[path, (Attribute::Mode, &0o400u64.to_le_bytes())]));
     commands
 }
 
-/// Calls `work`, which may block, with the stream of a state.
+/// Calls `work`, which may block, with the stream of `source`.
 async fn read<T: Send + 'static>(
     native: &dyn Native,
-    (volume, base, point): StreamSource,
+    source: StreamSource,
     work: impl FnOnce(BlockingReader) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let (mut to, mut from) = tokio::io::duplex(BUFFER_SIZE);
+    let (volume, base, point) = source;
+    let (mut pipe_writer, mut pipe_reader) = tokio::io::duplex(BUFFER_SIZE);
     let (chunks, feed) = feed::blocking_channel();
     let send_failure = async move {
-        let sent = native.send(volume, base, point, &mut to, &Progress::new()).await;
+        let send_result = native.send(volume, base, point, &mut pipe_writer, &Progress::new()).await;
         // Closing the pipe signals the end of the stream to the reader.
-        drop(to);
-        match sent {
+        drop(pipe_writer);
+        match send_result {
             Err(error) => error,
             Ok(()) => std::future::pending().await,
         }
@@ -143,9 +148,9 @@ async fn read<T: Send + 'static>(
         // The reader also fails when a stream breaks off, but only the sender's error has the cause.
         biased;
         error = send_failure => Err(error),
-        done = spawn_blocking("read stream", move || work(feed)) => {
-            done?.map_err(|error| Error::io(format!("volume {volume}"), "export as streams", error))
+        result = spawn_blocking("read stream", move || work(feed)) => {
+            result?.map_err(|error| Error::io(format!("volume {volume}"), "export as streams", error))
         }
-        never = feed::pump(&mut from, &chunks, |_| {}) => match never {},
+        never = feed::pump(&mut pipe_reader, &chunks, |_| {}) => match never {},
     }
 }

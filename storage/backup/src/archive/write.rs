@@ -1,4 +1,4 @@
-//! Writes a backup file: the index, then each state as a tree or a disk.
+//! Writes a backup file: the index, then each part (a snapshot, or the volume itself) as a file tree or a disk.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -42,7 +42,7 @@ pub struct Export {
     pub index: Vec<u8>,
     /// Snapshots, oldest first, and the volume itself as the last.
     pub parts: Vec<Part>,
-    /// Streams of the parts, to write these instead of files.
+    /// The Btrfs streams of the parts, if these are to be written instead of files.
     pub streams: Option<Streams>,
     /// When the backup was made.
     pub created_at: Timestamp,
@@ -57,21 +57,21 @@ impl Export {
         self.write_enclosing(store, out, progress, stream::empty().boxed()).await
     }
 
-    /// Like [`Export::write`], for a file that encloses others. `enclosed` yields their pieces, each with the number of
-    /// its file.
+    /// Like [`Export::write`], for a file that encloses the backup files of an instance's storage volumes.
+    /// `enclosed_pieces` yields their pieces, each with the number of its file.
     pub async fn write_enclosing(
         self,
         store: &Store,
         out: mpsc::Sender<Bytes>,
         progress: &Progress,
-        enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
+        enclosed_pieces: BoxStream<'static, io::Result<(usize, Bytes)>>,
     ) -> Result<(), Error> {
-        let (chunks, produced) = mpsc::channel(QUEUE_DEPTH);
-        let write = self.write_parts(store, chunks, progress, enclosed);
-        let (written, forwarded) = tokio::join!(write, forward_chunks(produced, out));
+        let (chunks, chunk_receiver) = mpsc::channel(QUEUE_DEPTH);
+        let write_future = self.write_parts(store, chunks, progress, enclosed_pieces);
+        let (write_result, forward_result) = tokio::join!(write_future, forward_chunks(chunk_receiver, out));
         // Without a receiver, writing fails as well: report the cause.
-        forwarded.map_err(|error| Error::io("backup", "send file", error))?;
-        written
+        forward_result.map_err(|error| Error::io("backup", "send file", error))?;
+        write_result
     }
 
     async fn write_parts(
@@ -79,50 +79,55 @@ impl Export {
         store: &Store,
         chunks: mpsc::Sender<Bytes>,
         progress: &Progress,
-        mut enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
+        mut enclosed_pieces: BoxStream<'static, io::Result<(usize, Bytes)>>,
     ) -> Result<(), Error> {
-        let failed = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
+        let to_write_error = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
         let index = self.index;
         let compression = self.compression;
-        let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
-        let begin = move || {
+        let modified_at = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
+        let begin_archive = move || {
             let mut archive = Archive::new(Compressor::new(compression, ChunkWriter::new(chunks))?);
-            append_file(&mut archive, INDEX_PATH, 0o644, modified, &index)?;
+            append_file(&mut archive, INDEX_PATH, 0o644, modified_at, &index)?;
             io::Result::Ok(archive)
         };
-        let mut archive = spawn_blocking("write backup", begin).await?.map_err(failed)?;
-        let mut pieces = 0u64;
-        while let Some(next) = enclosed.next().await {
-            let (file, mut bytes) = next.map_err(failed)?;
+        let mut archive = spawn_blocking("write backup", begin_archive).await?.map_err(to_write_error)?;
+        let mut piece_count = 0u64;
+        while let Some(item) = enclosed_pieces.next().await {
+            let (file_number, mut bytes) = item.map_err(to_write_error)?;
             while !bytes.is_empty() {
                 let piece = bytes.split_to(bytes.len().min(MAX_PIECE_BYTES));
-                let path = format!("{ENCLOSED_DIRECTORY}/{file}/{pieces:012}");
-                pieces += 1;
-                let write = move || append_file(&mut archive, &path, 0o600, modified, &piece).map(|()| archive);
-                archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
+                let path = format!("{ENCLOSED_DIRECTORY}/{file_number}/{piece_count:012}");
+                piece_count += 1;
+                let write = move || append_file(&mut archive, &path, 0o600, modified_at, &piece).map(|()| archive);
+                archive = spawn_blocking("write backup", write).await?.map_err(to_write_error)?;
             }
         }
         for (number, part) in self.parts.iter().enumerate() {
             if let Some(streams) = &self.streams {
                 let path = format!("{}.bin", self.subject.state_directory(&part.name)).into();
-                let entry = Entry { mode: 0o600, modified, ..Entry::new(path, Kind::File) };
+                let entry = Entry { mode: 0o600, modified: modified_at, ..Entry::new(path, Kind::File) };
                 let source = super::streams::PartSource { store, volume: self.volume, parts: &self.parts, number };
                 archive = streams.write(source, entry, archive, progress).await?;
                 continue;
             }
             let view = store.snapshots.view(self.volume, part.point).await?;
-            let state = PartWriter { subject: self.subject, modified, part: part.clone(), progress: progress.clone() };
-            let write = move || state.write(&view, archive);
-            archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
+            let part_writer = PartWriter {
+                subject: self.subject,
+                modified: modified_at,
+                part: part.clone(),
+                progress: progress.clone(),
+            };
+            let write = move || part_writer.write(&view, archive);
+            archive = spawn_blocking("write backup", write).await?.map_err(to_write_error)?;
         }
-        let finish = move || archive.finish()?.finish()?.finish();
-        spawn_blocking("write backup", finish).await?.map_err(failed)
+        let finish_archive = move || archive.finish()?.finish()?.finish();
+        spawn_blocking("write backup", finish_archive).await?.map_err(to_write_error)
     }
 }
 
 /// Forwards the chunks to the receiver. Fails if the receiver is gone.
-async fn forward_chunks(mut produced: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
-    while let Some(chunk) = produced.recv().await {
+async fn forward_chunks(mut chunks: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
+    while let Some(chunk) = chunks.recv().await {
         match tokio::time::timeout(RECEIVER_TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
@@ -132,21 +137,22 @@ async fn forward_chunks(mut produced: mpsc::Receiver<Bytes>, out: mpsc::Sender<B
     Ok(())
 }
 
-/// Adds a small file from memory to the archive.
+/// Adds a small file from memory to the archive. `modified_at` is in seconds and nanoseconds since the Unix epoch.
 fn append_file(
     archive: &mut ArchiveWriter,
     path: &str,
     mode: u32,
-    modified: (i64, u32),
+    modified_at: (i64, u32),
     content: &[u8],
 ) -> io::Result<()> {
-    let entry = Entry { mode, modified, ..Entry::new(path.into(), Kind::File) };
+    let entry = Entry { mode, modified: modified_at, ..Entry::new(path.into(), Kind::File) };
     archive.append_file(&entry, &dense_layout(content.len() as u64), &mut |out| out.write_all(content))
 }
 
 /// Writes one part on a blocking thread.
 struct PartWriter {
     subject: Subject,
+    /// Modification time of the generated entries, in seconds and nanoseconds since the Unix epoch.
     modified: (i64, u32),
     part: Part,
     progress: Progress,
@@ -155,21 +161,21 @@ struct PartWriter {
 impl PartWriter {
     fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
         let volume = Tree::open(view.volume())?;
-        let top = self.subject.state_directory(&self.part.name);
+        let part_directory = self.subject.state_directory(&self.part.name);
         let ids = Unshift::of(view.id_map());
         if self.subject != Subject::Volume {
-            self.write_metadata(&volume, &top, &mut archive)?;
+            self.write_metadata(&volume, &part_directory, &mut archive)?;
         }
         let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, ids);
         match disk::image(view)? {
-            None if self.subject == Subject::Volume => packer.pack_tree(&volume, ROOTFS, &top)?,
-            None => packer.pack_tree(&volume, ROOTFS, &format!("{top}/{ROOTFS}"))?,
+            None if self.subject == Subject::Volume => packer.pack_tree(&volume, ROOTFS, &part_directory)?,
+            None => packer.pack_tree(&volume, ROOTFS, &format!("{part_directory}/{ROOTFS}"))?,
             Some((path, size)) => {
                 let disk = File::open(path)?;
                 let entry = Entry {
                     mode: 0o600,
                     modified: self.modified,
-                    ..Entry::new(format!("{top}.img").into(), Kind::File)
+                    ..Entry::new(format!("{part_directory}.img").into(), Kind::File)
                 };
                 packer.pack_file(&entry, &disk, &sparse_layout(&disk, size)?)?;
             }
@@ -178,38 +184,43 @@ impl PartWriter {
     }
 
     /// Writes the files of an instance other than its root: configuration, metadata, firmware state and templates.
-    fn write_metadata(&self, volume: &Tree, top: &str, archive: &mut ArchiveWriter) -> io::Result<()> {
-        let directory =
-            Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
+    fn write_metadata(&self, volume: &Tree, part_directory: &str, archive: &mut ArchiveWriter) -> io::Result<()> {
+        let directory = Entry {
+            mode: 0o100,
+            modified: self.modified,
+            ..Entry::new(format!("{part_directory}/").into(), Kind::Dir)
+        };
         archive.append_empty(&directory)?;
         if let Some(config) = &self.part.config {
-            append_file(archive, &format!("{top}/{CONFIG_FILE}"), 0o400, self.modified, config)?;
+            append_file(archive, &format!("{part_directory}/{CONFIG_FILE}"), 0o400, self.modified, config)?;
         }
-        let state = Path::new(disk::STATE_DIRECTORY);
+        let state_directory = Path::new(disk::STATE_DIRECTORY);
         let mut files = vec![
             (PathBuf::from(METADATA), METADATA.to_owned()),
-            (state.join(VM_HARDWARE_FILE), VM_HARDWARE_FILE.to_owned()),
+            (state_directory.join(VM_HARDWARE_FILE), VM_HARDWARE_FILE.to_owned()),
         ];
-        if self.subject == Subject::Vm && volume.exists(state)? {
-            let names = volume.read_dir(state)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
-            files.extend(names.filter(|name| is_uefi_variables(name.as_bytes())).map(|name| (state.join(&name), name)));
+        if self.subject == Subject::Vm && volume.exists(state_directory)? {
+            let names = volume.read_dir(state_directory)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
+            files.extend(
+                names.filter(|name| is_uefi_variables(name.as_bytes())).map(|name| (state_directory.join(&name), name)),
+            );
         }
-        for (from, name) in files {
-            match volume.open_file(from) {
+        for (source_path, name) in files {
+            match volume.open_file(source_path) {
                 Ok(file) => {
                     let mut content = Vec::new();
                     file.take(MAX_METADATA_BYTES).read_to_end(&mut content)?;
-                    append_file(archive, &format!("{top}/{name}"), 0o644, self.modified, &content)?;
+                    append_file(archive, &format!("{part_directory}/{name}"), 0o644, self.modified, &content)?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        let tpm = format!("{}/{VM_TPM_DIRECTORY}", disk::STATE_DIRECTORY);
-        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), VM_TPM_DIRECTORY)] {
-            if volume.exists(from)? {
+        let tpm_directory = format!("{}/{VM_TPM_DIRECTORY}", disk::STATE_DIRECTORY);
+        for (source_path, name) in [(TEMPLATES, TEMPLATES), (tpm_directory.as_str(), VM_TPM_DIRECTORY)] {
+            if volume.exists(source_path)? {
                 let mut packer = Packer::new(archive, &self.progress, Fidelity::IMAGE, Unshift::of(None));
-                packer.pack_tree(volume, from, &format!("{top}/{name}"))?;
+                packer.pack_tree(volume, source_path, &format!("{part_directory}/{name}"))?;
             }
         }
         Ok(())
