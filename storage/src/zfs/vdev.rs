@@ -224,11 +224,11 @@ mod tests {
 
     #[test]
     fn sources() {
-        let is_default_path = |size| Source::File { path: "/s/disks/fast.img".into(), size, is_default_path: true };
+        let default_file = |size| Source::File { path: "/s/disks/fast.img".into(), size, is_default_path: true };
         let found = read(&[]).unwrap();
-        assert_eq!((found.source, found.zpool.as_str()), (is_default_path(None), "basalt-n1-fast"));
+        assert_eq!((found.source, found.zpool.as_str()), (default_file(None), "basalt-n1-fast"));
         assert_eq!(found.import_directory, Path::new("/s/disks"));
-        assert_eq!(read(&[("size", "2GiB"), ("source", "")]).unwrap().source, is_default_path(Some(2 << 30)));
+        assert_eq!(read(&[("size", "2GiB"), ("source", "")]).unwrap().source, default_file(Some(2 << 30)));
         let found = read(&[("source", "/dev/vdb"), ("zfs.pool_name", "tank")]).unwrap();
         assert_eq!((found.source, found.zpool.as_str()), (Source::Device("/dev/vdb".into()), "tank"));
         let found = read(&[("source", "/srv/x.img")]).unwrap();
