@@ -40,36 +40,43 @@ pub trait Agent: Send + Sync {
     /// Returns the directory with the firmware variables and the hardware record of a VM on this host.
     async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError>;
 
-    /// Prepares the networks, ports and engine of this host for an incoming VM, without starting it.
+    /// Prepares the networks, network ports and hypervisor of this host for an incoming VM, without starting it.
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError>;
 }
 
 /// Services of this member, and the state of the migrations that it takes part in.
 #[derive(Debug)]
 pub struct Context {
+    /// The id of this member.
     pub me: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
     pub pools: Arc<Pools>,
+    /// Sends and receives volumes.
     pub transfers: volume::Context,
+    /// Carries the memory of VMs between members.
     pub vms: Arc<dyn VmTransport>,
     pub leases: Arc<Leases>,
+    /// The lease guard process.
     pub guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
     pub metrics: Metrics,
+    /// Serialises the operations that pause a guest.
     pub paused: Arc<PauseLocks>,
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
+    /// The guests that the lease guard watches.
     pub guarded: GuardedGuests,
+    /// The instances that have migrated to this member.
     pub arrived: ArrivedInstances,
 }
 
 /// Waits until the move with this target epoch is no longer in the cluster state.
 pub(super) async fn until_move_ends(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
     let is_in_progress = |view: &ClusterState| {
-        let moving = view.instances.get(&id).and_then(|instance| instance.placement.moving());
-        moving.is_some_and(|moving| moving.target_epoch == target_epoch)
+        let current_move = view.instances.get(&id).and_then(|instance| instance.placement.moving());
+        current_move.is_some_and(|current_move| current_move.target_epoch == target_epoch)
     };
     let mut view = ctx.cluster.view();
     while is_in_progress(&view) {

@@ -1,4 +1,4 @@
-//! Exports a single volume to another cluster.
+//! Serves a single volume to another Basalt cluster that copies it.
 
 use std::sync::Arc;
 
@@ -7,12 +7,14 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_transfer::volume::VolumeSender;
 use basalt_transfer::{Refusal, Request, VolumeExport, VolumeProvider};
 
-/// Exports only what was offered: the requester is not a member.
+/// A volume provider that serves only the volume and snapshots that were offered, because the requester is not a member
+/// of this cluster.
 #[derive(Debug)]
 pub(super) struct OfferedVolume {
     pub(super) sender: Arc<VolumeSender>,
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
+    /// The snapshot that is offered as the volume's content. `None` for the current content.
     pub(super) point: Option<SnapshotId>,
     pub(super) snapshots: Vec<SnapshotId>,
 }

@@ -1,4 +1,5 @@
-//! The index message of LXD's migration protocol: the configuration of a backup file, as JSON with PascalCase keys.
+//! The index message of LXD's migration protocol, which describes the instance or volume. It has the same content as
+//! the configuration in a backup file, as JSON with PascalCase keys.
 
 use basalt_port::PortError;
 use basalt_types::backup_file::Config;
@@ -16,7 +17,7 @@ const KEY_NAMES: [(&str, &str); 5] = [
 /// Largest index in bytes. Each snapshot takes a few kB.
 pub(super) const MAX_SIZE: usize = 16 << 20;
 
-/// Answer to an index.
+/// The target's response to an index.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Receipt {
@@ -32,8 +33,9 @@ impl Default for Receipt {
 }
 
 impl Receipt {
+    /// Serializes a receipt that accepts the index. `refresh` says whether the target updates an existing copy.
     pub(super) fn write(refresh: bool) -> Vec<u8> {
-        // Text and numbers can always be written.
+        // Serializing strings and numbers cannot fail.
         serde_json::to_vec(&Receipt { refresh: Some(refresh), ..Receipt::default() }).unwrap_or_default()
     }
 
@@ -48,25 +50,27 @@ impl Receipt {
 }
 
 pub(super) fn write(config: &Config) -> Result<Vec<u8>, PortError> {
-    let failed = |error: serde_json::Error| PortError::Internal(error.to_string());
-    let mut found = serde_json::to_value(config).map_err(failed)?;
-    let take = |(ours, theirs): (&str, &str)| {
-        let value = found.get_mut(ours).map(Value::take).unwrap_or_default();
+    let internal_error = |error: serde_json::Error| PortError::Internal(error.to_string());
+    let mut config_json = serde_json::to_value(config).map_err(internal_error)?;
+    let rename_entry = |(backup_key, wire_key): (&str, &str)| {
+        let value = config_json.get_mut(backup_key).map(Value::take).unwrap_or_default();
         // Other servers look for the snapshots in both lists.
-        let value = if value.is_null() && ours.ends_with("snapshots") { json!([]) } else { value };
-        (theirs.to_owned(), value)
+        let value = if value.is_null() && backup_key.ends_with("snapshots") { json!([]) } else { value };
+        (wire_key.to_owned(), value)
     };
-    let renamed: Map<String, Value> = KEY_NAMES.into_iter().map(take).collect();
-    serde_json::to_vec(&json!({"config": renamed})).map_err(failed)
+    let wire_config: Map<String, Value> = KEY_NAMES.into_iter().map(rename_entry).collect();
+    serde_json::to_vec(&json!({"config": wire_config})).map_err(internal_error)
 }
 
 /// Parses the index of another server. The caller must validate its content.
 pub(super) fn read(text: &[u8]) -> Result<Config, PortError> {
     let mut json: Value = serde_json::from_slice(text).map_err(|error| parse_error(&error))?;
     let mut config = json.get_mut("config").map(Value::take).unwrap_or_default();
-    let take = |(ours, theirs): (&str, &str)| Some((ours.to_owned(), without_nulls(config.get_mut(theirs)?.take())?));
-    let renamed: Map<String, Value> = KEY_NAMES.into_iter().filter_map(take).collect();
-    serde_json::from_value(Value::Object(renamed)).map_err(|error| parse_error(&error))
+    let rename_entry = |(backup_key, wire_key): (&str, &str)| {
+        Some((backup_key.to_owned(), without_nulls(config.get_mut(wire_key)?.take())?))
+    };
+    let backup_config: Map<String, Value> = KEY_NAMES.into_iter().filter_map(rename_entry).collect();
+    serde_json::from_value(Value::Object(backup_config)).map_err(|error| parse_error(&error))
 }
 
 fn parse_error(error: &serde_json::Error) -> PortError {
@@ -78,8 +82,8 @@ fn without_nulls(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Object(fields) => {
-            let kept = fields.into_iter().filter_map(|(name, value)| Some((name, without_nulls(value)?)));
-            Some(Value::Object(kept.collect()))
+            let non_null_fields = fields.into_iter().filter_map(|(name, value)| Some((name, without_nulls(value)?)));
+            Some(Value::Object(non_null_fields.collect()))
         }
         Value::Array(values) => Some(Value::Array(values.into_iter().filter_map(without_nulls).collect())),
         other => Some(other),

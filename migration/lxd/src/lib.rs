@@ -1,8 +1,8 @@
-//! Copies of instances and volumes to and from other servers: Basalt, LXD and Incus. The messages are in
-//! [`crate::protocol`].
+//! Copies instances and volumes to and from other servers (Basalt, LXD and Incus) with LXD's migration protocol. The
+//! messages are in [`crate::protocol`].
 //!
 //! ```text
-//!  API --Payload-> send ---> headers, index ---> a session of our own, if the other side is Basalt
+//!  API --Payload-> send ---> headers, index ---> a Basalt transfer session, if the other side is Basalt
 //!                                          '---> rsync and disks
 //!  API <-Incoming- receive: headers, index ---> IncomingVolumes --agent--> Build: state by state
 //! ```
@@ -39,7 +39,8 @@ use crate::protocol::header::Form;
 
 pub use confined::{COMMAND, Rsync, run};
 
-/// Copies between servers, through the agent and its pools.
+/// Implements the API's `Migrations` port on this member: copies instances and volumes between its pools and other
+/// servers.
 #[derive(Debug)]
 pub struct NodeMigrations {
     pub remotes: Arc<NodeRemotes>,
@@ -58,11 +59,11 @@ impl Migrations for NodeMigrations {
         &self,
         transport: Transport,
         payload: Payload,
-        notify: ProgressCallback<'_>,
-        omits: OmissionSink<'_>,
+        on_progress: ProgressCallback<'_>,
+        record_omission: OmissionSink<'_>,
     ) -> Result<(), PortError> {
         let sockets = self.connect(transport).await?;
-        send::send(self, sockets, &payload, notify, omits).await
+        send::send(self, sockets, &payload, on_progress, record_omission).await
     }
 
     async fn open(&self, transport: Transport, payload_kind: PayloadKind) -> Result<Box<dyn IncomingCopy>, PortError> {

@@ -1,4 +1,5 @@
-//! The two websockets to another server. Either side may open them.
+//! Connects the two websockets of a copy to or from another server: one for control messages, one for data. Either
+//! server may open them.
 
 use std::future::ready;
 use std::io;
@@ -22,10 +23,11 @@ use crate::protocol::{Message, Socket};
 
 /// How long the other server, or its client, may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Largest message in bytes, as on our own websockets. Other servers send 32 kB chunks, but an index as one message.
+/// Largest message in bytes, as on the websockets of this API. Other servers send data in 32 kB chunks, but the
+/// description of an instance as one message.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
-/// Both websockets.
+/// The control websocket and the data websocket.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) control: Socket,
@@ -43,8 +45,8 @@ impl NodeMigrations {
     pub(super) async fn connect(&self, transport: Transport) -> Result<Sockets, PortError> {
         match transport {
             Transport::Awaited { control, files } => {
-                let both = async { Some((control.await.ok()?, files.await.ok()?)) };
-                let (control, files) = tokio::time::timeout(CONNECT_TIMEOUT, both)
+                let both_sockets = async { Some((control.await.ok()?, files.await.ok()?)) };
+                let (control, files) = tokio::time::timeout(CONNECT_TIMEOUT, both_sockets)
                     .await
                     .ok()
                     .flatten()
@@ -52,15 +54,15 @@ impl NodeMigrations {
                 Ok(Sockets { control: from_accepted(control), files: from_accepted(files) })
             }
             Transport::Dialled(peer) => {
-                let access = self.remotes.access(&peer.certificate, &peer.policy).await?;
-                let open = |secret: String| {
+                let credentials = self.remotes.access(&peer.certificate, &peer.policy).await?;
+                let open_socket = |secret: String| {
                     let peer = &peer;
-                    let access = &access;
-                    async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }
+                    let credentials = &credentials;
+                    async move { self.remotes.fetcher.websocket(credentials, &url(peer, &secret)?).await }
                 };
                 // The order matters: some servers wait only briefly for the control socket.
-                let control = open(peer.control_secret.clone()).await?;
-                let files = open(peer.files_secret.clone()).await?;
+                let control = open_socket(peer.control_secret.clone()).await?;
+                let files = open_socket(peer.files_secret.clone()).await?;
                 Ok(Sockets { control: from_dialled(control).await, files: from_dialled(files).await })
             }
         }

@@ -13,14 +13,16 @@ pub(super) const VM_OMISSIONS: &str = "the UEFI variables and the TPM state";
 /// Describes the first property of the files below `root` that rsync does not transfer. Blocks.
 pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
     let mut omission = None;
-    let searched = search(root, sends_xattrs, &mut omission);
-    omission.or_else(|| searched.err().map(|error| format!("hard links or ACLs, which could not be checked ({error})")))
+    let search_result = search(root, sends_xattrs, &mut omission);
+    omission.or_else(|| {
+        search_result.err().map(|error| format!("hard links or ACLs, which could not be checked ({error})"))
+    })
 }
 
 fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io::Result<()> {
     let tree = Tree::open(root)?;
     let (device, _) = tree.stat("")?.identity;
-    let mut linked = HashSet::new();
+    let mut seen_inodes = HashSet::new();
     tree.walk(&mut |path, node, visit| {
         if visit == Visit::Leave {
             return Ok(());
@@ -28,7 +30,7 @@ fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io:
         let attributes = node.attributes();
         let is_directory = attributes.kind == NodeKind::Dir;
         let xattrs = node.xattrs()?;
-        let property = if !is_directory && attributes.links > 1 && !linked.insert(attributes.identity) {
+        let property = if !is_directory && attributes.links > 1 && !seen_inodes.insert(attributes.identity) {
             "hard links"
         } else if is_directory && attributes.identity.0 != device {
             "Btrfs subvolumes"

@@ -1,12 +1,13 @@
-//! Copies from and to servers of LXD and Incus, in their protocol, over any two message sockets.
+//! The migration protocol of LXD and Incus, which copies instances and volumes over two message sockets: `control`, and
+//! `fs` for the data.
 //!
 //! ```text
 //!  control   source --- Header: offered snapshots and formats --------> target
 //!            source <-- Header: requested snapshots and format ------- target
 //!  fs        source --- index (JSON) --------------------------------> target
 //!            source <-- receipt (JSON) ------------------------------- target
-//!            source --- a stream for each snapshot, then the volume --> target      files: rsync, which talks both ways
-//!  control   source <-- Verdict --------------------------------------- target      disks: their bytes
+//!            source --- a stream for each snapshot, then the volume --> target      files: rsync, in both directions
+//!  control   source <-- Verdict (success or failure) ----------------- target      disks: raw bytes
 //! ```
 //! Between Basalt clusters, the headers negotiate a [`Session`](basalt_transfer::Sessions) that replaces the streams on
 //! `fs`. Other servers ignore that header field.
@@ -15,7 +16,7 @@
 //! messages have a size limit. **Failure.** Either side may end the copy at any time with a [`Verdict`], or by closing
 //! `control`.
 //!
-//! **Not here.** Connections, and the volumes themselves.
+//! **Not here.** Opening the connections, and reading or writing volumes.
 
 pub mod begin;
 pub mod block;

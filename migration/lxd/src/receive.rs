@@ -1,7 +1,10 @@
-//! Receives an instance or volume from another server.
+//! Receives an instance or volume from another server with the LXD migration protocol. The steps, in order:
 //!
 //! ```text
-//!  open: offer --> choose: answer, index --> bring --agent--> fill: a Build, state by state --commit--> end: verdict
+//!  open               read the source's offer
+//!  request_snapshots  send the answer, and read the index (a JSON description of the instance or volume)
+//!  deliver, fill      the agent builds the volume: each snapshot, then the current content
+//!  report_result      send the verdict (success or failure)
 //! ```
 
 mod tree;
@@ -41,7 +44,7 @@ use crate::{NodeMigrations, Rsync, add_to_meter, connection_error, index, transf
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the other side may take to close the connection after the end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Size of the buffer between the socket and a session, in bytes.
+/// Size of the buffer between the socket and a Basalt transfer session, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
 /// How error messages name the destination of a volume.
 const DESTINATION_NAME: &str = "the storage pool";
@@ -73,29 +76,30 @@ pub(super) async fn open(
 
 /// Returns the snapshots of an offer, with their creation times where the offer includes them.
 fn offered_snapshots(offer: &Header, payload_kind: PayloadKind) -> Vec<OfferedSnapshot> {
-    let micros = |created: i64| match payload_kind {
+    let to_micros = |created: i64| match payload_kind {
         PayloadKind::Container | PayloadKind::Vm => created.saturating_mul(1_000_000),
         PayloadKind::Files | PayloadKind::Disk => created / 1000,
     };
-    let is_known = offer.snapshots.len() == offer.names.len();
-    let at = |number: usize| {
-        if !is_known {
+    let has_snapshot_details = offer.snapshots.len() == offer.names.len();
+    let creation_micros = |index: usize| {
+        if !has_snapshot_details {
             return None;
         }
-        let snapshot = offer.snapshots.get(number)?;
-        snapshot.created_micros.or(snapshot.created.map(micros))
+        let snapshot = offer.snapshots.get(index)?;
+        snapshot.created_micros.or(snapshot.created.map(to_micros))
     };
-    let all = offer.names.iter().enumerate().map(|(number, name)| {
-        let created_at = at(number).and_then(|at| u64::try_from(at).ok()).map_or(Timestamp::NEVER, Timestamp);
+    let snapshots = offer.names.iter().enumerate().map(|(index, name)| {
+        let created_at =
+            creation_micros(index).and_then(|micros| u64::try_from(micros).ok()).map_or(Timestamp::NEVER, Timestamp);
         OfferedSnapshot { name: name.clone(), created_at }
     });
-    all.collect()
+    snapshots.collect()
 }
 
 /// An incoming transfer from another server.
 #[derive(Debug, Clone)]
 struct Transfer {
-    /// Shared by the request and the agent, which receives the content.
+    /// Shared by the API request and the agent, which receives the content.
     sockets: Arc<tokio::sync::Mutex<Sockets>>,
     payload_kind: PayloadKind,
     offer: Header,
@@ -105,6 +109,7 @@ struct Transfer {
     progress: Progress,
     incoming_volumes: Arc<IncomingVolumes>,
     rsync: Rsync,
+    /// Records temporary snapshots, so that they are removed even after a crash.
     scratch: TemporarySnapshots,
 }
 
@@ -140,9 +145,9 @@ impl IncomingCopy for Transfer {
         &self,
         id: VolumeId,
         snapshots: Vec<SnapshotId>,
-        notify: Box<ProgressSink>,
+        on_progress: Box<ProgressSink>,
     ) -> Box<dyn IncomingVolume> {
-        Box::new(IncomingContent { transfer: self.clone(), id, snapshots, notify })
+        Box::new(IncomingContent { transfer: self.clone(), id, snapshots, notify: on_progress })
     }
 
     async fn report_result(self: Box<Self>, failure: Option<String>) {
@@ -160,7 +165,7 @@ impl Transfer {
         control.close().await;
     }
 
-    /// How the owners in the volume and in each snapshot are shifted.
+    /// The id maps by which the source has shifted file owners: one for the volume, and one for each snapshot.
     fn id_mappings(&self) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
         owners::id_maps(&Index {
             snapshots: self.answer.names.clone(),
@@ -170,19 +175,19 @@ impl Transfer {
     }
 
     /// Returns the size of the incoming disk. LXD states it only in the configuration of the volume.
-    fn disk_size(&self, to: &NewVolume) -> u64 {
+    fn disk_size(&self, new_volume: &NewVolume) -> u64 {
         let offered_size = self.offer.size.and_then(|size| u64::try_from(size).ok()).filter(|size| *size > 0);
-        let configured = || volume::SIZE.of(&self.config.volume.as_ref()?.config);
-        offered_size.or_else(configured).or(to.size).unwrap_or(basalt_model::volume::DEFAULT_DISK_SIZE)
+        let configured_size = || volume::SIZE.of(&self.config.volume.as_ref()?.config);
+        offered_size.or_else(configured_size).or(new_volume.size).unwrap_or(basalt_model::volume::DEFAULT_DISK_SIZE)
     }
 }
 
-/// The content of an incoming volume whose record exists in this cluster.
+/// Receives the content of a volume that has already been added to this cluster's state.
 struct IncomingContent {
     transfer: Transfer,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
-    notify: Box<ProgressSink>,
+    on_progress: Box<ProgressSink>,
 }
 
 impl std::fmt::Debug for IncomingContent {
@@ -202,24 +207,24 @@ impl IncomingVolume for IncomingContent {
 
 #[async_trait]
 impl Fill for IncomingContent {
-    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let filled = self.receive(store, to).await;
-        if let Err(error) = &filled {
+    async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
+        let result = self.receive(store, new_volume).await;
+        if let Err(error) = &result {
             // Report the failure immediately, or the source may fail first, with a less specific error.
             self.transfer.send_verdict(&Verdict::failed(redact_for_response(error.to_string()))).await;
         }
-        filled
+        result
     }
 }
 
 impl IncomingContent {
-    async fn receive(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+    async fn receive(&self, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
         let scratch = self.transfer.scratch.clone();
         let target = Target {
             store,
             error_context: DESTINATION_NAME,
-            to,
+            to: new_volume,
             refresh,
             scratch: &scratch,
             format: StreamFormat::Any,
@@ -227,26 +232,27 @@ impl IncomingContent {
         if let Some(session) = self.transfer.answer.session.clone() {
             return self.receive_in_session(target, &session).await;
         }
-        let Some(StartedBuild { mut build, temporary_snapshot: temporary }) = begin(target).await? else {
+        let Some(StartedBuild { mut build, temporary_snapshot }) = begin(target).await? else {
             return Ok(());
         };
         let result = async {
-            self.receive_states(&mut *build, to, refresh).await?;
+            self.receive_states(&mut *build, new_volume, refresh).await?;
             build.finish().await?;
             Ok::<(), StepError>(())
         };
         let result = result.await;
-        if let Some(temporary) = temporary {
-            scratch.remove_snapshot(store, to.id, temporary).await;
+        if let Some(temporary_snapshot) = temporary_snapshot {
+            scratch.remove_snapshot(store, new_volume.id, temporary_snapshot).await;
         }
         result
     }
 
-    /// Fetches the volume of another cluster in a session.
+    /// Fetches the volume from another Basalt cluster, in a Basalt transfer session that is tunnelled through the data
+    /// socket.
     async fn receive_in_session(&self, target: Target<'_>, offer: &SessionOffer) -> Result<(), StepError> {
-        let all = self.transfer.offer.names.iter().zip(&offer.snapshots);
-        let wanted = all.filter(|(name, _)| self.transfer.answer.names.contains(name));
-        let source_snapshots = wanted
+        let offered_snapshots = self.transfer.offer.names.iter().zip(&offer.snapshots);
+        let requested_snapshots = offered_snapshots.filter(|(name, _)| self.transfer.answer.names.contains(name));
+        let source_snapshots = requested_snapshots
             .map(|(_, id)| id.parse().map_err(invalid_offer_error))
             .collect::<Result<Vec<SnapshotId>, StepError>>()?;
         let point = match offer.point.as_str() {
@@ -263,96 +269,110 @@ impl IncomingContent {
             },
             rate: None,
         };
-        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
-        let (from, to) = tokio::io::split(near);
-        let link = SingleConnection(Mutex::new(Some(far)));
-        let meter = Mutex::new(Meter::new("volume", None, &*self.notify));
+        let (socket_end, session_end) = tokio::io::duplex(BUFFER_SIZE);
+        let (reader, writer) = tokio::io::split(socket_end);
+        let link = SingleConnection(Mutex::new(Some(session_end)));
+        let meter = Mutex::new(Meter::new("volume", None, &*self.on_progress));
         let Sockets { control, files } = &mut *self.transfer.sockets.lock().await;
         let Socket { out, input } = files;
-        let count = |bytes| add_to_meter(&meter, bytes);
-        let relay =
-            async { tokio::try_join!(send_stream(from, out, &|_| ()), receive_stream(input, to, &count)).map(drop) };
-        let mut relay = std::pin::pin!(relay);
-        let mut fetched = std::pin::pin!(fetch(&link, target, &options, &self.transfer.progress));
-        let lost = tokio::select! {
-            fetched = &mut fetched => {
-                fetched?;
-                // Signal the end of the stream to the source, if it is still connected. The volume is complete anyway.
-                drop(link.open().await);
-                let _ = tokio::time::timeout(CLOSE_TIMEOUT, relay).await;
-                return Ok(());
-            }
-            carried = &mut relay => match carried {
-                // The source has sent everything.
-                Ok(()) => return Ok(fetched.await.map(drop)?),
-                Err(error) => error.to_string(),
-            },
-            verdict = header::receive_verdict(control) => match verdict {
-                Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
-                Err(error) => error.to_string(),
-            },
+        let count_bytes = |bytes| add_to_meter(&meter, bytes);
+        let relay = async {
+            tokio::try_join!(send_stream(reader, out, &|_| ()), receive_stream(input, writer, &count_bytes)).map(drop)
         };
-        Err(StepError::PeerGone(format!("the other cluster stopped sending the volume: {lost}")))
+        let mut relay = std::pin::pin!(relay);
+        let mut fetch_future = std::pin::pin!(fetch(&link, target, &options, &self.transfer.progress));
+        let reason = tokio::select! {
+        fetch_result = &mut fetch_future => {
+        fetch_result?;
+                        // Signal the end of the stream to the source, if it is still connected. The volume is complete anyway.
+                        drop(link.open().await);
+                        let _ = tokio::time::timeout(CLOSE_TIMEOUT, relay).await;
+                        return Ok(());
+                    }
+                    relay_result = &mut relay => match relay_result {
+                        // The source has sent everything.
+                        Ok(()) => return Ok(fetch_future.await.map(drop)?),
+                        Err(error) => error.to_string(),
+                    },
+                    verdict = header::receive_verdict(control) => match verdict {
+                        Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
+                        Err(error) => error.to_string(),
+                    },
+                };
+        Err(StepError::PeerGone(format!("the other cluster stopped sending the volume: {reason}")))
     }
 
     /// Receives the snapshots and then the volume, each on top of the previous state.
-    async fn receive_states(&self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
-        let (main, of_snapshots) =
-            self.transfer.id_mappings().map_err(|error| StepError::Refused(error.to_string()))?;
-        if of_snapshots.len() != self.snapshots.len() {
-            return Err("the other server's snapshots differ from those it offered".into());
-        }
-        let mut keep = refresh;
-        for (snapshot, ids) in self.snapshots.clone().into_iter().zip(of_snapshots) {
-            self.state(build, to, keep, &ids, 1).await?;
-            build.snapshot(snapshot, snapshot.into()).await?;
-            keep = true;
-        }
-        let pass_count = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
-        self.state(build, to, keep, &main, pass_count).await
-    }
-
-    async fn state(
+    async fn receive_states(
         &self,
         build: &mut dyn Build,
-        to: &NewVolume,
-        keep: bool,
-        ids: &ForeignIdMap,
+        new_volume: &NewVolume,
+        refresh: bool,
+    ) -> Result<(), StepError> {
+        let (volume_id_map, snapshot_id_maps) =
+            self.transfer.id_mappings().map_err(|error| StepError::Refused(error.to_string()))?;
+        if snapshot_id_maps.len() != self.snapshots.len() {
+            return Err("the other server's snapshots differ from those it offered".into());
+        }
+        let mut keep_content = refresh;
+        for (snapshot, id_map) in self.snapshots.clone().into_iter().zip(snapshot_id_maps) {
+            self.receive_state(build, new_volume, keep_content, &id_map, 1).await?;
+            build.snapshot(snapshot, snapshot.into()).await?;
+            keep_content = true;
+        }
+        let pass_count = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
+        self.receive_state(build, new_volume, keep_content, &volume_id_map, pass_count).await
+    }
+
+    /// Receives one snapshot or the current content, with `pass_count` runs of rsync.
+    async fn receive_state(
+        &self,
+        build: &mut dyn Build,
+        new_volume: &NewVolume,
+        keep_content: bool,
+        id_map: &ForeignIdMap,
         pass_count: usize,
     ) -> Result<(), StepError> {
         let form = transfer_form(self.transfer.payload_kind);
-        let size = (form == Form::Disk).then(|| self.transfer.disk_size(to));
-        if let (Some(size), Some(requested_size)) = (size, to.size)
+        let size = (form == Form::Disk).then(|| self.transfer.disk_size(new_volume));
+        if let (Some(size), Some(requested_size)) = (size, new_volume.size)
             && size > requested_size.saturating_add(DISK_ALIGNMENT)
         {
-            let why = format!(
+            let reason = format!(
                 "its disk is {size} bytes, but the requested volume size is {requested_size}: use the size of the disk"
             );
-            return Err(StepError::Refused(why));
+            return Err(StepError::Refused(reason));
         }
         // A disk is always sent in full, so the previous state is not kept.
-        let attached = build.begin_state(keep && form == Form::Files, size).await?;
+        let attached = build.begin_state(keep_content && form == Form::Files, size).await?;
         let features = self.transfer.answer.features(form);
         let files = &mut self.transfer.sockets.lock().await.files;
-        let meter = Mutex::new(Meter::new("files", None, &*self.notify));
-        let count = |bytes| add_to_meter(&meter, bytes);
+        let meter = Mutex::new(Meter::new("files", None, &*self.on_progress));
+        let count_bytes = |bytes| add_to_meter(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {
             for _ in 0..pass_count {
-                tree::receive(&self.transfer.rsync, files, &attached, self.transfer.payload_kind, features, &count)
-                    .await?;
+                tree::receive(
+                    &self.transfer.rsync,
+                    files,
+                    &attached,
+                    self.transfer.payload_kind,
+                    features,
+                    &count_bytes,
+                )
+                .await?;
             }
         }
         match &attached {
-            Attached::Directory(root) => Ok(basalt_storage::shift::translate(&root.path, ids).await?),
+            Attached::Directory(root) => Ok(basalt_storage::shift::translate(&root.path, id_map).await?),
             Attached::Device { disk, size, .. } => {
-                let failed = |error: io::Error| match error.kind() {
+                let disk_error = |error: io::Error| match error.kind() {
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                         StepError::NoSpace(format!("{DESTINATION_NAME} is full"))
                     }
                     _ => StepError::Host(format!("cannot receive the disk: {error}")),
                 };
-                let mut disk = File::options().write(true).open(disk).await.map_err(failed)?;
-                block::receive(files, &mut disk, *size, &count).await.map_err(failed)?;
+                let mut disk = File::options().write(true).open(disk).await.map_err(disk_error)?;
+                block::receive(files, &mut disk, *size, &count_bytes).await.map_err(disk_error)?;
                 Ok(())
             }
         }
@@ -363,7 +383,8 @@ fn invalid_offer_error<E>(_: E) -> StepError {
     "the other cluster sent an invalid offer".into()
 }
 
-/// A link with a single connection to another cluster. Only the client of the copy could open a second one.
+/// A link with a single connection to another cluster. It cannot reconnect, because only the client that started the
+/// copy could open another connection.
 #[derive(Debug)]
 struct SingleConnection(Mutex<Option<DuplexStream>>);
 

@@ -1,4 +1,5 @@
-//! Sends an instance or volume to another server.
+//! Sends an instance or volume to another server with the LXD migration protocol. If that server is Basalt too, the
+//! data is sent in a Basalt transfer session, which is tunnelled through the data socket.
 
 use std::io;
 use std::path::PathBuf;
@@ -41,23 +42,25 @@ pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
     payload: &Payload,
-    notify: ProgressCallback<'_>,
-    omits: OmissionSink<'_>,
+    on_progress: ProgressCallback<'_>,
+    record_omission: OmissionSink<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let sent = Source { node, payload, notify, record_omission: omits }.send(&mut control, &mut files).await;
-    if let Err(error) = &sent {
+    let result = Source { node, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
+    if let Err(error) = &result {
         // The other side may have disconnected.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
     }
     control.close().await;
-    sent
+    result
 }
 
+/// The sending side of one copy.
 struct Source<'a> {
     node: &'a NodeMigrations,
     payload: &'a Payload,
-    notify: ProgressCallback<'a>,
+    on_progress: ProgressCallback<'a>,
+    /// Called with a description of data that the protocol cannot transfer.
     record_omission: OmissionSink<'a>,
 }
 
@@ -89,9 +92,8 @@ impl Source<'_> {
     }
 
     async fn build_offer(&self, store: &Store, form: Form, epoch: Epoch) -> Result<Header, PortError> {
-        let Payload { payload_kind, volume, source_snapshot: point, snapshots, config, is_running: runs, .. } =
-            self.payload;
-        let of_snapshots = match payload_kind {
+        let Payload { payload_kind, volume, source_snapshot: point, snapshots, config, is_running, .. } = self.payload;
+        let snapshot_details = match payload_kind {
             PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(from_instance_snapshot).collect(),
             PayloadKind::Files | PayloadKind::Disk => {
                 config.volume_snapshots.iter().map(from_volume_snapshot).collect()
@@ -101,12 +103,12 @@ impl Source<'_> {
         let (size, view) = spawn_blocking("measure disk", move || (disk_length(&view), view))
             .await
             .map_err(|error| PortError::Internal(error.to_string()))?;
-        let mut offer = Header::offer(form, of_snapshots);
+        let mut offer = Header::offer(form, snapshot_details);
         // Incus 6.0 aborts if a storage volume has no size.
         offer.size = size.map_err(connection_error)?.or((*payload_kind == PayloadKind::Files).then_some(0));
         offer.owners = id_mapping_of(&view);
         offer.session = Some(SessionOffer::new(*volume, epoch, *point, snapshots));
-        Ok(if *runs { offer.while_running() } else { offer })
+        Ok(if *is_running { offer.while_running() } else { offer })
     }
 
     async fn open_view(&self, store: &Store, point: Point) -> Result<TreeView, PortError> {
@@ -117,26 +119,26 @@ impl Source<'_> {
     async fn serve_session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
         let Payload { volume, source_snapshot: point, snapshots, .. } = self.payload;
         let sender = &self.node.sender;
-        let offered = OfferedVolume {
+        let offered_volume = OfferedVolume {
             sender: sender.clone(),
             volume: *volume,
             epoch,
             point: *point,
             snapshots: snapshots.clone(),
         };
-        let sessions = Sessions::new(Arc::new(offered), sender.scratch(), sender.supervisor.clone());
-        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
-        sessions.accept_once(Box::new(far));
-        let (from, to) = tokio::io::split(near);
-        let meter = Mutex::new(Meter::new("volume", None, self.notify));
-        let count = |bytes: u64| add_to_meter(&meter, bytes);
+        let sessions = Sessions::new(Arc::new(offered_volume), sender.scratch(), sender.supervisor.clone());
+        let (socket_end, session_end) = tokio::io::duplex(BUFFER_SIZE);
+        sessions.accept_once(Box::new(session_end));
+        let (reader, writer) = tokio::io::split(socket_end);
+        let meter = Mutex::new(Meter::new("volume", None, self.on_progress));
+        let count_bytes = |bytes: u64| add_to_meter(&meter, bytes);
         let Socket { out, input } = files;
-        tokio::try_join!(send_stream(from, out, &count), receive_stream(input, to, &|_| ()))
+        tokio::try_join!(send_stream(reader, out, &count_bytes), receive_stream(input, writer, &|_| ()))
             .map(drop)
             .map_err(connection_error)
     }
 
-    /// Sends each snapshot that is wanted, and the volume itself.
+    /// Sends each requested snapshot, and then the volume's content.
     async fn send_states(
         &self,
         store: &Store,
@@ -144,49 +146,56 @@ impl Source<'_> {
         answer: &Header,
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        let Payload { source_snapshot: point, snapshots, config, is_running: runs, .. } = self.payload;
+        let Payload { source_snapshot: point, snapshots, config, is_running, .. } = self.payload;
         let names = match self.payload.payload_kind {
             PayloadKind::Container | PayloadKind::Vm => {
-                config.snapshots.iter().map(|found| &found.name).collect::<Vec<_>>()
+                config.snapshots.iter().map(|snapshot_config| &snapshot_config.name).collect::<Vec<_>>()
             }
-            PayloadKind::Files | PayloadKind::Disk => config.volume_snapshots.iter().map(|found| &found.name).collect(),
+            PayloadKind::Files | PayloadKind::Disk => {
+                config.volume_snapshots.iter().map(|snapshot_config| &snapshot_config.name).collect()
+            }
         };
-        let wanted = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
-        let moment = match point {
+        let requested_snapshots = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
+        let temporary_snapshot = match point {
             None => {
                 self.node.sender.snapshot_if_written(store, self.payload.volume, basalt_storage::Recurrence::Once).await
             }
             Some(_) => Ok(None),
         };
-        let moment = moment.map_err(from_step_error)?;
-        let point = point.or(moment.as_ref().map(|moment| moment.snapshot)).map_or(Point::Now, Point::Snapshot);
-        let second_pass = (*runs && answer.sends_files_twice()).then_some(point);
-        let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(second_pass);
+        let temporary_snapshot = temporary_snapshot.map_err(from_step_error)?;
+        let point = point
+            .or(temporary_snapshot.as_ref().map(|temporary_snapshot| temporary_snapshot.snapshot))
+            .map_or(Point::Now, Point::Snapshot);
+        let second_pass = (*is_running && answer.sends_files_twice()).then_some(point);
+        let points =
+            requested_snapshots.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(second_pass);
         let id_mapping = id_mapping_of(&self.open_view(store, point).await?);
         if self.payload.payload_kind == PayloadKind::Files && !id_mapping.is_empty() {
-            let why = "the pool stores its files with a container's shifted IDs, which the other server cannot know: copy \
+            let reason = "the pool stores its files with a container's shifted IDs, which the other server cannot know: copy \
                  it to another pool first";
-            return Err(PortError::Invalid(why.into()));
+            return Err(PortError::Invalid(reason.into()));
         }
         // A client never deletes the source after copying a snapshot, so omissions need no check then.
-        let mut is_checked = self.payload.source_snapshot.is_some();
-        for point in all {
-            if !is_checked && let Some(omission) = self.find_omission(store, point, answer.features(form)).await? {
+        let mut skips_omission_check = self.payload.source_snapshot.is_some();
+        for point in points {
+            if !skips_omission_check
+                && let Some(omission) = self.find_omission(store, point, answer.features(form)).await?
+            {
                 (self.record_omission)(omission).await?;
-                is_checked = true;
+                skips_omission_check = true;
             }
             let view = self.open_view(store, point).await?;
             if id_mapping_of(&view) != id_mapping {
-                let why = "a snapshot uses a different ID mapping on disk than the current files, which the other server \
+                let reason = "a snapshot uses a different ID mapping on disk than the current files, which the other server \
                      cannot know: copy it without snapshots";
-                return Err(PortError::Invalid(why.into()));
+                return Err(PortError::Invalid(reason.into()));
             }
             self.send_state(&view, form, answer.features(form), files).await?;
         }
         Ok(())
     }
 
-    /// Describes a property of this state that the protocol does not transfer, if there is one.
+    /// Describes a file property of the volume or snapshot that the protocol does not transfer, if there is one.
     async fn find_omission(
         &self,
         store: &Store,
@@ -228,12 +237,13 @@ impl Source<'_> {
             let disk =
                 disk_of(view).map_err(connection_error)?.ok_or_else(|| PortError::Internal("it has no disk".into()))?;
             let disk = File::open(disk).await.map_err(connection_error)?;
-            let meter = Mutex::new(Meter::new("disk", None, self.notify));
+            let meter = Mutex::new(Meter::new("disk", None, self.on_progress));
             block::send(files, disk, &|bytes| add_to_meter(&meter, bytes)).await.map_err(connection_error)?;
         }
         Ok(())
     }
 
+    /// Sends files with rsync. Each of `parts` is a name in the sent tree, and its path on this host.
     async fn send_tree(
         &self,
         mut parts: Vec<(String, PathBuf)>,
@@ -241,31 +251,31 @@ impl Source<'_> {
         files: &mut Socket,
     ) -> Result<(), PortError> {
         // An instance without an image lacks some of these files.
-        parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
+        parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink()));
         let mut arguments = files::sender_arguments(features, VOLUME_PATH);
         let view = self.node.sender.cluster.view();
         if let Some(rate) = view.pools.get(&self.payload.pool).and_then(|pool| transfer_rate(&pool.config)) {
             arguments.insert(0, format!("--bwlimit={}", rate.div_ceil(1024)));
         }
         let job = Job { parts, sends: true, arguments };
-        let failed = |why: String| PortError::Internal(why);
-        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_error_text(&error)))?;
-        let ends = rsync.stdout.take().zip(rsync.stdin.take());
-        let (stdout, stdin) = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
-        let meter = Mutex::new(Meter::new("files", None, self.notify));
+        let internal_error = |message: String| PortError::Internal(message);
+        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| internal_error(rsync_error_text(&error)))?;
+        let pipes = rsync.stdout.take().zip(rsync.stdin.take());
+        let (stdout, stdin) = pipes.ok_or_else(|| internal_error("rsync has no input or output".into()))?;
+        let meter = Mutex::new(Meter::new("files", None, self.on_progress));
         let relay_result = files::relay(files, stdout, stdin, true, &|bytes| add_to_meter(&meter, bytes)).await;
         let exit_result = rsync.wait().await;
         relay_result.map_err(connection_error)?;
         match exit_result {
             Err(error) if !files::is_success(error.exit_code(), self.payload.is_running) => {
-                Err(failed(rsync_error_text(&error)))
+                Err(internal_error(rsync_error_text(&error)))
             }
             Ok(()) | Err(_) => Ok(()),
         }
     }
 }
 
-/// Runs `work` while waiting for the other side's verdict.
+/// Runs `work` while waiting for the other side's verdict, its report of success or failure.
 async fn run_until_verdict(
     control: &mut Socket,
     answer: &Header,
@@ -273,8 +283,8 @@ async fn run_until_verdict(
 ) -> Result<(), PortError> {
     let mut work = std::pin::pin!(work);
     let verdict = tokio::select! {
-        done = &mut work => {
-            done?;
+        result = &mut work => {
+            result?;
             return check_verdict(answer, header::receive_verdict(control).await.map_err(connection_error)?);
         }
         verdict = header::receive_verdict(control) => verdict.map_err(connection_error)?,
@@ -284,8 +294,8 @@ async fn run_until_verdict(
     if answer.session.is_some() {
         return Ok(());
     }
-    let late = || PortError::Unavailable("the other server closed the connection prematurely".into());
-    tokio::time::timeout(FINISH_TIMEOUT, work).await.map_err(|_| late())?
+    let timeout_error = || PortError::Unavailable("the other server closed the connection prematurely".into());
+    tokio::time::timeout(FINISH_TIMEOUT, work).await.map_err(|_| timeout_error())?
 }
 
 /// Converts a verdict to a result. LXD sends none on success and only closes the connection; rsync reports its errors.
@@ -300,7 +310,7 @@ fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortEr
     }
 }
 
-/// Length of the disk, in the form of a header.
+/// Length of the disk in bytes, as a value for `Header::size`.
 fn disk_length(view: &TreeView) -> io::Result<Option<i64>> {
     use std::io::{Seek, SeekFrom};
     let Some(disk) = disk_of(view)? else { return Ok(None) };
@@ -311,9 +321,15 @@ fn disk_length(view: &TreeView) -> io::Result<Option<i64>> {
 /// Returns the ID mapping by which file owners are shifted on disk.
 fn id_mapping_of(view: &TreeView) -> Vec<IdMapRange> {
     let Some(map) = view.id_map() else { return Vec::new() };
-    let number = |id: u32| i32::try_from(id).unwrap_or(i32::MAX);
-    let range = |users| IdMapRange { users, groups: !users, disk: number(map.base), guest: 0, count: number(map.size) };
-    vec![range(true), range(false)]
+    let to_i32 = |id: u32| i32::try_from(id).unwrap_or(i32::MAX);
+    let id_range = |is_for_users| IdMapRange {
+        users: is_for_users,
+        groups: !is_for_users,
+        disk: to_i32(map.base),
+        guest: 0,
+        count: to_i32(map.size),
+    };
+    vec![id_range(true), id_range(false)]
 }
 
 fn config_entries(config: &Map) -> Vec<ConfigEntry> {
@@ -321,8 +337,8 @@ fn config_entries(config: &Map) -> Vec<ConfigEntry> {
 }
 
 fn parse_micros(text: &str) -> i64 {
-    let at = basalt_port::clock::parse(text).unwrap_or(Timestamp::NEVER);
-    i64::try_from(at.0).unwrap_or(i64::MAX)
+    let timestamp = basalt_port::clock::parse(text).unwrap_or(Timestamp::NEVER);
+    i64::try_from(timestamp.0).unwrap_or(i64::MAX)
 }
 
 fn from_instance_snapshot(snapshot: &instance::Snapshot) -> Snapshot {

@@ -4,10 +4,10 @@ use basalt_model::SnapshotId;
 use basalt_storage::{Build, BuildStart};
 use basalt_transfer::{Error, Target};
 
-/// A volume that is being created or refreshed.
+/// A volume that is being created, or refreshed (updated from its source).
 #[derive(Debug)]
 pub struct StartedBuild {
-    /// Its first state begins empty, or with the present content if it is a refresh.
+    /// The build starts empty, or with the volume's current content in a refresh.
     pub build: Box<dyn Build>,
     /// A temporary snapshot to remove afterwards, on success or failure: see
     /// [`Scratch::remove_snapshot`](basalt_transfer::Scratch::remove_snapshot).
@@ -16,29 +16,29 @@ pub struct StartedBuild {
 
 /// Starts the build. Returns `None` if the volume is already complete.
 pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
-    let Target { store, to, scratch, .. } = target;
+    let Target { store, to: new_volume, scratch, .. } = target;
     if !target.refresh {
-        return Ok(match store.streams.build(to, None).await? {
+        return Ok(match store.streams.build(new_volume, None).await? {
             BuildStart::Already(_) => None,
             BuildStart::New(build) => Some(StartedBuild { build, temporary_snapshot: None }),
         });
     }
-    if let Some(build) = store.streams.begin_refresh(to).await? {
+    if let Some(build) = store.streams.begin_refresh(new_volume).await? {
         return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
-    let base_snapshot = scratch.record_new(to.id).await?;
-    let built = async {
-        store.snapshots.take(to.id, base_snapshot).await?;
-        store.streams.build(to, Some(base_snapshot)).await
+    let base_snapshot = scratch.record_new(new_volume.id).await?;
+    let start_build = async {
+        store.snapshots.take(new_volume.id, base_snapshot).await?;
+        store.streams.build(new_volume, Some(base_snapshot)).await
     };
-    match built.await {
+    match start_build.await {
         Ok(BuildStart::New(build)) => Ok(Some(StartedBuild { build, temporary_snapshot: Some(base_snapshot) })),
         Ok(BuildStart::Already(_)) => {
-            scratch.remove_snapshot(store, to.id, base_snapshot).await;
+            scratch.remove_snapshot(store, new_volume.id, base_snapshot).await;
             Ok(None)
         }
         Err(error) => {
-            scratch.remove_snapshot(store, to.id, base_snapshot).await;
+            scratch.remove_snapshot(store, new_volume.id, base_snapshot).await;
             Err(error.into())
         }
     }

@@ -1,4 +1,4 @@
-//! Transfers disks as raw byte streams.
+//! Transfers disks as raw byte streams, as the migration protocol of LXD and Incus does.
 
 use std::io::{self, SeekFrom};
 
@@ -12,18 +12,18 @@ use super::socket::{Message, Socket, closed_error, send_stream};
 /// Granularity of holes, in bytes.
 const HOLE_SIZE: usize = 4096;
 
-/// Sends a whole disk. `notify` counts the bytes.
-pub async fn send(socket: &mut Socket, disk: File, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
-    send_stream(disk, &mut socket.out, notify).await
+/// Sends a whole disk. `on_bytes` is called with the length of each chunk.
+pub async fn send(socket: &mut Socket, disk: File, on_bytes: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+    send_stream(disk, &mut socket.out, on_bytes).await
 }
 
-/// Writes what the other side sends to an empty disk, and leaves holes for zeros. Returns the number of bytes; more than
-/// `max_size` are an error. `notify` counts them.
+/// Writes the received stream to an empty disk, and leaves holes for zeros. Returns the number of bytes, and fails if
+/// there are more than `max_size`. `on_bytes` is called with the length of each chunk.
 pub async fn receive(
     socket: &mut Socket,
     disk: &mut File,
     max_size: u64,
-    notify: &(dyn Fn(u64) + Sync),
+    on_bytes: &(dyn Fn(u64) + Sync),
 ) -> io::Result<u64> {
     let mut length = 0;
     loop {
@@ -41,7 +41,7 @@ pub async fn receive(
             }
             length += part.len() as u64;
         }
-        notify(piece.len() as u64);
+        on_bytes(piece.len() as u64);
     }
     disk.flush().await?;
     disk.sync_all().await?;

@@ -1,11 +1,11 @@
-//! Trees of files, which the host's rsync sends and receives.
+//! Transfers directory trees with the host's rsync, as the migration protocol of LXD and Incus does.
 //!
 //! ```text
 //!  source  rsync SRC/ host:/ -e PROGRAM                    target  rsync --server . DST/
 //!            PROGRAM's input and output <--- fs socket ---> input and output
 //! ```
-//! rsync uses [`REMOTE_SHELL`] as its remote shell. Both sides must pass the same options. The target's rsync obeys the
-//! source, so its caller must confine it.
+//! rsync uses [`REMOTE_SHELL`] as its remote shell. Both sides must pass the same options. The target's rsync writes
+//! whatever the source sends, so its caller must confine it.
 
 use std::io;
 
@@ -59,19 +59,19 @@ pub fn is_success(code: Option<i32>, is_guest_running: bool) -> bool {
     code == Some(0) || is_guest_running && code == Some(EXIT_FILES_VANISHED)
 }
 
-/// Relays a program's output and input over the socket until both streams end. `notify` counts the bytes that flow to
-/// the target.
+/// Relays a program's output and input over the socket until both streams end. `on_bytes` is called with the length of
+/// each chunk that flows to the target.
 pub async fn relay(
     socket: &mut Socket,
     output: impl AsyncRead + Unpin,
     input: impl AsyncWrite + Unpin,
     is_source: bool,
-    notify: &(dyn Fn(u64) + Sync),
+    on_bytes: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
-    let silent: &(dyn Fn(u64) + Sync) = &|_| ();
-    let (sent, received) = if is_source { (notify, silent) } else { (silent, notify) };
+    let ignore_bytes: &(dyn Fn(u64) + Sync) = &|_| ();
+    let (on_sent, on_received) = if is_source { (on_bytes, ignore_bytes) } else { (ignore_bytes, on_bytes) };
     let Socket { out, input: messages } = socket;
-    tokio::try_join!(send_stream(output, out, sent), receive_stream(messages, input, received)).map(drop)
+    tokio::try_join!(send_stream(output, out, on_sent), receive_stream(messages, input, on_received)).map(drop)
 }
 
 #[cfg(test)]

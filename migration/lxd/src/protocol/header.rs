@@ -1,4 +1,5 @@
-//! Messages of the control socket: protobuf, one in each binary message.
+//! The messages on the control socket of the LXD and Incus migration protocol. Each binary websocket message holds one
+//! protobuf message.
 //!
 //! Fields that the other servers need are always sent, even if they have no meaning here. Any field may be missing from
 //! their messages.
@@ -13,20 +14,20 @@ use super::socket::{Message, Socket, closed_error};
 
 /// Value of [`Header::memory`] for a running container that is copied without its memory: its files are sent twice.
 const CONTAINER_RUNNING: i32 = 2;
-/// Version of the index that follows.
+/// Version of the index, the JSON description of the instance or volume that follows the headers.
 const INDEX_VERSION: u32 = 1;
 
 /// How a volume is transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// A tree of files, by rsync. Every server can do that.
+    /// A tree of files, sent with rsync. Every server supports this form.
     Files,
     /// A raw disk image. For a virtual machine, rsync first sends the metadata files.
     Disk,
 }
 
 impl Form {
-    /// The number of this form in a header. Other numbers denote native file system streams.
+    /// The value of this form in `Header::form`. Other values denote native file system streams.
     fn number(self) -> i32 {
         match self {
             Form::Files => 0,
@@ -35,7 +36,7 @@ impl Form {
     }
 }
 
-/// Offer of the source, and answer of the target.
+/// The source's offer, or the target's answer to it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Header {
     /// Number of a [`Form`], or of a format that needs the same file system on both sides.
@@ -47,7 +48,7 @@ pub struct Header {
     /// The ID mapping by which file owners are shifted on the source's disk.
     #[prost(message, repeated, tag = "3")]
     pub owners: Vec<IdMapRange>,
-    /// Names of the snapshots that can be sent, or that are wanted, oldest first.
+    /// Names of the snapshots, oldest first: those available in an offer, those requested in an answer.
     #[prost(string, repeated, tag = "4")]
     pub names: Vec<String>,
     /// Details of the snapshots in `names`.
@@ -65,15 +66,15 @@ pub struct Header {
     /// Size of the disk in bytes. 0 for a storage volume of files.
     #[prost(int64, optional, tag = "11")]
     pub size: Option<i64>,
-    /// Version of the index that can follow.
+    /// Version of the index (the JSON description) that can follow.
     #[prost(uint32, optional, tag = "13")]
     pub index: Option<u32>,
-    /// Basalt only: the source offers a session, or the target opens one.
+    /// Basalt only: the source offers a Basalt transfer session, or the target accepts it.
     #[prost(message, optional, tag = "1000")]
     pub session: Option<SessionOffer>,
 }
 
-/// A range of owner ids.
+/// A range of user or group ids.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct IdMapRange {
     /// Whether the range maps user ids.
@@ -96,7 +97,7 @@ pub struct IdMapRange {
 /// A snapshot, with the configuration that the instance had then.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Snapshot {
-    /// Its name, without that of the instance or volume.
+    /// The snapshot's name, without the name of the instance or volume.
     #[prost(string, required, tag = "1")]
     pub name: String,
     /// Configuration of the instance, without its profiles, or of the volume.
@@ -114,20 +115,20 @@ pub struct Snapshot {
     /// LXD's number of the architecture.
     #[prost(int32, required, tag = "6")]
     pub architecture: i32,
-    /// Whether it has the guest's memory.
+    /// Whether the snapshot includes the guest's memory.
     #[prost(bool, required, tag = "7")]
     pub stateful: bool,
     /// Creation time since 1970: in seconds for instances, in nanoseconds for volumes. LXD sends 0 for volumes.
     #[prost(int64, optional, tag = "8")]
     pub created: Option<i64>,
-    /// Last use of the instance, in seconds.
+    /// Time of the last use of the instance, in seconds since 1970.
     #[prost(int64, optional, tag = "9")]
     pub used: Option<i64>,
     /// Expiry time, in seconds for instances. Unused for volumes.
     #[prost(int64, optional, tag = "10")]
     pub expires: Option<i64>,
-    /// Basalt only: the exact time of an instance's snapshot, in microseconds since 1970. It tells apart two snapshots that
-    /// had one name within a second.
+    /// Basalt only: the exact time of an instance's snapshot, in microseconds since 1970. It distinguishes two
+    /// snapshots that were created with the same name within one second.
     #[prost(int64, optional, tag = "1000")]
     pub created_micros: Option<i64>,
 }
@@ -141,7 +142,7 @@ pub struct ConfigEntry {
     pub value: String,
 }
 
-/// A device.
+/// A device of an instance, with its configuration.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Device {
     #[prost(string, required, tag = "1")]
@@ -162,24 +163,24 @@ pub struct Features {
     /// Data are compressed.
     #[prost(bool, optional, tag = "3")]
     pub compress: Option<bool>,
-    /// The target may send on the socket, too. All servers since 2018 support this.
+    /// rsync traffic is bidirectional. All servers since 2018 support this.
     #[prost(bool, optional, tag = "4")]
     pub answers: Option<bool>,
 }
 
-/// A session of Basalt for the volume: see [`basalt_transfer::Sessions`].
+/// An offer to send the volume in Basalt's own transfer protocol: see [`basalt_transfer::Sessions`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SessionOffer {
-    /// Version of its frames.
+    /// Version of the session's frame format.
     #[prost(uint32, required, tag = "1")]
     pub version: u32,
     /// Id of the volume at the source.
     #[prost(string, required, tag = "2")]
     pub volume: String,
-    /// Epoch of the volume there.
+    /// Epoch of the volume at the source.
     #[prost(uint64, required, tag = "3")]
     pub epoch: u64,
-    /// The snapshot whose state is sent as the volume; empty for the present state.
+    /// The snapshot that is sent as the volume's content. Empty for the current content.
     #[prost(string, required, tag = "4")]
     pub point: String,
     /// Ids of the snapshots that can be sent, in the order of their names.
@@ -193,15 +194,15 @@ pub struct Verdict {
     /// Whether the target has everything.
     #[prost(bool, required, tag = "1")]
     pub success: bool,
-    /// What went wrong.
+    /// The reason for a failure.
     #[prost(string, optional, tag = "2")]
     pub why: Option<String>,
 }
 
 impl Verdict {
     /// The copy has failed.
-    pub fn failed(why: impl Into<String>) -> Self {
-        Verdict { success: false, why: Some(why.into()) }
+    pub fn failed(reason: impl Into<String>) -> Self {
+        Verdict { success: false, why: Some(reason.into()) }
     }
 }
 
@@ -223,7 +224,7 @@ impl Features {
     /// Returns the features that both sides support.
     fn common(self, other: Option<Features>) -> Self {
         let other = other.unwrap_or(Self::NONE);
-        let both = |one: Option<bool>, other: Option<bool>| Some(one == Some(true) && other == Some(true));
+        let both = |left: Option<bool>, right: Option<bool>| Some(left == Some(true) && right == Some(true));
         Features {
             xattrs: both(self.xattrs, other.xattrs),
             delete: both(self.delete, other.delete),
@@ -234,7 +235,7 @@ impl Features {
 }
 
 impl SessionOffer {
-    /// Offers a session for a volume in its present state, or in that of a snapshot.
+    /// Offers a session for the current content of a volume, or for the snapshot `point`.
     pub fn new(volume: VolumeId, epoch: Epoch, point: Option<SnapshotId>, snapshots: &[SnapshotId]) -> Self {
         SessionOffer {
             version: VERSION.into(),
@@ -265,15 +266,19 @@ impl Header {
         Header { memory: Some(CONTAINER_RUNNING), ..self }
     }
 
-    /// The answer of a target that wants these snapshots.
-    pub fn answer(&self, form: Form, wanted: &[String], refresh: bool) -> Self {
-        let all = self.names.iter().enumerate().filter(|(_, name)| wanted.contains(name));
-        let known = self.snapshots.len() == self.names.len();
+    /// Builds the target's answer to this offer, which requests the snapshots in `requested_names`.
+    pub fn answer(&self, form: Form, requested_names: &[String], refresh: bool) -> Self {
+        let requested_snapshots = self.names.iter().enumerate().filter(|(_, name)| requested_names.contains(name));
+        let has_snapshot_details = self.snapshots.len() == self.names.len();
         Header {
             form: form.number(),
             memory: self.memory.filter(|memory| *memory == CONTAINER_RUNNING),
-            names: all.clone().map(|(_, name)| name.clone()).collect(),
-            snapshots: if known { all.map(|(at, _)| self.snapshots[at].clone()).collect() } else { Vec::new() },
+            names: requested_snapshots.clone().map(|(_, name)| name.clone()).collect(),
+            snapshots: if has_snapshot_details {
+                requested_snapshots.map(|(index, _)| self.snapshots[index].clone()).collect()
+            } else {
+                Vec::new()
+            },
             memory_ahead: Some(false),
             rsync: Some(Features::for_form(form).common(self.rsync)),
             refresh: Some(refresh),
@@ -288,7 +293,7 @@ impl Header {
         self.index.is_some_and(|version| version > 0)
     }
 
-    /// Whether the files are sent once more at the end, as the guest runs.
+    /// Whether the files are sent a second time at the end, because the guest is running.
     pub fn sends_files_twice(&self) -> bool {
         self.memory == Some(CONTAINER_RUNNING) && self.form == Form::Files.number()
     }
@@ -300,9 +305,9 @@ impl Header {
 
     /// Returns the session that the source offers, if this program understands it.
     pub fn session(&self) -> Option<&SessionOffer> {
-        let known =
+        let is_supported =
             |offer: &&SessionOffer| offer.version == u32::from(VERSION) && offer.snapshots.len() == self.names.len();
-        self.session.as_ref().filter(known)
+        self.session.as_ref().filter(is_supported)
     }
 
     /// Checks that this answer requests only the form and the snapshots that were offered.

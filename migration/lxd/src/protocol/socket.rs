@@ -1,4 +1,5 @@
-//! Message-oriented sockets, such as websockets. Byte streams are sent over them sequentially.
+//! Message-oriented sockets, such as websockets. Byte streams are sent over a socket one after another, each ended by
+//! `Message::End`.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -15,9 +16,9 @@ const CHUNK_SIZE: usize = 64 << 10;
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// A part of a stream, or a message of its own.
+    /// A chunk of a stream, or a self-contained message.
     Bytes(Bytes),
-    /// The end of a stream: an empty text. The socket stays open.
+    /// The end of a stream, sent as an empty text message. The socket stays open.
     End,
 }
 
@@ -51,7 +52,7 @@ impl Socket {
         self.input.next().await.transpose()
     }
 
-    /// Sends a short text, and its end.
+    /// Sends `text` as a complete stream.
     pub async fn send_text(&mut self, text: Vec<u8>) -> io::Result<()> {
         self.send(Message::Bytes(text.into())).await?;
         self.send(Message::End).await
@@ -71,7 +72,7 @@ impl Socket {
         }
     }
 
-    /// Signals the end of the stream to the other side.
+    /// Closes the socket.
     pub async fn close(&mut self) {
         // The other side may have closed the socket already.
         let _ = self.out.close().await;
@@ -83,11 +84,11 @@ pub(super) fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the other server closed the connection")
 }
 
-/// Sends the whole content of `from` as one stream. `notify` counts the bytes.
+/// Sends the whole content of `from` as one stream. `on_bytes` is called with the length of each chunk.
 pub async fn send_stream(
     mut from: impl AsyncRead + Unpin,
     out: &mut MessageSink,
-    notify: &(dyn Fn(u64) + Sync),
+    on_bytes: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
     let mut piece = BytesMut::new();
     loop {
@@ -95,30 +96,30 @@ pub async fn send_stream(
         if from.read_buf(&mut piece).await? == 0 {
             return out.send(Message::End).await;
         }
-        notify(piece.len() as u64);
+        on_bytes(piece.len() as u64);
         out.send(Message::Bytes(piece.split().freeze())).await?;
     }
 }
 
-/// Writes one stream to `to`, then shuts `to` down. The stream is drained even after a write fails. `notify` counts the
-/// bytes.
+/// Writes one stream to `to`, which is the input of a program, and then shuts `to` down. The stream is drained even
+/// after a write fails. `on_bytes` is called with the length of each chunk.
 pub async fn receive_stream(
     input: &mut MessageStream,
     mut to: impl AsyncWrite + Unpin,
-    notify: &(dyn Fn(u64) + Sync),
+    on_bytes: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
     let mut is_open = true;
     loop {
         match input.next().await.transpose()?.ok_or_else(closed_error)? {
             Message::End => break,
             Message::Bytes(piece) => {
-                notify(piece.len() as u64);
+                on_bytes(piece.len() as u64);
                 // A write error is ignored: the program's exit status has the cause.
                 is_open = is_open && to.write_all(&piece).await.is_ok();
             }
         }
     }
-    // The program may have ended by itself.
+    // The shutdown fails harmlessly if the program has already exited.
     let _ = to.shutdown().await;
     Ok(())
 }
@@ -126,22 +127,23 @@ pub async fn receive_stream(
 /// Returns two sockets that are connected with each other.
 #[cfg(test)]
 pub(crate) fn pair() -> (Socket, Socket) {
-    let half = |sender: tokio::sync::mpsc::Sender<Message>, receiver: tokio::sync::mpsc::Receiver<Message>| Socket {
-        out: Box::pin(futures_util::sink::unfold(sender, |sender, message| async move {
-            sender.send(message).await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-            Ok(sender)
-        })),
-        input: Box::pin(
-            futures_util::stream::unfold(receiver, |mut receiver| async move {
-                Some((Ok(receiver.recv().await?), receiver))
-            })
-            // Like a websocket, the stream keeps returning `None` after its end.
-            .fuse(),
-        ),
-    };
-    let (near, far_in) = tokio::sync::mpsc::channel(8);
-    let (far, near_in) = tokio::sync::mpsc::channel(8);
-    (half(near, near_in), half(far, far_in))
+    let make_socket =
+        |sender: tokio::sync::mpsc::Sender<Message>, receiver: tokio::sync::mpsc::Receiver<Message>| Socket {
+            out: Box::pin(futures_util::sink::unfold(sender, |sender, message| async move {
+                sender.send(message).await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+                Ok(sender)
+            })),
+            input: Box::pin(
+                futures_util::stream::unfold(receiver, |mut receiver| async move {
+                    Some((Ok(receiver.recv().await?), receiver))
+                })
+                // Like a websocket, the stream keeps returning `None` after its end.
+                .fuse(),
+            ),
+        };
+    let (first_sender, second_receiver) = tokio::sync::mpsc::channel(8);
+    let (second_sender, first_receiver) = tokio::sync::mpsc::channel(8);
+    (make_socket(first_sender, first_receiver), make_socket(second_sender, second_receiver))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! Receives a tree with rsync.
+//! Receives the files of an instance or volume from an LXD or Incus server, with rsync.
 //!
 //! ```text
 //!  rsync sees     /volume/              <volume>/.arriving    files next to the root; most are discarded
 //!                 /volume/rootfs/       <volume>/rootfs
 //! ```
-//! A storage volume is only the second directory, as `/volume`.
+//! For a storage volume, rsync sees only `<volume>/rootfs`, as `/volume`.
 
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -37,7 +37,7 @@ pub(super) async fn receive(
     attached: &Attached,
     payload_kind: PayloadKind,
     features: Features,
-    count: &(dyn Fn(u64) + Sync),
+    on_bytes: &(dyn Fn(u64) + Sync),
 ) -> Result<(), StepError> {
     let volume = attached.volume().to_owned();
     let root = match attached {
@@ -56,14 +56,18 @@ pub(super) async fn receive(
     };
     let is_instance = parts.first().is_some_and(|(_, path)| *path == staging);
     let job = Job { parts, sends: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
-    let mut running = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
-    let (stdout, stdin) = running.stdout.take().zip(running.stdin.take()).ok_or("rsync has no input or output")?;
-    let relay_result = files::relay(socket, stdout, stdin, false, count).await;
-    let exit_result = running.wait().await;
+    let mut process = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
+    let (stdout, stdin) = process.stdout.take().zip(process.stdin.take()).ok_or("rsync has no input or output")?;
+    let relay_result = files::relay(socket, stdout, stdin, false, on_bytes).await;
+    let exit_result = process.wait().await;
     relay_result.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
     if let Err(error) = exit_result {
-        let why = rsync_error_text(&error);
-        return Err(if why.contains("No space left") { StepError::NoSpace(why) } else { StepError::Host(why) });
+        let message = rsync_error_text(&error);
+        return Err(if message.contains("No space left") {
+            StepError::NoSpace(message)
+        } else {
+            StepError::Host(message)
+        });
     }
     if payload_kind == PayloadKind::Vm {
         with_volume_tree(&volume, keep_firmware_state).await?;
@@ -76,8 +80,8 @@ async fn with_volume_tree(
     work: impl FnOnce(&Tree) -> io::Result<()> + Send + 'static,
 ) -> Result<(), StepError> {
     let volume = volume.to_owned();
-    let done = spawn_blocking("files beside a root", move || work(&Tree::open(&volume)?)).await;
-    done.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| store_error(&error))
+    let result = spawn_blocking("files beside a root", move || work(&Tree::open(&volume)?)).await;
+    result.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| store_error(&error))
 }
 
 fn store_error(error: &io::Error) -> StepError {
@@ -94,7 +98,7 @@ fn keep_image_metadata(volume: &Tree) -> io::Result<()> {
     let staging = volume.subtree(STAGING_DIRECTORY)?;
     copy(&staging, Path::new(METADATA), volume)?;
     volume.remove_all(TEMPLATES)?;
-    if staging.stat(TEMPLATES).is_ok_and(|found| found.kind == NodeKind::Dir) {
+    if staging.stat(TEMPLATES).is_ok_and(|attributes| attributes.kind == NodeKind::Dir) {
         volume.mkdir(TEMPLATES, 0o755)?;
         for entry in staging.read_dir(TEMPLATES)?.into_iter().take(MAX_FILES) {
             copy(&staging, &Path::new(TEMPLATES).join(entry.name), volume)?;
@@ -134,7 +138,7 @@ fn copy(from: &Tree, path: &Path, to: &Tree) -> io::Result<()> {
 
 /// Copies a regular file within the size limit, and skips anything else.
 fn copy_as(from: &Tree, path: &Path, to: &Tree, new_path: &Path) -> io::Result<()> {
-    if !from.stat(path).is_ok_and(|found| found.kind == NodeKind::File && found.size <= MAX_FILE_SIZE) {
+    if !from.stat(path).is_ok_and(|attributes| attributes.kind == NodeKind::File && attributes.size <= MAX_FILE_SIZE) {
         return Ok(());
     }
     let mut content = Vec::new();
