@@ -32,10 +32,12 @@ async fn list(call: HttpCall) -> Reply {
     let visible_instances = call.view.instances.unsettled().filter(|instance| projects.contains(&instance.project));
     let moves: Vec<(&Instance, &Move)> = visible_instances.filter_map(|i| Some((i, i.placement.moving()?))).collect();
     if call.recursion() == 0 {
-        let url = |(instance, _): &(&Instance, &Move)| {
+        let url_of = |(instance, _): &(&Instance, &Move)| {
             format!("{COLLECTION_URL}/{}{}", instance.name, instance.project.query_suffix())
         };
-        return reply::sync(moves.iter().map(url).collect::<Vec<_>>());
+        return reply::sync(moves.iter().map(url_of).collect::<Vec<_>>());
     }
-    reply::sync(join_all(moves.into_iter().map(|(instance, moving)| to_wire(&call, instance, moving))).await)
+    reply::sync(
+        join_all(moves.into_iter().map(|(instance, current_move)| to_wire(&call, instance, current_move))).await,
+    )
 }

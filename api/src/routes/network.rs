@@ -1,4 +1,4 @@
-//! Managed networks.
+//! Routes for managed networks and for the objects that belong to them.
 
 mod acl;
 mod address_set;
@@ -18,28 +18,29 @@ use basalt_types::network as wire;
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
+    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
     vec![
         Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Network>(),
-        Route::post("/1.0/networks", OWNER, Need::Edit, create, "Creates a network.")
+        Route::post("/1.0/networks", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a network.")
             .with_target()
             .takes::<wire::Post>()
             .creates(),
         Route::get("/1.0/networks/{name}", Access::Projects, Need::View, get, "A network.")
             .with_target()
             .returns_editable::<wire::Network>(),
-        Route::put("/1.0/networks/{name}", OWNER, Need::Edit, put, "Replaces a network's configuration.")
+        Route::put("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a network's configuration.")
             .takes::<wire::Put>()
             .edits(),
-        Route::patch("/1.0/networks/{name}", OWNER, Need::Edit, patch, "Changes a network.")
+        Route::patch("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a network.")
             .takes::<wire::Put>()
             .edits(),
-        Route::post("/1.0/networks/{name}", OWNER, Need::Edit, rename, "Renames a network.")
+        Route::post("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a network.")
             .takes::<wire::Rename>()
             .creates(),
-        Route::delete("/1.0/networks/{name}", OWNER, Need::Edit, delete, "Removes a network.").returns_nothing(),
+        Route::delete("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a network.")
+            .returns_nothing(),
         Route::get(
             "/1.0/network-allocations",
             Access::Projects,

@@ -41,8 +41,8 @@ fn engine_log_name(instance: &Instance) -> String {
 }
 
 async fn list(call: HttpCall, name: String) -> Reply {
-    let engine = engine_log_name(&call.find_instance(&name)?);
-    reply::sync([&engine, CONSOLE_LOG].map(|file| format!("/1.0/instances/{name}/logs/{file}")))
+    let engine_log = engine_log_name(&call.find_instance(&name)?);
+    reply::sync([&engine_log, CONSOLE_LOG].map(|file| format!("/1.0/instances/{name}/logs/{file}")))
 }
 
 async fn get(mut call: HttpCall, name: String, file: String) -> Reply {

@@ -51,14 +51,15 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn list(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
-    let all = render::snapshots(&call.view, &instance);
-    let root = call.path.split('/').nth(2).unwrap_or("instances");
+    let snapshots = render::snapshots(&call.view, &instance);
+    let collection = call.path.split('/').nth(2).unwrap_or("instances");
     let suffix = instance.project.query_suffix();
     match call.recursion() {
         0 => {
-            let url = |s: &basalt_types::instance::Snapshot| format!("/1.0/{root}/{name}/snapshots/{}{suffix}", s.name);
-            reply::sync(all.iter().map(url).collect::<Vec<_>>())
+            let url_of =
+                |s: &basalt_types::instance::Snapshot| format!("/1.0/{collection}/{name}/snapshots/{}{suffix}", s.name);
+            reply::sync(snapshots.iter().map(url_of).collect::<Vec<_>>())
         }
-        _ => reply::list(all.into_iter().map(|snapshot| call.redact_guest_secrets(&instance.project, snapshot))),
+        _ => reply::list(snapshots.into_iter().map(|snapshot| call.redact_guest_secrets(&instance.project, snapshot))),
     }
 }

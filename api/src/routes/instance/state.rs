@@ -39,7 +39,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
     let owner = instance.placement.owner().map(|(node, _)| node);
     let telemetry = &call.ports.telemetry;
-    let live = if owner == Some(call.local_member_id()) {
+    let live_state = if owner == Some(call.local_member_id()) {
         telemetry.measure(instance.id).await
     } else {
         // The owner has the best data. If it is unreachable, its last report is the fallback.
@@ -50,7 +50,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
         }
         telemetry.live_states().await.remove(&instance.id)
     };
-    let state = render::state(render::status(&call.view, &instance), live.as_ref());
+    let state = render::state(render::status(&call.view, &instance), live_state.as_ref());
     let standby_age = standby_age(&telemetry.standby_copies().await, instance.id);
     reply::sync(State { standby_age, standby_warnings: call.view.standby_warnings(&instance), ..state })
 }

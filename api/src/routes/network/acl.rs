@@ -78,8 +78,8 @@ async fn get_log(call: HttpCall, name: String) -> Reply {
     let url = format!("{}/log{}", path(&acl.id()), acl.project.query_suffix());
     entries.extend(call.query_other_members(|_| Some(url.clone()), parse_log).await.into_iter().flatten());
     entries.sort_by(|a, b| a.time.cmp(&b.time));
-    let line = |entry: &wire::LogEntry| serde_json::to_string(entry).map(|text| text + "\n");
-    let text: Result<String, _> = entries.iter().map(line).collect();
+    let to_json_line = |entry: &wire::LogEntry| serde_json::to_string(entry).map(|text| text + "\n");
+    let text: Result<String, _> = entries.iter().map(to_json_line).collect();
     Ok(reply::raw("application/octet-stream", text.map_err(|e| Error::Internal(e.to_string()))?))
 }
 

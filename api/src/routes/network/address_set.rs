@@ -7,21 +7,25 @@ use basalt_types::network::Rename;
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
-    const ONE: &str = "/1.0/network-address-sets/{name}";
+    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const OBJECT_PATH: &str = "/1.0/network-address-sets/{name}";
     vec![
         Route::get("/1.0/network-address-sets", Access::Projects, Need::View, list, "Address sets.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::AddressSet>(),
-        Route::post("/1.0/network-address-sets", OWNER, Need::Edit, create, "Creates an address set.")
+        Route::post("/1.0/network-address-sets", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates an address set.")
             .takes::<wire::AddressSet>()
             .creates(),
-        Route::get(ONE, Access::Projects, Need::View, get, "An address set.").returns_editable::<wire::AddressSet>(),
-        Route::put(ONE, OWNER, Need::Edit, put, "Replaces a set.").takes::<wire::Put>().edits(),
-        Route::patch(ONE, OWNER, Need::Edit, patch, "Changes a set.").takes::<wire::Put>().edits(),
-        Route::post(ONE, OWNER, Need::Edit, rename, "Renames a set that no rule references.")
+        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "An address set.")
+            .returns_editable::<wire::AddressSet>(),
+        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.").takes::<wire::Put>().edits(),
+        Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a set.")
+            .takes::<wire::Put>()
+            .edits(),
+        Route::post(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a set that no rule references.")
             .takes::<Rename>()
             .creates(),
-        Route::delete(ONE, OWNER, Need::Edit, delete, "Removes a set that no rule references.").returns_nothing(),
+        Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a set that no rule references.")
+            .returns_nothing(),
     ]
 }

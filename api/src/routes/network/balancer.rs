@@ -6,8 +6,8 @@ use basalt_types::balance as wire;
 use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
-    const ONE: &str = "/1.0/networks/{name}/load-balancers/{listen}";
+    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const OBJECT_PATH: &str = "/1.0/networks/{name}/load-balancers/{listen}";
     vec![
         Route::get(
             "/1.0/networks/{name}/load-balancers",
@@ -17,12 +17,24 @@ pub(crate) fn routes() -> Vec<Route> {
             "Load balancers of a network.",
         )
         .lists::<wire::Balancer>(),
-        Route::post("/1.0/networks/{name}/load-balancers", OWNER, Need::Edit, create, "Creates a load balancer.")
-            .takes::<wire::Balancer>()
-            .creates(),
-        Route::get(ONE, Access::Projects, Need::View, get, "A load balancer.").returns_editable::<wire::Balancer>(),
-        Route::put(ONE, OWNER, Need::Edit, put, "Replaces a load balancer.").takes::<wire::BalancerPut>().edits(),
-        Route::patch(ONE, OWNER, Need::Edit, patch, "Changes a load balancer.").takes::<wire::BalancerPut>().edits(),
-        Route::delete(ONE, OWNER, Need::Edit, delete, "Removes a load balancer.").returns_nothing(),
+        Route::post(
+            "/1.0/networks/{name}/load-balancers",
+            MAY_MODIFY_NETWORKS,
+            Need::Edit,
+            create,
+            "Creates a load balancer.",
+        )
+        .takes::<wire::Balancer>()
+        .creates(),
+        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A load balancer.")
+            .returns_editable::<wire::Balancer>(),
+        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a load balancer.")
+            .takes::<wire::BalancerPut>()
+            .edits(),
+        Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a load balancer.")
+            .takes::<wire::BalancerPut>()
+            .edits(),
+        Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a load balancer.")
+            .returns_nothing(),
     ]
 }

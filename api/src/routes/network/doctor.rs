@@ -30,35 +30,36 @@ async fn get(call: HttpCall, name: String) -> Reply {
         let kind = network.kind.as_str();
         return Err(Error::Refused(format!("only networks of type ovn can be examined: {name} is of type {kind}")));
     }
-    let me = call.local_member_id();
+    let local_member = call.local_member_id();
     let mut hosts = BTreeMap::new();
-    // A host that is not a chassis takes no part in the network.
-    if call.caller.is_from_member || call.view.members.get(&me).is_some_and(|m| m.announced.chassis.is_some()) {
+    // A host that is not an OVN chassis takes no part in the network.
+    if call.caller.is_from_member || call.view.members.get(&local_member).is_some_and(|m| m.announced.chassis.is_some())
+    {
         hosts.insert(call.local_member_name(), call.ports.diagnostics.switch_state().await);
     }
     if call.caller.is_from_member {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
     }
-    let others = call.view.members.values().filter(|m| m.id != me && m.announced.chassis.is_some());
+    let other_chassis = call.view.members.values().filter(|m| m.id != local_member && m.announced.chassis.is_some());
     let shared_call = &call;
     let shared_network = &network;
-    let requests =
-        others.map(|m| async move { (m.name.to_string(), switch_report(shared_call, shared_network, m.id).await) });
+    let requests = other_chassis
+        .map(|m| async move { (m.name.to_string(), switch_report(shared_call, shared_network, m.id).await) });
     hosts.extend(futures_util::future::join_all(requests).await);
     let findings = call.ports.diagnostics.diagnose(&network, &hosts).await;
-    let healthy = findings.iter().all(|finding| finding.severity != "error");
-    reply::sync(Diagnosis { healthy, findings, hosts })
+    let is_healthy = findings.iter().all(|finding| finding.severity != "error");
+    reply::sync(Diagnosis { healthy: is_healthy, findings, hosts })
 }
 
 async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host {
-    let without_report = |why: String| Host { lacking: why, ..Host::default() };
+    let host_without_report = |why: String| Host { lacking: why, ..Host::default() };
     if !call.view.is_online(node) {
-        return without_report("the member is offline".into());
+        return host_without_report("the member is offline".into());
     }
     match tokio::time::timeout(PEER_DEADLINE, request_switch_report(call, network, node)).await {
         Ok(Ok(host)) => host,
-        Ok(Err(error)) => without_report(error.to_string()),
-        Err(_) => without_report(format!("no answer within {} s", PEER_DEADLINE.as_secs())),
+        Ok(Err(error)) => host_without_report(error.to_string()),
+        Err(_) => host_without_report(format!("no answer within {} s", PEER_DEADLINE.as_secs())),
     }
 }
 

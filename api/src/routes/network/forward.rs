@@ -6,17 +6,21 @@ use basalt_types::balance as wire;
 use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
-    const ONE: &str = "/1.0/networks/{name}/forwards/{listen}";
+    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const OBJECT_PATH: &str = "/1.0/networks/{name}/forwards/{listen}";
     vec![
         Route::get("/1.0/networks/{name}/forwards", Access::Projects, Need::View, list, "Forwards of a network.")
             .lists::<wire::Forward>(),
-        Route::post("/1.0/networks/{name}/forwards", OWNER, Need::Edit, create, "Creates a forward.")
+        Route::post("/1.0/networks/{name}/forwards", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a forward.")
             .takes::<wire::Forward>()
             .creates(),
-        Route::get(ONE, Access::Projects, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
-        Route::put(ONE, OWNER, Need::Edit, put, "Replaces a forward.").takes::<wire::ForwardPut>().edits(),
-        Route::patch(ONE, OWNER, Need::Edit, patch, "Changes a forward.").takes::<wire::ForwardPut>().edits(),
-        Route::delete(ONE, OWNER, Need::Edit, delete, "Removes a forward.").returns_nothing(),
+        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
+        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a forward.")
+            .takes::<wire::ForwardPut>()
+            .edits(),
+        Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a forward.")
+            .takes::<wire::ForwardPut>()
+            .edits(),
+        Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a forward.").returns_nothing(),
     ]
 }

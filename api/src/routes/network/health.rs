@@ -26,9 +26,9 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Handles `GET /1.0/networks/{name}/load-balancers/{listen}/state`. A member without a southbound database forwards
 /// the request to one that has it.
-async fn get(call: HttpCall, name: String, listen: String) -> Reply {
-    let (network, balancer) = balancer::find_visible(&call, &name, &listen).await?;
-    // OVN 23.03 does not check load balancers with an IPv6 address: its monitors are found by ARP.
+async fn get(call: HttpCall, name: String, listen_address: String) -> Reply {
+    let (network, balancer) = balancer::find_visible(&call, &name, &listen_address).await?;
+    // OVN 23.03 does not check load balancers with an IPv6 address, because its health checks find the backends by ARP.
     if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
@@ -38,8 +38,9 @@ async fn get(call: HttpCall, name: String, listen: String) -> Reply {
     let network = call.find_network(network.name.as_str())?;
     let addresses: Vec<_> = balancer.backends.iter().map(|backend| backend.target_address).collect();
     let port_checks = call.ports.diagnostics.health_checks(&call.view, &network, &addresses).await?;
-    let health = |backend: &Backend| (backend.name.clone(), health_of_backend(&balancer, backend, &port_checks));
-    reply::sync(BalancerState { backend_health: balancer.backends.iter().map(health).collect() })
+    let named_health_of =
+        |backend: &Backend| (backend.name.clone(), health_of_backend(&balancer, backend, &port_checks));
+    reply::sync(BalancerState { backend_health: balancer.backends.iter().map(named_health_of).collect() })
 }
 
 fn health_of_backend(balancer: &Balancer, backend: &Backend, port_checks: &[HealthCheck]) -> BackendHealth {
@@ -47,7 +48,7 @@ fn health_of_backend(balancer: &Balancer, backend: &Backend, port_checks: &[Heal
         let protocol = transport.as_str();
         let is_same_port =
             |c: &&HealthCheck| c.address == backend.target_address && c.protocol == protocol && c.port == port;
-        let status = port_checks.iter().find(is_same_port).and_then(|found| found.status.clone());
+        let status = port_checks.iter().find(is_same_port).and_then(|check| check.status.clone());
         CheckedPort { protocol: protocol.into(), port, status: status.unwrap_or_else(|| "unknown".into()) }
     });
     BackendHealth { address: backend.target_address.to_string(), ports: ports.collect() }

@@ -1,4 +1,5 @@
-//! Path through a logical network: the intended state is known here, the actual state comes from OVN.
+//! Reports the state of a logical (OVN) network, with the path that its packets take: ports, gateways and uplink. The
+//! intended state comes from the replicated state, and the actual state from OVN.
 
 use basalt_model::network::{Network, port};
 use basalt_model::{ClusterState, NodeId};
@@ -38,13 +39,14 @@ pub(super) async fn member_with_ovn_access(call: &HttpCall) -> Option<NodeId> {
     if call.caller.is_from_member || call.ports.diagnostics.has_southbound_database().await {
         return None;
     }
-    let me = call.local_member_id();
-    let mut others = call.view.members.values().filter(|m| m.id != me && m.announced.chassis.is_some());
-    others.find(|m| call.view.is_online(m.id)).map(|m| m.id)
+    let local_member = call.local_member_id();
+    let mut other_chassis =
+        call.view.members.values().filter(|m| m.id != local_member && m.announced.chassis.is_some());
+    other_chassis.find(|m| call.view.is_online(m.id)).map(|m| m.id)
 }
 
 fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> PacketPath {
-    let gateway = |chassis: &String| Gateway {
+    let to_gateway = |chassis: &String| Gateway {
         location: chassis_location(call, ovn_state, chassis),
         active: ovn_state.active_gateway.as_ref() == Some(chassis),
     };
@@ -53,8 +55,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
         if !port.network.is_same_network(network) || !call.caller.is_allowed_in(&port.instance.project) {
             continue;
         }
-        let bound = ovn_state.ports.get(&port.name()).cloned().unwrap_or_default();
-        let PortBinding { chassis, up } = bound;
+        let PortBinding { chassis, up } = ovn_state.ports.get(&port.name()).cloned().unwrap_or_default();
         ports.push(PathPort {
             instance: port.instance.name.to_string(),
             project: port.instance.project.to_string(),
@@ -73,7 +74,7 @@ fn build_path(call: &HttpCall, network: &Network, ovn_state: &TrafficPath) -> Pa
     ports.sort_by(|a, b| (&a.project, &a.instance, &a.device).cmp(&(&b.project, &b.instance, &b.device)));
     PacketPath {
         uplink: network.uplink().map(|uplink| uplink.name.to_string()).unwrap_or_default(),
-        gateways: ovn_state.gateways.iter().map(gateway).collect(),
+        gateways: ovn_state.gateways.iter().map(to_gateway).collect(),
         ports,
         lacking: ovn_state.southbound_error.clone().unwrap_or_default(),
     }

@@ -7,17 +7,29 @@ use basalt_types::peer as wire;
 use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
-    const ONE: &str = "/1.0/networks/{name}/peers/{peer}";
+    const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
+    const OBJECT_PATH: &str = "/1.0/networks/{name}/peers/{peer}";
     vec![
         Route::get("/1.0/networks/{name}/peers", Access::Projects, Need::View, list, "Peerings of a network.")
             .lists::<wire::Peer>(),
-        Route::post("/1.0/networks/{name}/peers", OWNER, Need::Edit, create, "Creates one side of a peering.")
-            .takes::<wire::Peer>()
-            .creates(),
-        Route::get(ONE, Access::Projects, Need::View, get, "One side of a peering.").returns_editable::<wire::Peer>(),
-        Route::put(ONE, OWNER, Need::Edit, put, "Replaces one side of a peering.").takes::<Put>().edits(),
-        Route::patch(ONE, OWNER, Need::Edit, patch, "Changes one side of a peering.").takes::<Put>().edits(),
-        Route::delete(ONE, OWNER, Need::Edit, delete, "Removes one side of a peering.").returns_nothing(),
+        Route::post(
+            "/1.0/networks/{name}/peers",
+            MAY_MODIFY_NETWORKS,
+            Need::Edit,
+            create,
+            "Creates one side of a peering.",
+        )
+        .takes::<wire::Peer>()
+        .creates(),
+        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "One side of a peering.")
+            .returns_editable::<wire::Peer>(),
+        Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces one side of a peering.")
+            .takes::<Put>()
+            .edits(),
+        Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes one side of a peering.")
+            .takes::<Put>()
+            .edits(),
+        Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes one side of a peering.")
+            .returns_nothing(),
     ]
 }

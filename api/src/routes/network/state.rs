@@ -1,4 +1,5 @@
-//! Live state of networks on a member, and leases.
+//! Routes for the live state of a network on a member, for its DHCP leases, and for waiting until a member has applied
+//! a change.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -48,8 +49,9 @@ async fn get_apply_errors(call: HttpCall, part: String, version: String) -> Repl
     let version = version.parse().map_err(|why| Error::invalid("path", why))?;
     let part = if call.caller.is_from_member { HostPart::from_name(&part) } else { None };
     let part = part.ok_or_else(|| Error::NotFound("The requested path".into()))?;
-    let applied = tokio::time::timeout(apply_timeout(part), call.await_applied_locally(part, Version(version))).await;
-    let mut errors = applied.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
+    let apply_result =
+        tokio::time::timeout(apply_timeout(part), call.await_applied_locally(part, Version(version))).await;
+    let mut errors = apply_result.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
     // Restricted clients change only networks of their own projects, and must learn nothing about others. Guests are
     // not filtered here: the requesting member reduces those that its client may not see to a count.
     errors.retain(|network, _| {
@@ -73,7 +75,7 @@ fn read_counter(name: &str, file: &str) -> i64 {
 
 async fn get(call: HttpCall, name: String) -> Reply {
     call.forward_to_target()?;
-    // Only names of existing interfaces become part of a path.
+    // The name is checked against the existing interfaces first, because it becomes part of a path in sysfs.
     if call.unmanaged_interfaces().contains(&name) {
         return reply::sync(interface_state(&name));
     }
@@ -98,10 +100,10 @@ async fn get(call: HttpCall, name: String) -> Reply {
 }
 
 fn interface_state(name: &str) -> State {
-    let nets = host::interface_addresses(|interface| interface == name).into_iter();
+    let addresses = host::interface_addresses(|interface| interface == name).into_iter();
     let is_up = read_attribute(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
     State {
-        addresses: nets.map(|net| render::address(net.addr(), net.prefix_len())).collect(),
+        addresses: addresses.map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         counters: Counters {
             bytes_received: read_counter(name, "rx_bytes"),
             bytes_sent: read_counter(name, "tx_bytes"),
@@ -122,7 +124,8 @@ fn interface_state(name: &str) -> State {
 }
 
 fn bridge_state(name: &str) -> Option<Bridge> {
-    let number = |file: &str| read_attribute(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
+    let read_number =
+        |file: &str| read_attribute(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
     let mut ports: Vec<String> = fs::read_dir(Path::new(SYS_CLASS_NET).join(name).join("brif"))
         .ok()?
         .filter_map(|e| e.ok()?.file_name().into_string().ok())
@@ -130,10 +133,10 @@ fn bridge_state(name: &str) -> Option<Bridge> {
     ports.sort();
     Some(Bridge {
         id: read_attribute(name, "bridge/bridge_id")?,
-        stp: number("stp_state") != 0,
-        forward_delay: number("forward_delay"),
-        vlan_default: number("default_pvid"),
-        vlan_filtering: number("vlan_filtering") != 0,
+        stp: read_number("stp_state") != 0,
+        forward_delay: read_number("forward_delay"),
+        vlan_default: read_number("default_pvid"),
+        vlan_filtering: read_number("vlan_filtering") != 0,
         upper_devices: ports,
     })
 }

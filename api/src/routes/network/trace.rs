@@ -47,31 +47,34 @@ async fn get(call: HttpCall) -> Reply {
     let name = call.query("instance").ok_or_else(|| Error::invalid("instance", "is missing"))?;
     let not_found_error = || Error::NotFound(format!("Instance {name:?}"));
     let name = InstanceName::new(name).map_err(|_| not_found_error())?;
-    let found = call.view.instances.values().find(|i| i.project == project && i.name == name);
-    let instance = found.ok_or_else(not_found_error)?;
+    let named_instance = call.view.instances.values().find(|i| i.project == project && i.name == name);
+    let instance = named_instance.ok_or_else(not_found_error)?;
     let ports = port::logical_ports_of(&call.view, instance);
     let device = call.query("device");
-    let port = ports.iter().find(|p| device.is_none_or(|wanted| wanted == p.device)).ok_or_else(|| match device {
-        Some(device) => {
-            Error::invalid("device", format!("{name} has no interface {device:?} on a network of type ovn"))
-        }
-        None => Error::invalid("instance", format!("{name} has no interface on a network of type ovn")),
-    })?;
-    let owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.local_member_id());
-    if let Some(node) = owner
+    let port =
+        ports.iter().find(|p| device.is_none_or(|device_name| device_name == p.device)).ok_or_else(
+            || match device {
+                Some(device) => {
+                    Error::invalid("device", format!("{name} has no interface {device:?} on a network of type ovn"))
+                }
+                None => Error::invalid("instance", format!("{name} has no interface on a network of type ovn")),
+            },
+        )?;
+    let remote_owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.local_member_id());
+    if let Some(node) = remote_owner
         && !call.caller.is_from_member
         && !call.ports.diagnostics.can_trace().await
     {
         return Err(Error::Elsewhere(node));
     }
-    let question = TraceRequest {
+    let trace_request = TraceRequest {
         port: port.name(),
         network: port.network.number,
         destination,
         payload,
         port_names: port_labels(&call),
     };
-    let mut trace = call.ports.diagnostics.trace(question).await?;
+    let mut trace = call.ports.diagnostics.trace(trace_request).await?;
     trace.location = call.local_member_name();
     if !call.caller.has_full_access() {
         // The raw trace names interfaces of other projects.
@@ -100,7 +103,7 @@ fn parse_payload(call: &HttpCall) -> Result<Payload, Error> {
 
 /// Returns the names of logical ports for this caller; those in projects that the caller may not see stay anonymous.
 fn port_labels(call: &HttpCall) -> BTreeMap<String, String> {
-    let all = port::all_logical_ports(&call.view).into_iter().map(|port| {
+    let labels = port::all_logical_ports(&call.view).into_iter().map(|port| {
         let instance = port.instance;
         let label = if call.caller.is_allowed_in(&instance.project) {
             let instance_name = if instance.project == ProjectName::default_project() {
@@ -118,5 +121,5 @@ fn port_labels(call: &HttpCall) -> BTreeMap<String, String> {
         };
         (port.name(), label)
     });
-    all.collect()
+    labels.collect()
 }
