@@ -14,7 +14,7 @@ use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     /// Callers whose project has its own images, rather than sharing those of the default project.
-    const IMAGE_OWNER: Access = Access::Owner(ProjectFeature::Images);
+    const MAY_MODIFY_IMAGES: Access = Access::Owner(ProjectFeature::Images);
     const OBJECT_PATH: &str = "/1.0/images/{fingerprint}";
     vec![
         Route::get("/1.0/images", Access::Public, Need::Nothing, list, "Images.")
@@ -32,18 +32,18 @@ pub(crate) fn routes() -> Vec<Route> {
         .with_parameters(&[Parameter::Server])
         .returns::<Vec<wire::Image>>(),
         Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
-        Route::put(OBJECT_PATH, IMAGE_OWNER, Need::Edit, put, "Replaces the editable fields of an image.")
+        Route::put(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::patch(OBJECT_PATH, IMAGE_OWNER, Need::Edit, patch, "Changes an image.")
+        Route::patch(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, patch, "Changes an image.")
             .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::delete(OBJECT_PATH, IMAGE_OWNER, Need::Edit, delete, "Removes an image.").starts_operation(),
+        Route::delete(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, delete, "Removes an image.").starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/refresh",
-            IMAGE_OWNER,
+            MAY_MODIFY_IMAGES,
             Need::Edit,
             refresh,
             "Updates an image from its source.",
@@ -60,7 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/export",
-            IMAGE_OWNER,
+            MAY_MODIFY_IMAGES,
             Need::Edit,
             secret::push,
             "Sends an image to another server.",
