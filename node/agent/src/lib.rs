@@ -362,16 +362,16 @@ impl Agent {
 /// Whether pools, networks or objects that belong to networks differ, so that the host's side must be checked. The
 /// generation alone is not enough: an object that replaces another one of the same name starts with the same generation.
 fn host_objects_changed(old_view: &StateView, new_view: &StateView) -> bool {
-    let is_same_pool = |previous: &Pool, pool: &Pool| {
-        previous.name == pool.name
-            && (previous.generation, previous.kind) == (pool.generation, pool.kind)
-            && previous.config == pool.config
-            && previous.member_config == pool.member_config
+    let is_same_pool = |old: &Pool, pool: &Pool| {
+        old.name == pool.name
+            && (old.generation, old.kind) == (pool.generation, pool.kind)
+            && old.config == pool.config
+            && old.member_config == pool.member_config
     };
-    let is_same_network = |previous: &Network, network: &Network| {
-        previous.is_same_network(network)
-            && (previous.number, previous.generation) == (network.number, network.generation)
-            && previous.forwards == network.forwards
+    let is_same_network = |old: &Network, network: &Network| {
+        old.is_same_network(network)
+            && (old.number, old.generation) == (network.number, network.generation)
+            && old.forwards == network.forwards
     };
     !(are_pairwise_equal(old_view.pools.values(), new_view.pools.values(), is_same_pool)
         && are_pairwise_equal(old_view.networks.values(), new_view.networks.values(), is_same_network)

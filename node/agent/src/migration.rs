@@ -61,7 +61,6 @@ impl Agent {
     }
 }
 
-///
 #[async_trait]
 impl volume::Freezer for Agent {
     async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError> {
