@@ -17,11 +17,11 @@ pub(crate) fn rules_for_instance(state: &ClusterState, instance: &Instance) -> V
     devices.iter().filter_map(|(name, device)| rules_for_nic(state, instance, name, device.nic()?)).collect()
 }
 
-/// Network and addresses of an interface. Its own addresses are the fixed or assigned ones, and the one derived from
-/// its MAC address.
+/// The network and addresses of an interface.
 struct Addressing<'a> {
     network: Option<&'a Network>,
     mac: Option<Mac>,
+    /// The fixed or assigned addresses, and the IPv6 address that is derived from the MAC address.
     addresses: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
 }
 
@@ -31,30 +31,32 @@ fn addressing<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic:
         return None;
     }
     let mac = instance.spec.mac(name, nic.mac);
-    let derived = || if nic.filter.no_ipv6 { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
-    let assigned = state.addresses.get(&(instance.id, name.to_owned())).and_then(|assignment| assignment.ipv4);
-    let own = (assigned.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derived()).collect());
-    Some(Addressing { network, mac, addresses: own })
+    let derive_ipv6 = || if nic.filter.no_ipv6 { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
+    let assigned_ipv4 = state.addresses.get(&(instance.id, name.to_owned())).and_then(|assignment| assignment.ipv4);
+    let addresses =
+        (assigned_ipv4.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derive_ipv6()).collect());
+    Some(Addressing { network, mac, addresses })
 }
 
 fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
-    let Nic { filter, managed: logical, .. } = device;
+    let Nic { filter, managed: managed_settings, .. } = device;
     let rates = state.enforced_rates(&instance.project, device.rates);
     let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
-    let has_acl_filters = logical.has_acls();
+    let has_acl_filters = managed_settings.has_acls();
     let needs_source_filter = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || has_acl_filters;
     // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
     let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
     let has_acl_filters = has_acl_filters && (is_addressed || device.addresses().next().is_some());
     // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
-    let is_confined = confinement::of(state, &instance.project).is_some_and(|confined| confined.filters_addresses);
+    let is_confined = confinement::of(state, &instance.project)
+        .is_some_and(|project_confinement| project_confinement.filters_addresses);
     let needs_source_filter =
         needs_source_filter && !(is_confined && network.is_some() && filter.disabled_address_key().is_none());
     let source = needs_source_filter.then(|| SourceFilter {
         mac: mac.map(|mac| HwAddr(mac.0)),
         ipv4: (filter.ipv4 || has_acl_filters).then_some(ipv4),
         ipv6: (filter.ipv6 || has_acl_filters).then_some(ipv6),
-        routes: logical.routes.clone(),
+        routes: managed_settings.routes.clone(),
         serves_dhcp: !network.is_some_and(Network::spans_cluster),
     });
     let unbridged = match device.parent {
@@ -77,6 +79,7 @@ pub(super) struct Interface<'a> {
     pub(super) mac: HwAddr,
     /// Excludes addresses that a member's DHCP server chooses.
     pub(super) addresses: Vec<IpAddr>,
+    /// The settings that need a managed network, such as ACLs and routes.
     pub(super) logical: ManagedSettings,
     /// Whether its instance has a proxy with `nat=true`.
     pub(super) has_nat_proxy: bool,
@@ -86,7 +89,7 @@ pub(super) struct Interface<'a> {
 pub(super) fn managed_bridge_interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Vec<Interface<'a>> {
     let devices = state.parsed_devices(&instance.project, &instance.spec);
     let has_nat_proxy = devices.iter().any(|(_, device)| matches!(device, Device::Proxy(proxy) if proxy.nat));
-    let interface = |(name, device): &(String, Device)| {
+    let to_interface = |(name, device): &(String, Device)| {
         let device = device.nic()?;
         let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
         Some(Interface {
@@ -98,5 +101,5 @@ pub(super) fn managed_bridge_interfaces<'a>(state: &'a ClusterState, instance: &
             has_nat_proxy,
         })
     };
-    devices.iter().filter_map(interface).collect()
+    devices.iter().filter_map(to_interface).collect()
 }

@@ -13,9 +13,9 @@
 //! reboots by itself is back on its network immediately, even while no agent runs, because this needs no action by the
 //! agent. The kernel's datapath attaches an interface by name each time the interface appears. The userspace datapath
 //! does not notice that the interface was replaced, so the engine that creates the interface registers it again
-//! ([`Attachment::Userspace`]). A port is ours if its iface-id is the name of an instance's interface. Nothing else in
-//! the database is changed, except what the configuration specifies. The ports of an incoming live migration are added
-//! before the VM is paused, so that OVN knows them by the time it resumes.
+//! ([`Attachment::Userspace`]). The agent manages a port only if its iface-id is the name of an instance's interface.
+//! Nothing else in the database is changed, except what the configuration specifies. The ports of an incoming live
+//! migration are added before the VM is paused, so that OVN knows them by the time it resumes.
 //!
 //! **Failure.** Everything is checked again in each pass of an instance and on the timer, and at once for an instance
 //! whose ports were removed by another program (`lost_ports`). If the switch is unreachable, guests with such
@@ -59,14 +59,16 @@ const DATAPATH_TYPE_KEY: &str = "ovn-bridge-datapath-type";
 /// Overhead of Geneve per packet, in bytes, over IPv4 and over IPv6.
 const GENEVE_OVERHEAD: (u32, u32) = (58, 78);
 
-/// Switch of this host, as far as we may change it.
+/// This host's part of the logical networks: its Open vSwitch, and the settings for it.
 #[derive(Debug)]
 pub struct Overlay {
     switch: Switch,
     options: OvnConfig,
     host: Arc<Host>,
     runner: Arc<dyn CommandRunner>,
+    /// The name of this host in OVN, once it is known.
     chassis: watch::Sender<Option<String>>,
+    /// Why logical networks do not work on this host, if they do not.
     fault: watch::Sender<Option<String>>,
     created_at: Instant,
 }
@@ -95,7 +97,7 @@ impl Overlay {
         self.bind_ports(&view, instance).await
     }
 
-    /// Binds the ports of an instance whose guest is about to be made here.
+    /// Binds the ports of an instance whose guest is about to be created here.
     pub(crate) async fn bind_ports(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
         if let Some(unmet_requirement) = self.unmet_requirement(view, instance).await {
             return Err(unmet_requirement);
@@ -128,35 +130,35 @@ impl Overlay {
                 .collect(),
             Some(_) | None => BTreeMap::new(),
         };
-        // A switch that has never answered must not delay instances on bridges. After its first answer, facts are
-        // cached.
+        // A switch that has never answered must not delay instances on bridges. After its first answer, its settings
+        // are cached.
         if desired_ports.is_empty()
             && timeout_at(self.created_at + FIRST_RESPONSE_TIMEOUT, self.switch.facts()).await.is_err()
         {
             return Ok(());
         }
-        let bound: BTreeMap<String, BoundPort> = match self.list_instance_ports().await {
-            Ok(all) => all
+        let bound_ports: BTreeMap<String, BoundPort> = match self.list_instance_ports().await {
+            Ok(ports) => ports
                 .into_iter()
                 .filter(|p| instance_of_port(&p.iface_id) == Some(id))
                 .map(|p| (p.interface.clone(), p))
                 .collect(),
             // The switch is unreachable, but an instance that needs no ports does not need the switch.
             Err(_) if desired_ports.is_empty() => return Ok(()),
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         };
-        for interface in bound.keys().filter(|name| !desired_ports.contains_key(*name)) {
+        for interface in bound_ports.keys().filter(|name| !desired_ports.contains_key(*name)) {
             self.unbind(interface).await?;
         }
         let is_bound_to = |interface: &String, port: &String| {
-            bound.get(interface).is_some_and(|bound_port| bound_port.iface_id == *port)
+            bound_ports.get(interface).is_some_and(|bound_port| bound_port.iface_id == *port)
         };
         for (interface, port) in desired_ports.iter().filter(|(interface, port)| !is_bound_to(interface, port)) {
             let bridge = &self.options.integration_bridge;
             self.switch.bind_port(bridge, interface, port).await.map_err(|e| chain(&e))?;
         }
         for interface in
-            desired_ports.keys().filter(|name| bound.get(*name).is_some_and(|bound_port| bound_port.is_down))
+            desired_ports.keys().filter(|name| bound_ports.get(*name).is_some_and(|bound_port| bound_port.is_down))
         {
             self.bring_up(interface).await;
         }
@@ -214,15 +216,15 @@ impl Overlay {
 
     /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
     async fn uses_userspace_datapath(&self) -> bool {
-        let reported = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
+        let reported_datapath = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
         // A running guest gets its new configuration even while the switch is unreachable.
-        reported.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
+        reported_datapath.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
     }
 
-    /// Returns the interfaces that are bound to a port of an instance. These are ours to unbind.
+    /// Returns the interfaces that are bound to a port of an instance. The agent may unbind only these.
     async fn list_instance_ports(&self) -> Result<Vec<BoundPort>, String> {
-        let bound = self.switch.ports().await.map_err(|e| chain(&e))?;
-        Ok(bound.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect())
+        let bound_ports = self.switch.ports().await.map_err(|e| chain(&e))?;
+        Ok(bound_ports.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect())
     }
 
     /// Brings up an interface that a guest uses. When a userspace switch attaches a device, it reads the device's flags
@@ -244,7 +246,7 @@ impl Overlay {
     /// Removes ports of instances that are not placed here, and updates the uplinks.
     pub(crate) async fn reconcile_host(&self, ctx: &Context, view: &StateView) {
         let needs_switch = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
-        // After the switch's first answer, facts are cached, even while it is down.
+        // After the switch's first answer, its settings are cached, even while it is down.
         let time_limit = if needs_switch { FIRST_RESPONSE_TIMEOUT } else { Duration::ZERO };
         if timeout(time_limit, self.switch.facts()).await.is_err() {
             if needs_switch {
@@ -252,25 +254,25 @@ impl Overlay {
             }
             return;
         }
-        if let Err(why) = self.reconcile_uplinks(ctx, view).await {
-            tracing::warn!(why, "cannot update the uplinks of logical networks; trying again");
+        if let Err(error) = self.reconcile_uplinks(ctx, view).await {
+            tracing::warn!(why = error, "cannot update the uplinks of logical networks; trying again");
         }
-        let Ok(bound) = self.list_instance_ports().await else { return };
+        let Ok(bound_ports) = self.list_instance_ports().await else { return };
         let is_stray = |view: &ClusterState, port: &str| {
             instance_of_port(port)
                 .is_some_and(|id| !view.instances_on_or_moving_to(ctx.me).any(|instance| instance.id == id))
         };
-        let strays: Vec<_> = bound.into_iter().filter(|port| is_stray(view, &port.iface_id)).collect();
-        if strays.is_empty() {
+        let stray_ports: Vec<_> = bound_ports.into_iter().filter(|port| is_stray(view, &port.iface_id)).collect();
+        if stray_ports.is_empty() {
             return;
         }
         let Ok(latest_state) = ctx.cluster.linearizable().await else { return };
         for BoundPort { interface, iface_id, .. } in
-            strays.into_iter().filter(|port| is_stray(&latest_state, &port.iface_id))
+            stray_ports.into_iter().filter(|port| is_stray(&latest_state, &port.iface_id))
         {
             tracing::warn!(interface, port = iface_id, "removing a leaked port");
-            if let Err(why) = self.unbind(&interface).await {
-                tracing::warn!(why, "the leaked port could not be removed");
+            if let Err(error) = self.unbind(&interface).await {
+                tracing::warn!(why = error, "the leaked port could not be removed");
             }
         }
     }
@@ -280,18 +282,18 @@ impl Overlay {
 /// continues without them.
 async fn wait_for_addresses(cluster: &dyn Cluster, id: InstanceId) -> StateView {
     let mut view = cluster.view();
-    let missing_address = |view: &ClusterState| {
+    let describe_missing = |view: &ClusterState| {
         let ports = view.instances.get(&id).map(|instance| port::logical_ports_of(view, instance)).unwrap_or_default();
         ports.iter().find_map(|p| address::describe_missing_address(view, id, &p.device))
     };
-    let waiting = async {
-        while missing_address(&view).is_some() {
+    let wait = async {
+        while describe_missing(&view).is_some() {
             view = cluster.changed_since(view.version).await;
         }
     };
-    let done = timeout(ADDRESS_TIMEOUT, waiting).await;
-    if let (Err(_), Some(why)) = (done, missing_address(&view)) {
-        tracing::warn!(instance = %id, why, "starting the instance without all its addresses");
+    let wait_result = timeout(ADDRESS_TIMEOUT, wait).await;
+    if let (Err(_), Some(reason)) = (wait_result, describe_missing(&view)) {
+        tracing::warn!(instance = %id, why = reason, "starting the instance without all its addresses");
     }
     view
 }
@@ -301,7 +303,7 @@ fn datapath(facts: &SwitchSettings) -> Option<String> {
     facts.external_ids.get(DATAPATH_TYPE_KEY).cloned()
 }
 
-/// Returns the instance that owns one of our ports: `basalt-netN-instance-ID-DEVICE`.
+/// Returns the instance of a logical port whose name has the form `basalt-netN-instance-ID-DEVICE`.
 fn instance_of_port(port: &str) -> Option<InstanceId> {
     let (number, rest) = port.strip_prefix("basalt-net")?.split_once("-instance-")?;
     number.parse::<u32>().ok()?;

@@ -27,18 +27,22 @@ impl Networks {
         // A failure is logged, and the next pass tries again.
         let _ = self.update_relay_and_hairpins(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
         for network in defined_bridges(&view) {
-            let Ok(wanted) = desired_bridge_spec(network, &view, ctx.me) else { continue };
-            let differs =
-                self.applied_specs.lock().get(&network.name).is_some_and(|(applied_spec, _)| *applied_spec != wanted);
-            if differs {
+            let Ok(desired_spec) = desired_bridge_spec(network, &view, ctx.me) else { continue };
+            let is_outdated = self
+                .applied_specs
+                .lock()
+                .get(&network.name)
+                .is_some_and(|(applied_spec, _)| *applied_spec != desired_spec);
+            if is_outdated {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.update_bridge(ctx, &view, network).await;
             }
             if !network.spans_cluster() {
-                let on_bridge = interfaces.iter().filter(|interface| interface.network.is_same_network(network));
+                let bridge_interfaces =
+                    interfaces.iter().filter(|interface| interface.network.is_same_network(network));
                 let mac_by_address =
-                    on_bridge.flat_map(|nic| nic.addresses.iter().map(|address| (*address, nic.mac))).collect();
-                self.announce_reassigned_addresses(&wanted.name, mac_by_address).await;
+                    bridge_interfaces.flat_map(|nic| nic.addresses.iter().map(|address| (*address, nic.mac))).collect();
+                self.announce_reassigned_addresses(&desired_spec.name, mac_by_address).await;
             }
         }
         self.load_changed_acls(ctx, &view, &interfaces).await;
@@ -77,22 +81,22 @@ impl Networks {
     }
 
     /// Drops the forwarding entries of guests that have moved, so that traffic reaches them even if they send nothing.
-    /// Without `before`, all guests count as moved.
+    /// Returns the new locations. Without `old_locations`, all guests count as moved.
     async fn update_locations(
         &self,
         spec: &BridgeSpec,
         ports: &[&Port<'_>],
-        before: Option<&Locations>,
+        old_locations: Option<&Locations>,
     ) -> Result<Locations, Error> {
-        let now: Locations = ports.iter().copied().filter_map(mac_and_member).collect();
+        let new_locations: Locations = ports.iter().copied().filter_map(mac_and_member).collect();
         let has_moved = |(mac, node): &(&HwAddr, &NodeId)| {
-            before.is_none_or(|before| before.get(*mac).is_some_and(|old_node| old_node != *node))
+            old_locations.is_none_or(|old_locations| old_locations.get(*mac).is_some_and(|old_node| old_node != *node))
         };
-        let moved: BTreeSet<HwAddr> = now.iter().filter(has_moved).map(|(mac, _)| *mac).collect();
-        if !moved.is_empty() {
-            self.host.remove_forwarding_entries(spec, &moved).await?;
+        let moved_macs: BTreeSet<HwAddr> = new_locations.iter().filter(has_moved).map(|(mac, _)| *mac).collect();
+        if !moved_macs.is_empty() {
+            self.host.remove_forwarding_entries(spec, &moved_macs).await?;
         }
-        Ok(now)
+        Ok(new_locations)
     }
 }
 

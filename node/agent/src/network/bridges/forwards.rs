@@ -1,4 +1,5 @@
-//! Makes forwards reach their targets on other members, and lets a guest reach itself through one.
+//! Makes network forwards reach their targets on other members, through a relay, and lets a guest reach itself through
+//! a forward, with hairpin mode on its bridge port.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,10 +27,10 @@ pub(super) struct AppliedForwarding {
 impl Networks {
     /// Like [`Networks::update_relay_and_hairpins`], but also repairs what other programs have changed.
     pub(super) async fn repair_forwards(&self, ctx: &Context) -> Result<(), String> {
-        let mut applied = self.forwards.lock().await;
-        *applied = AppliedForwarding::default();
+        let mut applied_forwarding = self.forwards.lock().await;
+        *applied_forwarding = AppliedForwarding::default();
         let view = ctx.cluster.view();
-        self.update_relay_and_hairpins(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied).await
+        self.update_relay_and_hairpins(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied_forwarding).await
     }
 
     /// Updates the relay and the hairpin ports of forward targets. An error means that forwards cannot reach other
@@ -37,46 +38,51 @@ impl Networks {
     pub(super) async fn update_relay_and_hairpins(
         &self,
         view: &StateView,
-        me: NodeId,
+        local_member: NodeId,
         interfaces: &[Interface<'_>],
-        applied: &mut AppliedForwarding,
+        applied_forwarding: &mut AppliedForwarding,
     ) -> Result<(), String> {
-        if let Err(error) = self.update_hairpins(needed_hairpins(view, interfaces), applied).await {
+        if let Err(error) = self.update_hairpins(needed_hairpins(view, interfaces), applied_forwarding).await {
             tracing::warn!(error = chain(&error), "cannot let guests reach themselves through their forwards");
         }
-        let relay = build_relay(view, me);
-        if applied.relay.as_ref() == Some(&relay) {
+        let relay = build_relay(view, local_member);
+        if applied_forwarding.relay.as_ref() == Some(&relay) {
             return Ok(());
         }
         let result = self.host.ensure_relay(&relay).await.map_err(|error| chain(&error));
-        applied.relay = Some(relay);
-        result.inspect_err(|why| tracing::warn!(why, "forwards cannot reach other members; trying again"))
+        applied_forwarding.relay = Some(relay);
+        result.inspect_err(|reason| tracing::warn!(why = reason, "forwards cannot reach other members; trying again"))
     }
 
     async fn update_hairpins(
         &self,
         hairpins: Vec<Hairpin>,
-        applied: &mut AppliedForwarding,
+        applied_forwarding: &mut AppliedForwarding,
     ) -> Result<(), basalt_net::Error> {
-        if applied.hairpins.as_ref() != Some(&hairpins) {
+        if applied_forwarding.hairpins.as_ref() != Some(&hairpins) {
             self.host.ensure_hairpins(&hairpins).await?;
-            applied.hairpins = Some(hairpins.clone());
+            applied_forwarding.hairpins = Some(hairpins.clone());
         }
         self.host.enable_hairpins(&hairpins).await
     }
 
     /// Returns the members that are online, but do not answer through the tunnels of the networks. Fails if this host
     /// cannot send test packets.
-    pub async fn unreachable_members(&self, view: &StateView, me: NodeId) -> Result<BTreeSet<NodeId>, String> {
-        let peers = view.members.keys().filter(|id| **id != me && view.is_online(**id)).map(|id| id.0);
-        let silent = self.host.find_unreachable_peers(me.0, peers.collect()).await.map_err(|error| chain(&error))?;
-        Ok(silent.into_iter().map(NodeId).collect())
+    pub async fn unreachable_members(
+        &self,
+        view: &StateView,
+        local_member: NodeId,
+    ) -> Result<BTreeSet<NodeId>, String> {
+        let peers = view.members.keys().filter(|id| **id != local_member && view.is_online(**id)).map(|id| id.0);
+        let unreachable_peers =
+            self.host.find_unreachable_peers(local_member.0, peers.collect()).await.map_err(|error| chain(&error))?;
+        Ok(unreachable_peers.into_iter().map(NodeId).collect())
     }
 }
 
 /// Returns the settings of the relay, which carries forwarded traffic to guests on other members. Members of release
 /// 0.1.0 have no relay, and reach a forward only through its listen address.
-fn build_relay(view: &StateView, me: NodeId) -> Relay {
+fn build_relay(view: &StateView, local_member: NodeId) -> Relay {
     let networks: Vec<&Network> = defined_bridges(view).filter(|network| network.spans_cluster()).collect();
     let Some(mtu) = networks.iter().map(|network| BRIDGE_MTU.of(&network.config)).max() else {
         return Relay::default();
@@ -86,7 +92,7 @@ fn build_relay(view: &StateView, me: NodeId) -> Relay {
     }
     let members = view.members.values().map(|member| (member.id.0, member.announced.cluster_address.clone()));
     let mut relay = Relay {
-        member: me.0,
+        member: local_member.0,
         members: members.collect(),
         mtu: u32::try_from(mtu).unwrap_or(u32::MAX),
         forwards: networks.iter().flat_map(|network| acl::forwards(view, network)).collect(),
@@ -98,7 +104,9 @@ fn build_relay(view: &StateView, me: NodeId) -> Relay {
         return relay;
     }
     for port in port::all_spanning_ports(view) {
-        let Some((owner, _)) = port.instance.placement.owner().filter(|(owner, _)| *owner != me) else { continue };
+        let Some((owner, _)) = port.instance.placement.owner().filter(|(owner, _)| *owner != local_member) else {
+            continue;
+        };
         let (ipv4, ipv6) = port.addresses();
         let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6));
         relay.targets.extend(addresses.filter(|address| targets.contains(address)).map(|address| (address, owner.0)));
@@ -117,6 +125,6 @@ fn needed_hairpins(view: &StateView, interfaces: &[Interface<'_>]) -> Vec<Hairpi
             || interface.addresses.iter().any(|address| targets.contains(address))
             || (has_dynamic_address && !interface.network.forwards.is_empty())
     };
-    let hairpin = |interface: &Interface<'_>| Hairpin { port: interface.port.clone(), mac: interface.mac };
-    interfaces.iter().filter(may_be_target).map(hairpin).collect()
+    let to_hairpin = |interface: &Interface<'_>| Hairpin { port: interface.port.clone(), mac: interface.mac };
+    interfaces.iter().filter(may_be_target).map(to_hairpin).collect()
 }

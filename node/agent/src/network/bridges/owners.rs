@@ -1,4 +1,5 @@
-//! Notices when an address passes to another interface, as when an instance is deleted and created again.
+//! Detects and announces that an IP address has passed to another interface, as when an instance is deleted and created
+//! again.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,14 +15,14 @@ const MAX_UNUSED_ADDRESSES: usize = 4096;
 pub(super) type MacByAddress = BTreeMap<IpAddr, HwAddr>;
 
 impl Networks {
-    /// Announces each `current` address of a bridge that previously belonged to another interface.
-    pub(super) async fn announce_reassigned_addresses(&self, bridge: &IfName, current: MacByAddress) {
-        let changed = {
-            let mut by_bridge = self.address_assignments.lock();
-            record_and_list_reassigned(by_bridge.entry(bridge.clone()).or_default(), current)
+    /// Announces each of a bridge's `current_macs` whose address previously belonged to another interface.
+    pub(super) async fn announce_reassigned_addresses(&self, bridge: &IfName, current_macs: MacByAddress) {
+        let reassigned_addresses = {
+            let mut macs_by_bridge = self.address_assignments.lock();
+            record_and_list_reassigned(macs_by_bridge.entry(bridge.clone()).or_default(), current_macs)
         };
-        if !changed.is_empty()
-            && let Err(error) = self.host.announce(bridge, &changed).await
+        if !reassigned_addresses.is_empty()
+            && let Err(error) = self.host.announce(bridge, &reassigned_addresses).await
         {
             let error = basalt_runtime::chain(&error);
             tracing::warn!(%bridge, error, "cannot announce the new owner of an address");
@@ -29,16 +30,16 @@ impl Networks {
     }
 }
 
-/// Returns the addresses whose owner has changed.
-fn record_and_list_reassigned(recorded: &mut MacByAddress, current: MacByAddress) -> Vec<(IpAddr, HwAddr)> {
-    if recorded.len() > current.len() + MAX_UNUSED_ADDRESSES {
-        recorded.retain(|address, _| current.contains_key(address));
+/// Adds `current_macs` to `recorded_macs`, and returns the addresses whose MAC address has changed.
+fn record_and_list_reassigned(recorded_macs: &mut MacByAddress, current_macs: MacByAddress) -> Vec<(IpAddr, HwAddr)> {
+    if recorded_macs.len() > current_macs.len() + MAX_UNUSED_ADDRESSES {
+        recorded_macs.retain(|address, _| current_macs.contains_key(address));
     }
-    let mut changed = Vec::new();
-    for (address, mac) in current {
-        if recorded.insert(address, mac).is_some_and(|old_mac| old_mac != mac) {
-            changed.push((address, mac));
+    let mut reassigned_addresses = Vec::new();
+    for (address, mac) in current_macs {
+        if recorded_macs.insert(address, mac).is_some_and(|old_mac| old_mac != mac) {
+            reassigned_addresses.push((address, mac));
         }
     }
-    changed
+    reassigned_addresses
 }

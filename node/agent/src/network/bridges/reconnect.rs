@@ -25,14 +25,15 @@ impl Networks {
     pub(super) async fn reconnect_guests(&self, ctx: &Context, view: &StateView) {
         let Ok(links) = self.host.list_links().await else { return };
         // Skip interfaces that are down: the engine is still creating them, and must attach them itself.
-        let without_bridge = links.iter().filter(|link| link.up && link.master.is_none());
-        let detached = find_detached_interfaces(view, ctx.me, &without_bridge.map(|link| link.name.as_str()).collect());
+        let unbridged_links = links.iter().filter(|link| link.up && link.master.is_none());
+        let detached_interfaces =
+            find_detached_interfaces(view, ctx.me, &unbridged_links.map(|link| link.name.as_str()).collect());
         // An unmanaged bridge stays missing until the host's administrator recreates it.
-        let exists = |bridge: &IfName| {
+        let bridge_exists = |bridge: &IfName| {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
         };
         for DetachedInterface { port, bridge, vlans } in
-            detached.into_iter().filter(|detached| exists(&detached.bridge))
+            detached_interfaces.into_iter().filter(|interface| bridge_exists(&interface.bridge))
         {
             let result = if vlans.is_default() {
                 self.host.ensure_port(&bridge, &port, None).await
@@ -50,26 +51,30 @@ impl Networks {
     }
 }
 
-/// Returns the interfaces of guests here that are in `without_bridge` but belong on a bridge.
-fn find_detached_interfaces(view: &StateView, me: NodeId, without_bridge: &BTreeSet<&str>) -> Vec<DetachedInterface> {
-    if !without_bridge.iter().any(|name| name.starts_with(nic::HOST_INTERFACE_PREFIX)) {
+/// Returns the interfaces of guests here that are in `unbridged_names` but belong on a bridge.
+fn find_detached_interfaces(
+    view: &StateView,
+    local_member: NodeId,
+    unbridged_names: &BTreeSet<&str>,
+) -> Vec<DetachedInterface> {
+    if !unbridged_names.iter().any(|name| name.starts_with(nic::HOST_INTERFACE_PREFIX)) {
         return Vec::new();
     }
-    let mut detached = Vec::new();
-    for instance in view.undeleted_instances_on(me) {
-        for (device, parsed) in view.parsed_devices(&instance.project, &instance.spec) {
+    let mut detached_interfaces = Vec::new();
+    for instance in view.undeleted_instances_on(local_member) {
+        for (device, parsed_device) in view.parsed_devices(&instance.project, &instance.spec) {
             let port = nic::host_interface_name(instance.id, &device);
-            let Some(nic) = parsed.nic() else { continue };
-            if !without_bridge.contains(port.as_str()) {
+            let Some(nic) = parsed_device.nic() else { continue };
+            if !unbridged_names.contains(port.as_str()) {
                 continue;
             }
             let bridge = expected_bridge(view, &instance.project, nic).and_then(|bridge| IfName::new(bridge).ok());
             if let Some((port, bridge)) = IfName::new(port).ok().zip(bridge) {
-                detached.push(DetachedInterface { port, bridge, vlans: nic.vlans.clone() });
+                detached_interfaces.push(DetachedInterface { port, bridge, vlans: nic.vlans.clone() });
             }
         }
     }
-    detached
+    detached_interfaces
 }
 
 /// Returns the bridge that an interface belongs on: that of a managed network, or one of the host.

@@ -1,5 +1,6 @@
-//! Keeps running guests filtered until the firewall is rebuilt from the state. That can take long: the agent may not
-//! have reached the cluster yet, or guests may run that the cluster does not know.
+//! Restores the saved firewall tables, which keeps running guests filtered until the firewall is rebuilt from the
+//! state. That can take long: the agent may not have reached the cluster yet, or guests may run that the cluster does
+//! not know.
 
 use basalt_runtime::chain;
 

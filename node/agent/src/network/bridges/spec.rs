@@ -28,15 +28,19 @@ const MTU_WITH_TUNNELS: u32 = 1400;
 const MIN_LEASE_SECS: u64 = 120;
 
 /// Returns the complete spec of a network's bridge on this node.
-pub(super) fn desired_bridge_spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
-    let mut spec = spec_from_config(network, view, me)?;
+pub(super) fn desired_bridge_spec(
+    network: &Network,
+    view: &StateView,
+    local_member: NodeId,
+) -> Result<BridgeSpec, String> {
+    let mut spec = spec_from_config(network, view, local_member)?;
     // Always set: a bridge would otherwise keep the MTU that was configured before.
     spec.mtu.get_or_insert(if spec.tunnels.is_empty() { DEFAULT_MTU } else { MTU_WITH_TUNNELS });
     Ok(spec)
 }
 
-/// Returns the spec of a network's bridge on this node.
-fn spec_from_config(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
+/// Returns the spec of a network's bridge on this node, without the default MTU.
+fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -> Result<BridgeSpec, String> {
     let config = &network.config;
     let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::chain(&e))?;
     let mut spec = BridgeSpec::new(name);
@@ -62,43 +66,44 @@ fn spec_from_config(network: &Network, view: &StateView, me: NodeId) -> Result<B
     spec.ipv6_dhcp = bridge::IPV6_DHCP.of(config);
     spec.ipv6_dhcp_stateful = bridge::IPV6_DHCP_STATEFUL.of(config);
     let has_address_family = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
-    let guest_routes = view.undeleted_instances_on(me).flat_map(|instance| view.bridge_routes(instance));
+    let guest_routes = view.undeleted_instances_on(local_member).flat_map(|instance| view.bridge_routes(instance));
     let guest_routes = guest_routes.filter(|route| route.bridge.is_same_network(network)).map(|route| route.subnet);
     let routes: BTreeSet<IpNet> =
         network.routes().iter().map(IpNet::trunc).chain(guest_routes).filter(has_address_family).collect();
     spec.routes = routes.into_iter().collect();
-    let external =
+    let external_interfaces =
         bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::parse_external_interfaces(text).ok());
-    spec.external = external.unwrap_or_default().iter().filter_map(external_port).collect();
+    spec.external = external_interfaces.unwrap_or_default().iter().filter_map(external_port).collect();
     let tunnels = tunnel::of(network).into_iter();
     spec.tunnels = tunnels.filter_map(|(name, tunnel)| Some((IfName::new(name).ok()?, tunnel))).collect();
-    spec.span = network.spans_cluster().then(|| build_span(network, view, me));
+    spec.span = network.spans_cluster().then(|| build_span(network, view, local_member));
     spec.raw_dnsmasq = bridge::RAW_DNSMASQ.of(config).unwrap_or_default();
     spec.ipv4_dhcp_ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
-    let expiry = bridge::IPV4_DHCP_EXPIRY.of(config);
-    spec.ipv4_dhcp_expiry = Duration::from_secs(expiry.max(MIN_LEASE_SECS));
-    let expiry = bridge::IPV6_DHCP_EXPIRY.of(config).unwrap_or(expiry);
-    spec.ipv6_dhcp_expiry = Duration::from_secs(expiry.max(MIN_LEASE_SECS));
+    let expiry_secs = bridge::IPV4_DHCP_EXPIRY.of(config);
+    spec.ipv4_dhcp_expiry = Duration::from_secs(expiry_secs.max(MIN_LEASE_SECS));
+    let expiry_secs = bridge::IPV6_DHCP_EXPIRY.of(config).unwrap_or(expiry_secs);
+    spec.ipv6_dhcp_expiry = Duration::from_secs(expiry_secs.max(MIN_LEASE_SECS));
     spec.dns_domain = Some(DnsName::new(bridge::DNS_DOMAIN.of(config)).map_err(|e| basalt_runtime::chain(&e))?);
     spec.dns_servers = bridge::DNS_NAMESERVERS.of(config).unwrap_or_default();
-    let search = bridge::DNS_SEARCH.of(config).unwrap_or_default();
-    spec.dns_search = search.split(',').filter_map(|domain| DnsName::new(domain.trim()).ok()).collect();
-    spec.static_leases = static_leases(network, view, me);
-    let mode = bridge::DNS_MODE.of(config);
-    spec.dns_client_names = mode == "dynamic";
-    if mode != "managed" {
+    let search_domains = bridge::DNS_SEARCH.of(config).unwrap_or_default();
+    spec.dns_search = search_domains.split(',').filter_map(|domain| DnsName::new(domain.trim()).ok()).collect();
+    spec.static_leases = static_leases(network, view, local_member);
+    let dns_mode = bridge::DNS_MODE.of(config);
+    spec.dns_client_names = dns_mode == "dynamic";
+    if dns_mode != "managed" {
         spec.static_leases.iter_mut().for_each(|lease| lease.hostname = None);
     }
     spec.forwards = acl::forwards(view, network);
     Ok(spec)
 }
 
-/// Returns the other members as the ends of the tunnel, and the interfaces that must not reach each other through it.
-fn build_span(network: &Network, view: &StateView, me: NodeId) -> Span {
+/// Returns the settings for a bridge that spans the cluster: the other members as the ends of the VXLAN tunnel, and the
+/// interfaces that must not reach each other through it.
+fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span {
     let mut span = Span { vxlan_id: network.number, guest_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
     for member in view.members.values() {
         let address = member.announced.cluster_address.clone();
-        if member.id == me {
+        if member.id == local_member {
             span.own_endpoint = address;
         } else {
             span.peers.insert(address);
@@ -106,17 +111,17 @@ fn build_span(network: &Network, view: &StateView, me: NodeId) -> Span {
     }
     let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is_same_network(network);
     let may_be_isolated = |instance: &&Instance| view.has_device_key(instance, &[nic::SECURITY_PORT_ISOLATION.name()]);
-    let isolated_here = view
-        .undeleted_instances_on(me)
+    let local_isolated_ports = view
+        .undeleted_instances_on(local_member)
         .filter(may_be_isolated)
         .flat_map(|instance| port::addressed_ports_of(view, instance))
         .filter(is_isolated);
-    span.isolated.0 = isolated_here
+    span.isolated.0 = local_isolated_ports
         .filter_map(|port| IfName::new(host_interface_name(port.instance.id, &port.device)).ok())
         .collect();
     if !span.isolated.0.is_empty() {
-        let isolated_anywhere = port::all_spanning_ports(view).into_iter().filter(is_isolated);
-        span.isolated.1 = isolated_anywhere.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
+        let all_isolated_ports = port::all_spanning_ports(view).into_iter().filter(is_isolated);
+        span.isolated.1 = all_isolated_ports.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
     }
     span
 }
@@ -141,24 +146,25 @@ fn nat_order(config_value: Option<&str>) -> NatOrder {
 }
 
 fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
-    let name = |name: &NetworkName| IfName::new(name.as_str()).ok();
+    let to_if_name = |name: &NetworkName| IfName::new(name.as_str()).ok();
     let vlan = match &interface.vlan {
-        Some((parent, vlan)) => Some((name(parent)?, *vlan)),
+        Some((parent, vlan)) => Some((to_if_name(parent)?, *vlan)),
         None => None,
     };
-    Some(ExternalPort { name: name(&interface.name)?, vlan })
+    Some(ExternalPort { name: to_if_name(&interface.name)?, vlan })
 }
 
 /// Returns the static addresses and the names of all local interfaces on this network. An interface belongs to it until
 /// its instance is gone, so that a guest that is being removed gets no new lease.
-fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticLease> {
+fn static_leases(network: &Network, view: &StateView, local_member: NodeId) -> Vec<StaticLease> {
     let mut names = names::TakenNames::default();
     let mut leases = Vec::new();
-    for instance in lease_candidates(network, view, me) {
+    for instance in lease_candidates(network, view, local_member) {
         // The limits and filters that a project imposes do not matter here, and take time to compute.
-        let configured = view.configured_devices(&instance.project, &instance.spec).into_iter();
-        let mut devices: Vec<(String, Device)> =
-            configured.filter_map(|(name, properties)| Some((name, device::parse(&properties).ok()?))).collect();
+        let configured_devices = view.configured_devices(&instance.project, &instance.spec).into_iter();
+        let mut devices: Vec<(String, Device)> = configured_devices
+            .filter_map(|(name, device_config)| Some((name, device::parse(&device_config).ok()?)))
+            .collect();
         if network.spans_cluster() {
             devices
                 .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
@@ -166,8 +172,9 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
         for (name, device) in devices {
             // Traffic of an interface with its own untagged VLAN does not reach the bridge's DHCP server.
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
-            let is_on_this_network =
-                view.network_of_nic(&instance.project, nic).is_some_and(|on| on.is_same_network(network));
+            let is_on_this_network = view
+                .network_of_nic(&instance.project, nic)
+                .is_some_and(|nic_network| nic_network.is_same_network(network));
             if !is_on_this_network {
                 continue;
             }
@@ -199,16 +206,16 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
 
 /// Returns the local instances that may have a static lease or a DNS name, oldest first. Every start needs the leases,
 /// so this avoids parsing the devices of stopped instances that cannot have one.
-fn lease_candidates<'a>(network: &Network, view: &'a StateView, me: NodeId) -> Vec<&'a Instance> {
-    let mut instances: Vec<&Instance> = view.assigned_to(me).collect();
+fn lease_candidates<'a>(network: &Network, view: &'a StateView, local_member: NodeId) -> Vec<&'a Instance> {
+    let mut instances: Vec<&Instance> = view.assigned_to(local_member).collect();
     if network.spans_cluster() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
         let has_no_lease = |instance: &mut &Instance| {
             stays_stopped(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()])
         };
-        let others: Vec<&Instance> = instances.extract_if(.., has_no_lease).collect();
+        let instances_without_lease: Vec<&Instance> = instances.extract_if(.., has_no_lease).collect();
         let names: BTreeSet<DnsName> = instances.iter().copied().filter_map(names::of_instance).collect();
         let has_same_name = |other: &&Instance| names::of_instance(other).is_some_and(|name| names.contains(&name));
-        instances.extend(others.into_iter().filter(has_same_name));
+        instances.extend(instances_without_lease.into_iter().filter(has_same_name));
     }
     // If names differ only in case, the oldest instance has the name.
     instances.sort_by_key(|instance| (instance.created_at, instance.id));

@@ -1,4 +1,5 @@
-//! The interfaces of an instance on managed bridges, with the addresses that are assigned to them.
+//! Describes the interfaces of an instance on managed bridges, with their assigned addresses, for confinement (the
+//! isolation of restricted projects).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -51,7 +52,7 @@ pub(super) enum Ipv4Assignment {
     Reserved(Option<Ipv4Addr>),
 }
 
-/// Whether a bridge has machines whose addresses the cluster does not know.
+/// Whether external interfaces or tunnels connect a bridge to machines whose addresses the cluster does not know.
 pub(super) fn has_other_machines(network: &Network) -> bool {
     network.config_value(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::of(network).is_empty()
 }
@@ -61,13 +62,14 @@ pub(super) fn uses_dynamic_leases(network: &Network) -> bool {
     !network.spans_cluster() && network.has_dhcp() && network.subnet4().is_some()
 }
 
-pub(super) fn describe_guest(view: &StateView, instance: &Instance, me: NodeId) -> Guest {
-    let is_filtered = confinement::of(view, &instance.project).is_some_and(|confined| confined.filters_addresses);
+pub(super) fn describe_guest(view: &StateView, instance: &Instance, local_member: NodeId) -> Guest {
+    let is_filtered = confinement::of(view, &instance.project)
+        .is_some_and(|project_confinement| project_confinement.filters_addresses);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     devices.sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
     let mut interfaces = Vec::new();
-    for (device, parsed) in &devices {
-        if let Some(nic) = parsed.nic()
+    for (device, parsed_device) in &devices {
+        if let Some(nic) = parsed_device.nic()
             && let Some(network) = view.network_of_nic(&instance.project, nic)
             && network.kind == NetworkKind::Bridge
         {
@@ -75,12 +77,12 @@ pub(super) fn describe_guest(view: &StateView, instance: &Instance, me: NodeId) 
         }
     }
     let owner = instance.placement.owner().map(|(node, _)| node);
-    let target = instance.placement.moving().and_then(|moving| moving.to);
+    let target = instance.placement.moving().and_then(|active_move| active_move.to);
     Guest {
         project: instance.project.clone(),
         name: names::of_instance(instance),
         created_at: instance.created_at,
-        is_here: owner == Some(me) || target == Some(me),
+        is_here: owner == Some(local_member) || target == Some(local_member),
         is_stopped: stays_stopped(instance),
         interfaces,
     }
@@ -128,13 +130,13 @@ impl Attachment<'_> {
             return Ipv4Assignment::None;
         }
         let key = (self.instance.id, self.device.to_owned());
-        let fixed = self.nic.ipv4.filter(|ip| self.is_usable_in_subnet(IpAddr::V4(*ip)));
+        let fixed_address = self.nic.ipv4.filter(|ip| self.is_usable_in_subnet(IpAddr::V4(*ip)));
         let address = if self.network.assigns_ipv4() {
-            self.view.addresses.get(&key).and_then(|assigned| assigned.ipv4)
+            self.view.addresses.get(&key).and_then(|assignment| assignment.ipv4)
         } else {
-            fixed.filter(|ip| self.may_use_address(IpAddr::V4(*ip)))
+            fixed_address.filter(|ip| self.may_use_address(IpAddr::V4(*ip)))
         };
-        if self.is_filtered && uses_dynamic_leases(self.network) && address == fixed {
+        if self.is_filtered && uses_dynamic_leases(self.network) && address == fixed_address {
             return Ipv4Assignment::Reserved(address);
         }
         address.map_or(Ipv4Assignment::None, Ipv4Assignment::Known)
@@ -164,8 +166,8 @@ impl Attachment<'_> {
     /// of routers and other machines.
     fn may_use_mac(&self, mac: Mac) -> bool {
         let is_uplink = self.network.config_value(bridge::IPV4_OVN_RANGES.name()).is_some();
-        let has_others = is_uplink || has_other_machines(self.network);
-        !self.is_filtered || !has_others || mac.0.starts_with(&MAC_PREFIX)
+        let has_foreign_machines = is_uplink || has_other_machines(self.network);
+        !self.is_filtered || !has_foreign_machines || mac.0.starts_with(&MAC_PREFIX)
     }
 
     fn refusal_reason(&self, mac: Option<Mac>, has_address: bool) -> Option<String> {

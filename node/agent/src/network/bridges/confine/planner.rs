@@ -1,4 +1,5 @@
-//! Keeps the confinement policy of this host current. The cost depends on the size of a change, not of the cluster.
+//! Keeps the confinement policy of this host current: the rules that isolate the guests of restricted projects. The
+//! cost depends on the size of a change, not of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -30,34 +31,36 @@ pub(super) struct Planner {
 
 impl Planner {
     /// Reads what has changed in the state. Returns whether that may change the policy.
-    pub(super) fn read(&mut self, view: &StateView, me: NodeId) -> bool {
-        let before = self.view.replace(view.clone());
+    pub(super) fn read(&mut self, view: &StateView, local_member: NodeId) -> bool {
+        let old_view = self.view.replace(view.clone());
         let mut has_changed = true;
-        if let Some(before) = &before
-            && let Some(changed) = changed_instances(before, view)
+        if let Some(old_view) = &old_view
+            && let Some(changed_ids) = changed_instances(old_view, view)
         {
-            for id in changed {
+            for id in changed_ids {
                 self.set_guest(
                     view,
                     id,
-                    view.instances.get(&id).and_then(|instance| self.describe_if_relevant(view, instance, me)),
+                    view.instances
+                        .get(&id)
+                        .and_then(|instance| self.describe_if_relevant(view, instance, local_member)),
                 );
             }
-            if before.members == view.members && before.config == view.config {
+            if old_view.members == view.members && old_view.config == view.config {
                 has_changed = !self.changed_projects.is_empty();
             } else {
-                let Policy { groups, unconfined_interfaces: released, .. } = std::mem::take(&mut self.policy);
-                self.policy = Policy { groups, unconfined_interfaces: released, ..policy::without_guests(view, me) };
+                let Policy { groups, unconfined_interfaces, .. } = std::mem::take(&mut self.policy);
+                self.policy = Policy { groups, unconfined_interfaces, ..policy::without_guests(view, local_member) };
             }
         } else {
-            let reserved = std::mem::take(&mut self.reserved_addresses);
-            *self = Planner { view: Some(view.clone()), reserved_addresses: reserved, ..Planner::default() };
-            self.policy = policy::without_guests(view, me);
-            for instance in view.instances_on_or_moving_to(me) {
-                self.set_guest(view, instance.id, self.describe_if_relevant(view, instance, me));
+            let reserved_addresses = std::mem::take(&mut self.reserved_addresses);
+            *self = Planner { view: Some(view.clone()), reserved_addresses, ..Planner::default() };
+            self.policy = policy::without_guests(view, local_member);
+            for instance in view.instances_on_or_moving_to(local_member) {
+                self.set_guest(view, instance.id, self.describe_if_relevant(view, instance, local_member));
             }
         }
-        self.load_reachable_guests(view, me);
+        self.load_reachable_guests(view, local_member);
         has_changed
     }
 
@@ -75,10 +78,10 @@ impl Planner {
 
     /// Replaces the addresses that this member has reserved on a bridge.
     pub(super) fn set_reserved(&mut self, bridge: &NetworkName, addresses: BTreeMap<HwAddr, Ipv4Addr>) {
-        let before = self.reserved_addresses.remove(bridge).unwrap_or_default();
+        let old_addresses = self.reserved_addresses.remove(bridge).unwrap_or_default();
         for guest in self.guests.values().flat_map(BTreeMap::values) {
             let mut macs = guest.interfaces.iter().filter_map(|interface| interface.mac);
-            if macs.any(|mac| before.get(&mac) != addresses.get(&mac)) {
+            if macs.any(|mac| old_addresses.get(&mac) != addresses.get(&mac)) {
                 self.changed_projects.insert(guest.project.clone());
             }
         }
@@ -87,38 +90,42 @@ impl Planner {
 
     /// Returns the policy for the state that was read last.
     pub(super) fn refresh_policy(&mut self) -> &Policy {
-        let changed = std::mem::take(&mut self.changed_projects);
+        let changed_projects = std::mem::take(&mut self.changed_projects);
         if let Some(view) = &self.view
-            && !changed.is_empty()
+            && !changed_projects.is_empty()
         {
-            let observers = changed.iter().filter_map(|project| self.reachable_from.get(project)).flatten();
-            let outdated: BTreeMap<&str, &ProjectName> = observers.map(|project| (project.as_str(), project)).collect();
-            self.policy.groups.retain(|id, _| !outdated.contains_key(id.project.as_str()));
-            for project in outdated.into_values() {
+            let affected_projects =
+                changed_projects.iter().filter_map(|project| self.reachable_from.get(project)).flatten();
+            let outdated_projects: BTreeMap<&str, &ProjectName> =
+                affected_projects.map(|project| (project.as_str(), project)).collect();
+            self.policy.groups.retain(|id, _| !outdated_projects.contains_key(id.project.as_str()));
+            for project in outdated_projects.into_values() {
                 self.policy.groups.extend(policy::build_groups(view, project, &self.guests, &self.reserved_addresses));
             }
         }
         &self.policy
     }
 
-    fn describe_if_relevant(&self, view: &StateView, instance: &Instance, me: NodeId) -> Option<Guest> {
-        if let Some(moving) = instance.placement.moving()
-            && moving.to == Some(me)
-            && moving.from != me
+    /// Describes an instance if it is on this member, is moving here, or may be reached by a confined project here.
+    fn describe_if_relevant(&self, view: &StateView, instance: &Instance, local_member: NodeId) -> Option<Guest> {
+        if let Some(active_move) = instance.placement.moving()
+            && active_move.to == Some(local_member)
+            && active_move.from != local_member
         {
             // An incoming guest has the plan's project and devices, and may run before the move is committed.
-            let plan = &moving.plan;
+            let plan = &active_move.plan;
             let spec = Spec {
                 devices: plan.spec.devices.clone(),
                 profiles: plan.spec.profiles.clone(),
                 ..instance.spec.clone()
             };
-            let arriving =
+            let incoming_instance =
                 Instance { spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
-            return Some(interfaces::describe_guest(view, &arriving, me));
+            return Some(interfaces::describe_guest(view, &incoming_instance, local_member));
         }
-        let is_relevant = instance.placement.concerns(me) || self.reachable_from.contains_key(&instance.project);
-        is_relevant.then(|| interfaces::describe_guest(view, instance, me))
+        let is_relevant =
+            instance.placement.concerns(local_member) || self.reachable_from.contains_key(&instance.project);
+        is_relevant.then(|| interfaces::describe_guest(view, instance, local_member))
     }
 
     fn set_guest(&mut self, view: &StateView, id: InstanceId, guest: Option<Guest>) {
@@ -126,9 +133,9 @@ impl Planner {
             return;
         }
         if let Some(project) = self.project_by_guest.remove(&id)
-            && let Some(old) = self.guests.get_mut(&project).and_then(|guests| guests.remove(&id))
+            && let Some(old_guest) = self.guests.get_mut(&project).and_then(|guests| guests.remove(&id))
         {
-            for interface in &old.interfaces {
+            for interface in &old_guest.interfaces {
                 self.policy.unconfined_interfaces.remove(&interface.host_interface);
             }
             self.changed_projects.insert(project);
@@ -145,18 +152,18 @@ impl Planner {
     }
 
     /// When a confined project gets its first local guest, loads the remote guests that the project may reach.
-    fn load_reachable_guests(&mut self, view: &StateView, me: NodeId) {
+    fn load_reachable_guests(&mut self, view: &StateView, local_member: NodeId) {
         let mut projects_to_load = BTreeSet::new();
         for project in &self.changed_projects {
-            let Some(confined) = confinement::of(view, project) else { continue };
+            let Some(project_confinement) = confinement::of(view, project) else { continue };
             if !self.guests.get(project).is_some_and(|guests| guests.values().any(|guest| guest.is_here)) {
                 continue;
             }
-            for reachable in confined.projects {
-                if !self.reachable_from.contains_key(&reachable) {
-                    projects_to_load.insert(reachable.clone());
+            for reachable_project in project_confinement.projects {
+                if !self.reachable_from.contains_key(&reachable_project) {
+                    projects_to_load.insert(reachable_project.clone());
                 }
-                self.reachable_from.entry(reachable).or_default().insert(project.clone());
+                self.reachable_from.entry(reachable_project).or_default().insert(project.clone());
             }
         }
         if projects_to_load.is_empty() {
@@ -164,7 +171,7 @@ impl Planner {
         }
         for instance in view.instances.values() {
             if projects_to_load.contains(&instance.project) && !self.project_by_guest.contains_key(&instance.id) {
-                self.set_guest(view, instance.id, self.describe_if_relevant(view, instance, me));
+                self.set_guest(view, instance.id, self.describe_if_relevant(view, instance, local_member));
             }
         }
     }
@@ -172,21 +179,21 @@ impl Planner {
 
 /// Returns the instances whose interfaces may differ between two states; `None` if any may. A table that was not changed
 /// is compared by its pointer.
-fn changed_instances(before: &StateView, now: &StateView) -> Option<BTreeSet<InstanceId>> {
-    let is_comparable = before.feature_level == now.feature_level
-        && before.networks == now.networks
-        && before.projects == now.projects
-        && before.profiles == now.profiles;
+fn changed_instances(old_view: &StateView, new_view: &StateView) -> Option<BTreeSet<InstanceId>> {
+    let is_comparable = old_view.feature_level == new_view.feature_level
+        && old_view.networks == new_view.networks
+        && old_view.projects == new_view.projects
+        && old_view.profiles == new_view.profiles;
     if !is_comparable {
         return None;
     }
-    let mut changed = now.instances.changed_since(&before.instances)?;
-    if before.addresses != now.addresses {
-        let added = differing_keys(&now.addresses, &before.addresses);
-        let removed = differing_keys(&before.addresses, &now.addresses);
-        changed.extend(added.chain(removed).map(|(id, _)| *id));
+    let mut changed_ids = new_view.instances.changed_since(&old_view.instances)?;
+    if old_view.addresses != new_view.addresses {
+        let added_keys = differing_keys(&new_view.addresses, &old_view.addresses);
+        let removed_keys = differing_keys(&old_view.addresses, &new_view.addresses);
+        changed_ids.extend(added_keys.chain(removed_keys).map(|(id, _)| *id));
     }
-    Some(changed)
+    Some(changed_ids)
 }
 
 /// Returns the keys of `table` that `other` does not have with the same value.

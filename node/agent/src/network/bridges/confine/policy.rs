@@ -1,4 +1,5 @@
-//! The parts of the confinement policy of this host: pure functions of the state and of the guests that matter here.
+//! Builds the parts of this host's confinement policy, which isolates the guests of restricted projects. All functions
+//! are pure. A group holds the interfaces of one project on one bridge, and what they may reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,12 +22,12 @@ pub(super) type GuestsByProject = BTreeMap<ProjectName, BTreeMap<InstanceId, Gue
 pub(super) type ReservedAddresses = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
 
 /// Returns the addresses of an interface that this member knows.
-pub(super) fn known_addresses(interface: &Interface, reserved: &ReservedAddresses) -> Vec<IpAddr> {
+pub(super) fn known_addresses(interface: &Interface, reserved_addresses: &ReservedAddresses) -> Vec<IpAddr> {
     let ipv4 = match interface.ipv4 {
         Ipv4Assignment::None => None,
         Ipv4Assignment::Known(address) => Some(address),
         Ipv4Assignment::Reserved(_) => {
-            interface.mac.and_then(|mac| reserved.get(&interface.bridge)?.get(&mac).copied())
+            interface.mac.and_then(|mac| reserved_addresses.get(&interface.bridge)?.get(&mac).copied())
         }
     };
     ipv4.map(IpAddr::V4).into_iter().chain(interface.ipv6.iter().copied()).collect()
@@ -37,39 +38,47 @@ pub(super) fn build_groups(
     view: &StateView,
     project: &ProjectName,
     guests: &GuestsByProject,
-    reserved: &ReservedAddresses,
+    reserved_addresses: &ReservedAddresses,
 ) -> Vec<(GroupId, Arc<Group>)> {
-    let Some(confined) = confinement::of(view, project) else { return Vec::new() };
+    let Some(project_confinement) = confinement::of(view, project) else { return Vec::new() };
     let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
     for guest in guests.get(project).into_iter().flat_map(BTreeMap::values).filter(|guest| guest.is_here) {
         for interface in &guest.interfaces {
             let group = groups.entry(&interface.bridge).or_default();
-            group.ports.push(build_port(interface, &confined, reserved));
+            group.ports.push(build_port(interface, &project_confinement, reserved_addresses));
             group.dns_clients.extend(interface.mac);
             group.is_active |= !guest.is_stopped;
         }
     }
-    let mut reachable: Vec<&Guest> =
-        confined.projects.iter().filter_map(|project| guests.get(project)).flat_map(BTreeMap::values).collect();
+    let mut reachable_guests: Vec<&Guest> = project_confinement
+        .projects
+        .iter()
+        .filter_map(|project| guests.get(project))
+        .flat_map(BTreeMap::values)
+        .collect();
     // If names differ only in case, the oldest instance has the name.
-    reachable.sort_by_key(|guest| guest.created_at);
+    reachable_guests.sort_by_key(|guest| guest.created_at);
     let mut finished_groups = Vec::new();
     for (bridge, mut group) in groups {
         let Ok(name) = IfName::new(bridge.as_str()) else { continue };
-        group.subnets.clone_from(&confined.subnets);
-        add_reachable(&mut group, view, bridge, &reachable, reserved);
+        group.subnets.clone_from(&project_confinement.subnets);
+        add_reachable(&mut group, view, bridge, &reachable_guests, reserved_addresses);
         finished_groups.push((GroupId { bridge: name, project: project.to_string() }, Arc::new(group)));
     }
     finished_groups
 }
 
-fn build_port(interface: &Interface, confined: &Confinement, reserved: &ReservedAddresses) -> Port {
+fn build_port(
+    interface: &Interface,
+    project_confinement: &Confinement,
+    reserved_addresses: &ReservedAddresses,
+) -> Port {
     let sources = Sources {
         mac: interface.mac,
-        addresses: known_addresses(interface, reserved),
+        addresses: known_addresses(interface, reserved_addresses),
         routes: interface.routes.clone(),
     };
-    Port { name: interface.host_interface.clone(), sources: confined.filters_addresses.then_some(sources) }
+    Port { name: interface.host_interface.clone(), sources: project_confinement.filters_addresses.then_some(sources) }
 }
 
 /// Lets a group on `bridge` reach and resolve these guests.
@@ -78,7 +87,7 @@ fn add_reachable(
     view: &StateView,
     bridge: &NetworkName,
     guests: &[&Guest],
-    reserved: &ReservedAddresses,
+    reserved_addresses: &ReservedAddresses,
 ) {
     let mut taken_names: BTreeSet<&DnsName> = BTreeSet::new();
     for guest in guests {
@@ -94,7 +103,7 @@ fn add_reachable(
             if !guest.is_here && !network.spans_cluster() {
                 continue;
             }
-            let mut addresses = known_addresses(interface, reserved);
+            let mut addresses = known_addresses(interface, reserved_addresses);
             addresses.retain(|address| network.subnets().any(|subnet| subnet.contains(address)));
             group.addresses.extend(addresses.iter().copied());
             if is_neighbour
@@ -110,19 +119,19 @@ fn add_reachable(
 
 /// Hides the names of an uplink's guests from the logical networks that confined guests may use.
 fn add_routers(policy: &mut Policy, view: &StateView) {
-    let behind_bridges = view.networks.values().filter_map(|network| {
+    let networks_by_uplink = view.networks.values().filter_map(|network| {
         let bridge = IfName::new(network.uplink()?.name.as_str()).ok()?;
         policy.bridges.contains_key(&bridge).then_some((bridge, network))
     });
-    let behind_bridges: Vec<(IfName, &Network)> = behind_bridges.collect();
-    if behind_bridges.is_empty() {
+    let networks_by_uplink: Vec<(IfName, &Network)> = networks_by_uplink.collect();
+    if networks_by_uplink.is_empty() {
         return;
     }
-    let confined: Vec<&ProjectName> =
+    let confined_projects: Vec<&ProjectName> =
         view.projects.keys().filter(|name| confinement::of(view, name).is_some()).collect();
-    for (bridge, network) in behind_bridges {
+    for (bridge, network) in networks_by_uplink {
         let is_used = if network.project.is_default() {
-            confined.iter().any(|project| view.may_use_network(project, network))
+            confined_projects.iter().any(|project| view.may_use_network(project, network))
         } else {
             confinement::of(view, &network.project).is_some()
         };
@@ -135,7 +144,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
 }
 
 /// Returns the policy without any guest.
-pub(super) fn without_guests(view: &StateView, me: NodeId) -> Policy {
+pub(super) fn without_guests(view: &StateView, local_member: NodeId) -> Policy {
     let mut services = confinement::services(view);
     let routers = confinement::router_listeners(view);
     services.retain(|service| !routers.contains(&service.address));
@@ -143,7 +152,7 @@ pub(super) fn without_guests(view: &StateView, me: NodeId) -> Policy {
         let all_ports = |transport| Service { address, transport, first_port: 0, last_port: u16::MAX };
         services.extend([Transport::Tcp, Transport::Udp].map(all_ports));
     }
-    let web_listener = view.members.get(&me).and_then(confinement::web_address);
+    let web_listener = view.members.get(&local_member).and_then(confinement::web_address);
     let bridges = defined_bridges(view)
         .filter_map(|network| Some((IfName::new(network.name.as_str()).ok()?, bridge_policy(network))));
     let mut policy = Policy {
