@@ -1,11 +1,12 @@
-//! Processes inside a running guest: `lxc-attach` and `lxc-console` on our pipes or terminal.
+//! Processes inside a running guest: runs `lxc-attach` and `lxc-console` on pipes or a terminal of the host.
 //!
 //! ```text
-//!   us --pipes----> lxc-attach --> process            same process group, so that one kill ends both
-//!   us --terminal-> setsid -> lxc-attach --its own terminal in the guest--> process (session leader)
+//!   agent --pipes----> lxc-attach --> process            same process group, so that one kill ends both
+//!   agent --terminal-> setsid -> lxc-attach --its own terminal in the guest--> process (session leader)
 //! ```
-//! With a terminal, LXC copies between its controlling one, ours, and one inside the guest. So ours is raw: input is
-//! interpreted once, in the guest. The kernel notifies LXC of a new size, and LXC resizes the guest's terminal.
+//! With a terminal, LXC copies between its controlling terminal on the host and a terminal inside the guest. So the
+//! host terminal is raw: input is interpreted only once, in the guest. The kernel notifies LXC of a new size, and LXC
+//! resizes the guest's terminal.
 
 mod detach;
 
@@ -36,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_ATTACH_LOG_BYTES: u64 = 256 * 1024;
 /// Default working directory of root.
 const ROOT_HOME: &str = "/root";
-/// Changes the working directory, then becomes the command: LXC cannot do the former.
+/// Changes the working directory, which LXC cannot do, and then executes the command.
 const CHDIR_AND_EXEC_SCRIPT: &str = r#"cd -- "$1" && shift && exec "$@""#;
 
 #[async_trait]
@@ -65,7 +66,7 @@ impl GuestAccess for LxcDriver {
             .args(["--ctty", "--wait"])
             .arg(self.programs.console.to_string_lossy())
             .args(self.container_args(id))
-            // The console itself, without an escape key: closing our end detaches.
+            // Attaches to the console itself, without an escape key: closing the host's end detaches.
             .args(["-t", "0", "-e", "-1", "-q"]);
         let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
         process.wait_until_started(false).await.map_err(step_error(id, "attach to the console"))?;
@@ -108,18 +109,18 @@ impl LxcDriver {
         if directory.read_stamp().map_err(step_error(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
-        let mut all = Vec::new();
+        let mut logs = Vec::new();
         for name in names {
             match fs::read(directory.file(name)) {
-                Ok(bytes) => all.extend(bytes),
+                Ok(bytes) => logs.extend(bytes),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(step_error(id, "read the log")(error)),
             }
         }
-        Ok(all)
+        Ok(logs)
     }
 
-    /// Returns the copy of `lxc-attach` for this guest, if it can have one.
+    /// Returns the sealed in-memory copy of `lxc-attach` for this guest, if it can use one.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<SealedCopy>> {
         fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
         self.sealed_attach_cache.get_or_create(&self.programs.attach, &*self.runner).await
@@ -134,11 +135,11 @@ impl LxcDriver {
             if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG_BYTES) {
                 std::fs::File::create(&log).map_err(step_error(id, "empty the log"))?;
             }
-            let engine = seccomp::lxc_command(&self.directory(id), program);
+            let attach_invocation = seccomp::lxc_command(&self.directory(id), program);
             let mut invocation = match request.terminal {
                 // LXC copies only to and from its controlling terminal.
-                Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
-                None => engine,
+                Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(attach_invocation.argv()),
+                None => attach_invocation,
             };
             // LXC keeps the working directory if the guest has one of the same name.
             invocation = invocation.directory(match request.cwd {
@@ -181,12 +182,12 @@ impl LxcDriver {
             GuestIo::Terminal(master) => Some(master.try_clone().map_err(step_error(id, "duplicate the terminal"))?),
             GuestIo::Pipes { .. } => None,
         };
-        let attached = self.runner.attach(invocation, stdio).await.map_err(attach_error)?;
-        let pid = attached.pid().unsigned_abs();
+        let child_handle = self.runner.attach(invocation, stdio).await.map_err(attach_error)?;
+        let pid = child_handle.pid().unsigned_abs();
         let child = Process::find(pid);
         let (sender, code) = watch::channel(None);
         let waiter = spawn("lxc attach", async move {
-            let code = match attached.wait().await {
+            let code = match child_handle.wait().await {
                 Ok(status) => Ok(exit_code(status)),
                 Err(error) => Err(error.to_string()),
             };
@@ -216,10 +217,10 @@ fn exit_code(status: std::process::ExitStatus) -> i32 {
 #[derive(Debug)]
 struct LxcProcess {
     id: InstanceId,
-    /// Our child; `None` if it ended at once.
+    /// The agent's child process; `None` if it ended at once.
     child: Option<Process>,
     child_pid: u32,
-    /// LXC's program: our child or, with a terminal, the child of that one.
+    /// LXC's program: `child` or, with a terminal, where `child` is `setsid`, its child.
     lxc_program: Option<(Process, PidFd)>,
     guest_process: Option<(Process, PidFd)>,
     terminal: Option<OwnedFd>,
@@ -228,7 +229,7 @@ struct LxcProcess {
     _program: Option<Arc<SealedCopy>>,
     /// Terminates LXC's program soon after the process in the guest exits.
     _detacher: Option<Task<()>>,
-    /// Kills our child and its group when dropped.
+    /// Kills `child` and its process group when dropped.
     _waiter: Task<()>,
 }
 
@@ -246,24 +247,25 @@ impl LxcProcess {
                 return Ok(());
             }
             if self.lxc_program.is_none() {
-                let engine = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
-                self.lxc_program = with_pidfd(engine)?;
+                let lxc_program = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
+                self.lxc_program = with_pidfd(lxc_program)?;
             }
             let has_timed_out = Instant::now() > deadline;
-            if let Some((engine, _)) = &self.lxc_program {
+            if let Some((lxc_program, _)) = &self.lxc_program {
                 if needs_guest_process && self.guest_process.is_none() {
-                    let is_inside = |child: &Process| child.pid_namespace_depth() > engine.pid_namespace_depth();
-                    self.guest_process = with_pidfd(find_child(*engine, is_inside))?;
+                    let is_inside = |child: &Process| child.pid_namespace_depth() > lxc_program.pid_namespace_depth();
+                    self.guest_process = with_pidfd(find_child(*lxc_program, is_inside))?;
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
                 let has_started = !needs_guest_process
                     || self.guest_process.is_some()
-                    || self.terminal.is_some() && engine.has_zombie_inside();
+                    || self.terminal.is_some() && lxc_program.has_zombie_inside();
                 // Switch to raw mode as early as possible: earlier output gets extra carriage returns.
                 is_ready = is_ready || has_started && self.try_make_raw()?;
-                // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
-                let awaits_exec =
-                    !has_timed_out && self.guest_process.as_ref().is_some_and(|(inner, _)| inner.is_before_exec());
+                // Waits for the exec, because LXC exits with 1 if a signal ends the process during its setup. The wait
+                // is limited, because the guest may be frozen.
+                let awaits_exec = !has_timed_out
+                    && self.guest_process.as_ref().is_some_and(|(guest_process, _)| guest_process.is_before_exec());
                 if is_ready && !awaits_exec {
                     return Ok(());
                 }
@@ -276,20 +278,20 @@ impl LxcProcess {
 
     /// With a terminal, terminates LXC's program soon after the process exits, even if background jobs still run.
     fn spawn_detacher(&mut self) -> io::Result<()> {
-        let (Some((engine, _)), Some(terminal)) = (&self.lxc_program, &self.terminal) else { return Ok(()) };
-        let inner = self.guest_process.as_ref().map(|(inner, _)| *inner);
+        let (Some((lxc_program, _)), Some(terminal)) = (&self.lxc_program, &self.terminal) else { return Ok(()) };
+        let guest_process = self.guest_process.as_ref().map(|(guest_process, _)| *guest_process);
         let id = self.id;
-        let detached = detach_after_exit(inner, *engine, terminal.try_clone()?);
+        let detachment = detach_after_exit(guest_process, *lxc_program, terminal.try_clone()?);
         self._detacher = Some(spawn("lxc detach", async move {
-            if let Err(error) = detached.await {
+            if let Err(error) = detachment.await {
                 tracing::warn!(instance = %id, %error, "cannot detach from the terminal of a process that has ended");
             }
         }));
         Ok(())
     }
 
-    /// LXC makes our terminal almost raw, but still has it add a carriage return to each line. Once that has happened,
-    /// turns it off. Returns whether the terminal is ready.
+    /// LXC makes the host terminal almost raw, but enables output processing, which adds a carriage return to each
+    /// line. Once LXC has done so, this disables output processing again. Returns whether the terminal is ready.
     fn try_make_raw(&self) -> io::Result<bool> {
         let Some(terminal) = &self.terminal else { return Ok(true) };
         let mut settings = tcgetattr(terminal)?;
@@ -326,14 +328,14 @@ impl GuestProcess for LxcProcess {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
         let Some(terminal) = &self.terminal else { return Ok(()) };
         let size = rustix::termios::Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        let resized = rustix::termios::tcsetwinsize(terminal.as_fd(), size);
-        resized.map_err(io::Error::from).map_err(step_error(self.id, "resize"))
+        let result = rustix::termios::tcsetwinsize(terminal.as_fd(), size);
+        result.map_err(io::Error::from).map_err(step_error(self.id, "resize"))
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        let lost = || "the task waiting for it was lost".to_owned();
+        let lost_task_message = || "the task waiting for it was lost".to_owned();
         let code = self.exit_code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
-        code.unwrap_or_else(|| Err(lost())).map_err(|detail| Error::Step {
+        code.unwrap_or_else(|| Err(lost_task_message())).map_err(|detail| Error::Step {
             id: self.id,
             doing: "wait for a process",
             detail,
@@ -347,12 +349,13 @@ impl Drop for LxcProcess {
         if self.exit_code.borrow().is_some() {
             return;
         }
-        if let Some((inner, _)) = &self.guest_process
-            && inner.is_alive()
-            && let Some(group) = inner.group().filter(|group| *group == inner.pid || *group == self.child_pid)
+        if let Some((guest_process, _)) = &self.guest_process
+            && guest_process.is_alive()
+            && let Some(group) =
+                guest_process.group().filter(|group| *group == guest_process.pid || *group == self.child_pid)
         {
-            // With a terminal the process leads its own group; with pipes it is in our child's. Kill the group here,
-            // because the waiter task cannot find it once our child is dead.
+            // With a terminal, the process leads its own group; with pipes, it is in the group of `child`. Kill the
+            // group here, because the waiter task cannot find it once `child` is dead.
             let group = i32::try_from(group).ok().and_then(rustix::process::Pid::from_raw);
             if let Some(Err(error)) = group.map(|group| rustix::process::kill_process_group(group, Signal::KILL)) {
                 tracing::debug!(instance = %self.id, %error, "cannot kill the process group");
@@ -366,19 +369,19 @@ impl Drop for LxcProcess {
     }
 }
 
-/// Our ends, and the standard streams of the process.
+/// Returns the host's ends, and the standard streams of the process.
 fn open_terminal_or_pipes(terminal_size: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
     if let Some((columns, rows)) = terminal_size {
         let (master, slave) = basalt_driver::terminal::open(columns, rows)?;
-        let mut raw = tcgetattr(&slave)?;
-        cfmakeraw(&mut raw);
-        tcsetattr(&slave, SetArg::TCSANOW, &raw)?;
+        let mut raw_settings = tcgetattr(&slave)?;
+        cfmakeraw(&mut raw_settings);
+        tcsetattr(&slave, SetArg::TCSANOW, &raw_settings)?;
         let stdio = [slave.try_clone()?, slave.try_clone()?, slave];
         return Ok((GuestIo::Terminal(master), stdio));
     }
-    let (stdin, our_stdin) = io::pipe()?;
-    let (our_stdout, stdout) = io::pipe()?;
-    let (our_stderr, stderr) = io::pipe()?;
-    let io = GuestIo::Pipes { stdin: our_stdin.into(), stdout: our_stdout.into(), stderr: our_stderr.into() };
+    let (stdin, host_stdin) = io::pipe()?;
+    let (host_stdout, stdout) = io::pipe()?;
+    let (host_stderr, stderr) = io::pipe()?;
+    let io = GuestIo::Pipes { stdin: host_stdin.into(), stdout: host_stdout.into(), stderr: host_stderr.into() };
     Ok((io, [stdin.into(), stdout.into(), stderr.into()]))
 }

@@ -44,15 +44,15 @@ pub(crate) struct GuestIdMap(Vec<(u32, Range<u32>)>);
 impl GuestIdMap {
     /// Reads `uid_map` or `gid_map`. There are several lines if the guest has ids of the host (`raw.idmap`).
     fn read(init: Process, file_name: &str) -> io::Result<Self> {
-        let range = |line: &str| {
+        let parse_line = |line: &str| {
             let mut fields = line.split_whitespace().map_while(|field| field.parse::<u32>().ok());
-            let first = fields.next()?;
+            let first_guest_id = fields.next()?;
             let base = fields.next()?;
             let size = fields.next()?;
-            Some((first, base..base.saturating_add(size)))
+            Some((first_guest_id, base..base.saturating_add(size)))
         };
         let text = fs::read_to_string(format!("/proc/{}/{file_name}", init.pid))?;
-        Ok(GuestIdMap(text.lines().filter_map(range).collect()))
+        Ok(GuestIdMap(text.lines().filter_map(parse_line).collect()))
     }
 
     /// Whether an id of the host is one of the guest's.
@@ -60,17 +60,17 @@ impl GuestIdMap {
         self.0.iter().any(|(_, range)| range.contains(&id))
     }
 
-    /// Returns `id` if it is one of the guest's, else that of its root.
+    /// Returns the host id `id` if the guest maps it, else the host id of the guest's root.
     fn mapped_or_root(&self, id: u32) -> u32 {
         let root = self.0.first().map_or(id, |(_, range)| range.start);
         if self.contains_host_id(id) { id } else { root }
     }
 
-    /// Returns the host's id for one of the guest. `None` if the guest has no such id.
+    /// Returns the host id for a guest id. `None` if the guest has no such id.
     pub(crate) fn to_host(&self, id: u32) -> Option<u32> {
-        self.0.iter().find_map(|(first, range)| {
-            let host = range.start.checked_add(id.checked_sub(*first)?)?;
-            range.contains(&host).then_some(host)
+        self.0.iter().find_map(|(first_guest_id, range)| {
+            let host_id = range.start.checked_add(id.checked_sub(*first_guest_id)?)?;
+            range.contains(&host_id).then_some(host_id)
         })
     }
 }

@@ -6,8 +6,9 @@
 //!   previous -'        |
 //!   current  <-- plug and unplug, one by one; a failure leads to another target
 //! ```
-//! Most errors are detected before any change. If a new device fails only after the one that it replaces was unplugged,
-//! the old one is restored and the new one is not retried: each attempt would briefly interrupt the old one.
+//! Most errors are detected before any change. If a new device fails only after the device that it replaces was
+//! unplugged, the old device is restored and the new one is not retried, because each attempt would briefly interrupt
+//! the old device.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,24 +30,24 @@ const NEEDS_RESTART_MESSAGE: &str =
 /// Plugs devices into a running guest, and unplugs them.
 #[async_trait]
 pub(super) trait Hotplug: Send + Sync {
-    /// If it fails, nothing is left of the device.
+    /// Plugs in a device. After a failure, nothing is left of the device.
     async fn plug(&self, device: &Device) -> io::Result<()>;
 
     /// Succeeds if the guest does not have the device.
     async fn unplug(&self, device: &Device) -> io::Result<()>;
 
-    /// Whether the guest has an interface of this name, whoever made it.
+    /// Whether the guest has an interface of this name, even one that the guest has created itself.
     fn has_interface(&self, name: &str) -> bool;
 }
 
 /// Why a device change failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Only a new start can change it.
+    /// The change is possible only at the next start.
     NeedsRestart(String),
-    /// It may work at a new start.
+    /// The change has failed, but may work at the next start.
     Failed(String),
-    /// It would also fail at a new start, so the guest must not be stopped for a restart.
+    /// The change would also fail at the next start, so the guest must not be stopped for a restart.
     Refused(String),
 }
 
@@ -55,15 +56,17 @@ pub(super) enum Failure {
 pub(super) struct NoRetryDevice {
     /// The device's lines in the config.
     lines: Vec<String>,
+    /// The error message.
     why: String,
 }
 
-/// Why devices fail, by their names.
+/// The failures by device name.
 pub(super) type Failures = BTreeMap<String, Failure>;
 
 /// A running guest whose devices are being changed.
 pub(super) struct DeviceReconciler<'a> {
     pub(super) guest: &'a dyn Hotplug,
+    /// The devices that the guest has at this point of the change.
     pub(super) current: Vec<DeviceEntry>,
     /// The devices before the change, except those that could not be restored.
     pub(super) previous: Vec<DeviceEntry>,
@@ -74,24 +77,26 @@ pub(super) struct DeviceReconciler<'a> {
 
 impl Failure {
     /// Classifies the failure to plug in a device.
-    fn for_failed_plug(device: &Device, why: String) -> Self {
+    fn for_failed_plug(device: &Device, reason: String) -> Self {
         match device {
             // A host address that is in use is still in use at a new start, unlike an address inside the guest.
-            Device::Proxy(proxy) if !proxy.listens_in_guest() => Failure::Refused(why),
-            Device::Proxy(_) | Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) => Failure::Failed(why),
+            Device::Proxy(proxy) if !proxy.listens_in_guest() => Failure::Refused(reason),
+            Device::Proxy(_) | Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) => {
+                Failure::Failed(reason)
+            }
         }
     }
 
     pub(super) fn into_error(self, id: InstanceId, device: &str) -> Error {
-        let name = format!("device {device}: ");
-        let with_device_name = |why: String| if why.starts_with(&name) { why } else { name + &why };
+        let prefix = format!("device {device}: ");
+        let with_device_name = |reason: String| if reason.starts_with(&prefix) { reason } else { prefix + &reason };
         match self {
-            Failure::Refused(why) => Error::Unsupported(with_device_name(why)),
-            Failure::NeedsRestart(why) => {
-                Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(why) }
+            Failure::Refused(reason) => Error::Unsupported(with_device_name(reason)),
+            Failure::NeedsRestart(reason) => {
+                Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(reason) }
             }
-            Failure::Failed(why) => {
-                Error::Step { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(why), source: None }
+            Failure::Failed(reason) => {
+                Error::Step { id, doing: LIVE_UPDATE_STEP, detail: with_device_name(reason), source: None }
             }
         }
     }
@@ -102,10 +107,12 @@ impl DeviceReconciler<'_> {
     pub(super) async fn reconcile(&mut self) -> Vec<DeviceEntry> {
         loop {
             let target = self.compute_target();
-            let (removed, added) = removed_and_added(&self.current, &target);
-            let [removed, added] = [removed, added].map(|all| all.into_iter().cloned().collect::<Vec<DeviceEntry>>());
-            if self.try_apply_changes(removed, &added).await {
-                self.no_retry.retain(|spoiled| self.desired.iter().any(|entry| entry.lines == spoiled.lines));
+            let (removed_devices, added_devices) = removed_and_added(&self.current, &target);
+            let [removed_devices, added_devices] = [removed_devices, added_devices]
+                .map(|entries| entries.into_iter().cloned().collect::<Vec<DeviceEntry>>());
+            if self.try_apply_changes(removed_devices, &added_devices).await {
+                self.no_retry
+                    .retain(|no_retry_device| self.desired.iter().any(|entry| entry.lines == no_retry_device.lines));
                 return target;
             }
         }
@@ -122,46 +129,50 @@ impl DeviceReconciler<'_> {
 
     /// Finds a device that cannot change on the way to `target`.
     fn find_unchangeable_device(&self, target: &[DeviceEntry]) -> Option<(String, Failure)> {
-        let (removed, added) = removed_and_added(&self.current, target);
+        let (removed_devices, added_devices) = removed_and_added(&self.current, target);
         let has_not_failed = |entry: &&&DeviceEntry| !self.failures.contains_key(&*entry.id());
         let with_name = |entry: &DeviceEntry, failure| (entry.id().into_owned(), failure);
         // Include devices that were plugged in before another one failed.
         let (_, added_since_previous) = removed_and_added(&self.previous, target);
-        let blocked = added_since_previous
+        let blocked_device = added_since_previous
             .iter()
             .filter(has_not_failed)
             .find_map(|entry| Some(with_name(entry, self.conflict_with_failed_device(entry)?)));
         let find_invalid = || {
-            added
+            added_devices
                 .iter()
                 .filter(has_not_failed)
-                .find_map(|entry| Some(with_name(entry, self.predict_failure(entry, &removed)?)))
+                .find_map(|entry| Some(with_name(entry, self.predict_failure(entry, &removed_devices)?)))
         };
-        let find_start_only = || removed.iter().filter(has_not_failed).find(|entry| entry.device.needs_restart());
-        blocked
+        let find_start_only =
+            || removed_devices.iter().filter(has_not_failed).find(|entry| entry.device.needs_restart());
+        blocked_device
             .or_else(find_invalid)
             .or_else(|| Some(with_name(find_start_only()?, Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned()))))
     }
 
-    /// Checks whether a device whose change has failed conflicts with the `new` one.
-    fn conflict_with_failed_device(&self, new: &DeviceEntry) -> Option<Failure> {
-        let is_failed_and_conflicts =
-            |entry: &&DeviceEntry| entry.device.conflicts_with(&new.device) && self.failures.contains_key(&*entry.id());
+    /// Checks whether a device whose change has failed conflicts with `new_entry`.
+    fn conflict_with_failed_device(&self, new_entry: &DeviceEntry) -> Option<Failure> {
+        let is_failed_and_conflicts = |entry: &&DeviceEntry| {
+            entry.device.conflicts_with(&new_entry.device) && self.failures.contains_key(&*entry.id())
+        };
         let blocker = self.previous.iter().find(is_failed_and_conflicts)?;
-        let why = format!("device {} is still in its place", blocker.id());
+        let reason = format!("device {} is still in its place", blocker.id());
         Some(match self.failures.get(&*blocker.id()) {
             Some(Failure::NeedsRestart(_)) => {
-                Failure::NeedsRestart(format!("{why}, and both change at its next start"))
+                Failure::NeedsRestart(format!("{reason}, and both change at its next start"))
             }
-            Some(Failure::Failed(_) | Failure::Refused(_)) | None => Failure::Failed(why),
+            Some(Failure::Failed(_) | Failure::Refused(_)) | None => Failure::Failed(reason),
         })
     }
 
-    /// Finds the usual mistakes in a `new` device, before the `old` ones are touched.
-    fn predict_failure(&self, new: &DeviceEntry, old: &[&DeviceEntry]) -> Option<Failure> {
-        let spoiled = self.no_retry.iter().find(|spoiled| spoiled.lines == new.lines);
-        let failure = match &new.device {
-            Device::Interface(interface) => self.predict_interface_failure(interface, new.device.needs_restart(), old),
+    /// Detects the usual mistakes in `new_entry`, before `removed_devices` are unplugged.
+    fn predict_failure(&self, new_entry: &DeviceEntry, removed_devices: &[&DeviceEntry]) -> Option<Failure> {
+        let no_retry_device = self.no_retry.iter().find(|no_retry_device| no_retry_device.lines == new_entry.lines);
+        let failure = match &new_entry.device {
+            Device::Interface(interface) => {
+                self.predict_interface_failure(interface, new_entry.device.needs_restart(), removed_devices)
+            }
             Device::Disk(disk) => {
                 let error = fs::metadata(&disk.source).err();
                 error.map(|error| Failure::Refused(format!("source: {}: {error}", disk.source.display())))
@@ -169,110 +180,123 @@ impl DeviceReconciler<'_> {
             Device::Proxy(proxy) if proxy.listens_in_guest() => None,
             Device::Proxy(proxy) => {
                 // The address may be in use by a proxy that is about to be removed.
-                let may_become_free = spoiled.is_none() && old.iter().any(|old| matches!(old.device, Device::Proxy(_)));
+                let may_become_free = no_retry_device.is_none()
+                    && removed_devices.iter().any(|entry| matches!(entry.device, Device::Proxy(_)));
                 let error = proxy.listen().err();
                 let error = error.filter(|error| !may_become_free || error.kind() != io::ErrorKind::AddrInUse);
                 return error.map(|error| Failure::Refused(error.to_string()));
             }
             Device::CgroupRule(_) => None,
         };
-        failure.or_else(|| Some(Failure::for_failed_plug(&new.device, spoiled?.why.clone())))
+        failure.or_else(|| Some(Failure::for_failed_plug(&new_entry.device, no_retry_device?.why.clone())))
     }
 
-    fn predict_interface_failure(&self, new: &Interface, is_start_only: bool, old: &[&DeviceEntry]) -> Option<Failure> {
-        if let Some(link) = new.link.as_ref().filter(|link| new.is_bridged() && is_known_non_bridge(link)) {
+    fn predict_interface_failure(
+        &self,
+        new_interface: &Interface,
+        is_start_only: bool,
+        removed_devices: &[&DeviceEntry],
+    ) -> Option<Failure> {
+        if let Some(link) =
+            new_interface.link.as_ref().filter(|link| new_interface.is_bridged() && is_known_non_bridge(link))
+        {
             return Some(Failure::Refused(format!("{link} is not a bridge")));
         }
-        let missing = new.link.as_ref().filter(|link| !interface_exists(link));
+        let missing_link = new_interface.link.as_ref().filter(|link| !interface_exists(link));
         // A physical interface inside the guest returns to the host before the next start.
         let is_physical = |link: &str| {
             let holds_link = |entry: &DeviceEntry| matches!(&entry.device, Device::Interface(interface) if interface.is_physical(link));
             self.current.iter().any(holds_link)
         };
-        let is_removed = |entry: &&DeviceEntry| matches!(&entry.device, Device::Interface(old) if old.name == new.name);
-        match missing {
+        let is_removed = |entry: &&DeviceEntry| matches!(&entry.device, Device::Interface(interface) if interface.name == new_interface.name);
+        match missing_link {
             Some(link) if !is_physical(link) => {
-                let link_kind = if new.is_bridged() { "bridge" } else { "interface" };
+                let link_kind = if new_interface.is_bridged() { "bridge" } else { "interface" };
                 Some(Failure::Refused(format!("this member has no {link_kind} {link}")))
             }
             Some(_) => Some(Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned())),
             None if is_start_only => Some(Failure::NeedsRestart(NEEDS_RESTART_MESSAGE.to_owned())),
-            // One that the guest made itself, or that an earlier release left until the next start. Not `Refused`,
-            // which would also prevent the restart that frees the name.
-            None if self.guest.has_interface(&new.name) && !old.iter().any(is_removed) => {
-                Some(Failure::Failed(format!("name: the guest already has an interface {}", new.name)))
+            // The guest has made the interface itself, or an earlier release has left it until the next start. This is not
+            // `Refused`, which would also prevent the restart that frees the name.
+            None if self.guest.has_interface(&new_interface.name) && !removed_devices.iter().any(is_removed) => {
+                Some(Failure::Failed(format!("name: the guest already has an interface {}", new_interface.name)))
             }
             None => None,
         }
     }
 
     /// Makes these changes, and returns whether all succeeded. Stops at the first failure, which requires a new target.
-    async fn try_apply_changes(&mut self, mut old: Vec<DeviceEntry>, new: &[DeviceEntry]) -> bool {
-        for entry in new {
-            let must_unplug_first = |old: &DeviceEntry| old.device.must_unplug_before(&entry.device);
-            let (unplug_first, rest): (Vec<DeviceEntry>, Vec<DeviceEntry>) =
-                old.into_iter().partition(must_unplug_first);
-            old = rest;
+    async fn try_apply_changes(
+        &mut self,
+        mut removed_devices: Vec<DeviceEntry>,
+        added_devices: &[DeviceEntry],
+    ) -> bool {
+        for entry in added_devices {
+            let must_unplug_first = |old_entry: &DeviceEntry| old_entry.device.must_unplug_before(&entry.device);
+            let (unplug_first, unplug_later): (Vec<DeviceEntry>, Vec<DeviceEntry>) =
+                removed_devices.into_iter().partition(must_unplug_first);
+            removed_devices = unplug_later;
             // Nested disks are unmounted too, and mounted again later.
-            let is_plugged_again =
-                |old: &DeviceEntry| old.device != entry.device && new.iter().any(|new| new.device == old.device);
+            let is_plugged_again = |old_entry: &DeviceEntry| {
+                old_entry.device != entry.device && added_devices.iter().any(|e| e.device == old_entry.device)
+            };
             let interrupts_others = unplug_first.iter().any(is_plugged_again);
             if !self.try_unplug_all(unplug_first).await {
                 return false;
             }
-            // The device that it replaces may already have been unplugged for another one.
-            let is_replaced = |previous: &DeviceEntry| {
-                previous.id() == entry.id() && previous.device != entry.device && !self.current.contains(previous)
+            // The device that `entry` replaces may already have been unplugged for another new device.
+            let is_replaced = |old_entry: &DeviceEntry| {
+                old_entry.id() == entry.id() && old_entry.device != entry.device && !self.current.contains(old_entry)
             };
             let is_replacement = interrupts_others || self.previous.iter().any(is_replaced);
             if !self.try_plug(entry, is_replacement).await {
                 return false;
             }
         }
-        self.try_unplug_all(old).await
+        self.try_unplug_all(removed_devices).await
     }
 
-    async fn try_unplug_all(&mut self, mut old: Vec<DeviceEntry>) -> bool {
+    async fn try_unplug_all(&mut self, mut entries: Vec<DeviceEntry>) -> bool {
         // Unmount nested disks before their parents.
-        old.sort_by(|one, other| other.device.mount_point().cmp(&one.device.mount_point()));
-        for entry in old {
+        entries.sort_by(|a, b| b.device.mount_point().cmp(&a.device.mount_point()));
+        for entry in entries {
             let name = entry.id().into_owned();
             if let Err(error) = self.guest.unplug(&entry.device).await {
-                let why = chain(&error);
+                let reason = chain(&error);
                 let has_failed = self.failures.contains_key(&name);
                 if !has_failed {
-                    self.failures.insert(name, Failure::Failed(why));
+                    self.failures.insert(name, Failure::Failed(reason));
                     return false;
                 }
-                tracing::error!(device = name, why, "cannot unplug a failed device");
+                tracing::error!(device = name, why = reason, "cannot unplug a failed device");
             }
-            self.current.retain(|previous| *previous != entry);
+            self.current.retain(|current_entry| *current_entry != entry);
         }
         true
     }
 
-    async fn try_plug(&mut self, new: &DeviceEntry, is_replacement: bool) -> bool {
-        let Err(error) = self.guest.plug(&new.device).await else {
-            self.current.push(new.clone());
+    async fn try_plug(&mut self, new_entry: &DeviceEntry, is_replacement: bool) -> bool {
+        let Err(error) = self.guest.plug(&new_entry.device).await else {
+            self.current.push(new_entry.clone());
             return true;
         };
-        let name = new.id().into_owned();
-        let why = chain(&error);
+        let name = new_entry.id().into_owned();
+        let reason = chain(&error);
         if self.failures.contains_key(&name) {
-            tracing::error!(device = name, why, "cannot restore a device of the running guest");
-            self.previous.retain(|previous| previous != new);
+            tracing::error!(device = name, why = reason, "cannot restore a device of the running guest");
+            self.previous.retain(|old_entry| old_entry != new_entry);
             return false;
         }
-        let listens_on_host = matches!(&new.device, Device::Proxy(proxy) if !proxy.listens_in_guest());
-        let why = if is_replacement && !listens_on_host {
-            format!("{why}; until its next start, the instance keeps the previous configuration")
+        let listens_on_host = matches!(&new_entry.device, Device::Proxy(proxy) if !proxy.listens_in_guest());
+        let reason = if is_replacement && !listens_on_host {
+            format!("{reason}; until its next start, the instance keeps the previous configuration")
         } else {
-            why
+            reason
         };
         if is_replacement {
-            self.no_retry.push(NoRetryDevice { lines: new.lines.clone(), why: why.clone() });
+            self.no_retry.push(NoRetryDevice { lines: new_entry.lines.clone(), why: reason.clone() });
         }
-        self.failures.insert(name, Failure::for_failed_plug(&new.device, why));
+        self.failures.insert(name, Failure::for_failed_plug(&new_entry.device, reason));
         false
     }
 }

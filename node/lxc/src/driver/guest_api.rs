@@ -1,5 +1,5 @@
-//! The directories `/dev/lxd` and `/dev/incus` of a container, which are the same directory of the host. It has a socket while the
-//! container may call its host.
+//! The guest API socket of a container. `/dev/lxd` and `/dev/incus` in the container are the same directory of the
+//! host, which holds the socket while the container may call its host.
 
 use std::fs::{DirBuilder, Permissions, set_permissions};
 use std::io;
@@ -19,7 +19,7 @@ use crate::device_file::host_ids_of_root;
 const SOCKET_NAME: &str = "sock";
 
 impl LxcDriver {
-    /// Makes the directory, with or without the socket. A container that runs sees the change at once.
+    /// Creates the directory, with or without the socket. A running container sees the change at once.
     pub(super) fn update_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
         block_in_place(|| {
             // Without an ID for its root, nobody in the container can connect.
@@ -42,7 +42,7 @@ impl LxcDriver {
         })
     }
 
-    /// Listens for the containers that an earlier process has started.
+    /// Listens again on the sockets of the containers that an earlier agent process has started.
     fn reopen_api_sockets(&self) -> Result<(), Error> {
         for id in list_instance_ids(&self.lxc_path)? {
             let runtime_directory = self.directory(id);

@@ -1,8 +1,8 @@
 //! Replaces the lxcfs mounts in running guests after lxcfs has exited.
 //!
 //! The mounts belong to one lxcfs process, and break when it exits. Package upgrades reload lxcfs without stopping it,
-//! but it may crash or be restarted by hand. Guests then get the files of the next process, and the kernel's own files
-//! until then.
+//! but it may crash or be restarted by hand. Guests then see the kernel's own files until the next lxcfs process runs,
+//! and that process's files afterwards.
 
 use std::path::Path;
 
@@ -27,15 +27,17 @@ impl LxcDriver {
         }
         let Some(init) = status.pid.and_then(Process::find) else { return };
         let mounts = fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
-        let source = &self.host.lxcfs_directory;
+        let lxcfs_directory = &self.host.lxcfs_directory;
         let directory = self.directory(status.id);
-        let stale_files = stale_files(&mounts, &device_number(source));
-        if stale_files.is_empty() && !(fs::exists(directory.file(MISSING_MOUNTS_FILE)) && lxcfs::is_running(source)) {
+        let stale_files = stale_files(&mounts, &device_number(lxcfs_directory));
+        if stale_files.is_empty()
+            && !(fs::exists(directory.file(MISSING_MOUNTS_FILE)) && lxcfs::is_running(lxcfs_directory))
+        {
             return;
         }
         let Some(_lock) = self.locks.try_lock(status.id) else { return };
-        let disk = |file: &String| Disk {
-            source: source.join(file),
+        let to_disk = |file: &String| Disk {
+            source: lxcfs_directory.join(file),
             path: Path::new("/").join(file),
             readonly: false,
             propagation: None,
@@ -46,14 +48,14 @@ impl LxcDriver {
         };
         let mut files = read_missing_mounts(&directory, init);
         for file in stale_files {
-            match mount::detach(init, disk(&file), directory.path()).await {
+            match mount::detach(init, to_disk(&file), directory.path()).await {
                 Ok(()) => files.push(file),
                 Err(error) => log_failure(&file, error),
             }
         }
-        let record_result = if lxcfs::is_running(source) {
+        let record_result = if lxcfs::is_running(lxcfs_directory) {
             for file in &files {
-                if let Err(error) = mount::attach(init, disk(file), directory.path().to_owned()).await {
+                if let Err(error) = mount::attach(init, to_disk(file), directory.path().to_owned()).await {
                     log_failure(file, error);
                 }
             }
@@ -88,20 +90,20 @@ fn device_number(directory: &Path) -> String {
     })
 }
 
-/// Finds lxcfs's files in a guest's mount table that are not on `device`, where the present lxcfs is.
+/// Finds the lxcfs files in a guest's mount table that are not on `device`, the device number of the running lxcfs.
 fn stale_files(mounts: &str, device: &str) -> Vec<String> {
-    let file = |line: &str| {
+    let parse_stale_file = |line: &str| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
         let mut fields = mount_fields.split(' ').skip(2);
         let number = fields.next()?;
         let source = fields.next()?;
         let path = fields.next()?;
-        let is_ours = fs_fields.starts_with("fuse.lxcfs ") && source == path;
+        let is_lxcfs_file = fs_fields.starts_with("fuse.lxcfs ") && source == path;
         path.strip_prefix('/')
-            .filter(|path| is_ours && number != device && lxcfs::provides_file(path))
+            .filter(|path| is_lxcfs_file && number != device && lxcfs::provides_file(path))
             .map(str::to_owned)
     };
-    mounts.lines().filter_map(file).collect()
+    mounts.lines().filter_map(parse_stale_file).collect()
 }
 
 #[cfg(test)]

@@ -20,20 +20,22 @@ struct IpvlanInterface {
 impl LxcDriver {
     /// Refuses to start a guest with a config that would change the mode of interfaces in use.
     pub(super) async fn check_ipvlan_modes(&self, id: InstanceId, config: &str) -> Result<(), Error> {
-        let requested = ipvlan_interfaces(config);
-        if requested.is_empty() {
+        let requested_interfaces = ipvlan_interfaces(config);
+        if requested_interfaces.is_empty() {
             return Ok(());
         }
-        let refuse = |why| Err(Error::Host(why));
-        if let Some(why) = find_conflict(&requested, &requested) {
-            return refuse(why);
+        let refuse = |reason| Err(Error::Host(reason));
+        if let Some(reason) = find_conflict(&requested_interfaces, &requested_interfaces) {
+            return refuse(reason);
         }
-        for other in list_stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other| other.id != id) {
-            let config = fs::read_to_string(self.directory(other.id).file("config")).unwrap_or_default();
-            if let Some(why) = find_conflict(&requested, &ipvlan_interfaces(&config))
-                && self.status(&other, false).await.is_ok_and(|other_status| other_status.state != State::Stopped)
+        for other_stamp in
+            list_stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other_stamp| other_stamp.id != id)
+        {
+            let config = fs::read_to_string(self.directory(other_stamp.id).file("config")).unwrap_or_default();
+            if let Some(reason) = find_conflict(&requested_interfaces, &ipvlan_interfaces(&config))
+                && self.status(&other_stamp, false).await.is_ok_and(|other_status| other_status.state != State::Stopped)
             {
-                return refuse(why);
+                return refuse(reason);
             }
         }
         Ok(())
@@ -41,20 +43,25 @@ impl LxcDriver {
 }
 
 fn ipvlan_interfaces(config: &str) -> Vec<IpvlanInterface> {
-    let read = |entry: &DeviceEntry| {
+    let parse_entry = |entry: &DeviceEntry| {
         let Device::Interface(interface) = &entry.device else { return None };
         let mode = interface.ipvlan_mode()?.to_owned();
         Some(IpvlanInterface { device: entry.id().into_owned(), link: interface.link.clone()?, mode })
     };
-    ConfigParts::parse(config).devices.iter().filter_map(read).collect()
+    ConfigParts::parse(config).devices.iter().filter_map(parse_entry).collect()
 }
 
-/// Describes the first `requested` interface whose mode conflicts with one of `in_use`.
-fn find_conflict(requested: &[IpvlanInterface], in_use: &[IpvlanInterface]) -> Option<String> {
-    requested.iter().find_map(|new| {
-        let old = in_use.iter().find(|old| old.link == new.link && old.mode != new.mode)?;
-        let IpvlanInterface { device, link, mode } = new;
-        Some(format!("device {device}: mode={mode} does not work while others share {link} with mode={}", old.mode))
+/// Describes the first of `requested_interfaces` whose mode conflicts with one of `existing_interfaces`.
+fn find_conflict(requested_interfaces: &[IpvlanInterface], existing_interfaces: &[IpvlanInterface]) -> Option<String> {
+    requested_interfaces.iter().find_map(|new_interface| {
+        let old_interface = existing_interfaces.iter().find(|old_interface| {
+            old_interface.link == new_interface.link && old_interface.mode != new_interface.mode
+        })?;
+        let IpvlanInterface { device, link, mode } = new_interface;
+        Some(format!(
+            "device {device}: mode={mode} does not work while others share {link} with mode={}",
+            old_interface.mode
+        ))
     })
 }
 

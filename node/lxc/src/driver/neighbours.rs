@@ -26,12 +26,12 @@ impl LxcDriver {
         let Some(init) = status.pid.and_then(Process::find) else { return };
         let config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
         // Skip missing parent interfaces; they may come back later.
-        let needed: Vec<ProxyEntry> =
+        let needed_entries: Vec<ProxyEntry> =
             needed_proxy_entries(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
-        if needed.is_empty() {
+        if needed_entries.is_empty() {
             return;
         }
-        let known = match self.run_ip_neigh(&["show", "proxy"]).await {
+        let existing_entries = match self.run_ip_neigh(&["show", "proxy"]).await {
             Ok(ip_output) => parse_proxy_entries(&ip_output),
             Err(error) => {
                 tracing::warn!(instance = %id, %error, "cannot list the host's neighbour proxy entries");
@@ -39,7 +39,7 @@ impl LxcDriver {
             }
         };
         let Some(_lock) = self.locks.try_lock(id) else { return };
-        for (address, link) in needed.into_iter().filter(|entry| !known.contains(entry)) {
+        for (address, link) in needed_entries.into_iter().filter(|entry| !existing_entries.contains(entry)) {
             // LXC removes the entries when the guest stops, so do not add any afterwards.
             if !init.is_alive() {
                 return;
@@ -69,11 +69,11 @@ fn needed_proxy_entries(config: &str) -> Vec<ProxyEntry> {
 
 /// Reads lines such as `192.0.2.5 dev eth0 proxy`.
 fn parse_proxy_entries(ip_output: &str) -> Vec<ProxyEntry> {
-    let entry = |line: &str| {
+    let parse_entry = |line: &str| {
         let mut words = line.split_whitespace();
         Some((words.next()?.parse::<IpAddr>().ok()?, words.skip_while(|word| *word != "dev").nth(1)?.to_owned()))
     };
-    ip_output.lines().filter_map(entry).collect()
+    ip_output.lines().filter_map(parse_entry).collect()
 }
 
 #[cfg(test)]

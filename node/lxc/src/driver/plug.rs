@@ -26,18 +26,18 @@ impl Hotplug for RunningGuest<'_> {
     async fn plug(&self, device: &Device) -> io::Result<()> {
         let runner = &*self.driver.runner;
         let directory = self.driver.directory(self.id);
-        let plugged = match device {
+        let result = match device {
             Device::Interface(interface) => self.plug_interface(interface).await.map_err(io::Error::other),
             Device::Disk(disk) => return mount::attach(self.init, disk.clone(), directory.path().to_owned()).await,
             Device::CgroupRule(rule) => return self.write_device_rule("devices.allow", rule).await,
             Device::Proxy(proxy) => proxy.listen()?.spawn_forwarder(runner, directory.path(), self.init).await,
         };
-        if plugged.is_err()
+        if result.is_err()
             && let Err(error) = self.unplug(device).await
         {
             tracing::warn!(instance = %self.id, error = chain(&error), "cannot clean up after a device");
         }
-        plugged
+        result
     }
 
     async fn unplug(&self, device: &Device) -> io::Result<()> {
@@ -52,31 +52,33 @@ impl Hotplug for RunningGuest<'_> {
 
     fn has_interface(&self, name: &str) -> bool {
         let net_dev = fs::read_to_string(format!("/proc/{}/net/dev", self.init.pid)).unwrap_or_default();
-        net_dev.lines().any(|line| line.trim_start().split_once(':').is_some_and(|(one, _)| one == name))
+        net_dev
+            .lines()
+            .any(|line| line.trim_start().split_once(':').is_some_and(|(interface_name, _)| interface_name == name))
     }
 }
 
 impl RunningGuest<'_> {
     async fn unplug_interface(&self, interface: &Interface) -> io::Result<()> {
         let Interface { kind, host_name, name, .. } = interface;
-        let is_there = || match kind {
+        let still_exists = || match kind {
             InterfaceKind::Veth => interface_exists(host_name),
             InterfaceKind::Macvlan => self.has_interface(name),
         };
-        if !is_there() {
+        if !still_exists() {
             return Ok(());
         }
-        let delete = match kind {
+        let delete_command = match kind {
             // Deleting the host end also deletes the guest's end.
             InterfaceKind::Veth => ip_command(&["link", "delete", "dev", host_name]),
             InterfaceKind::Macvlan => self.ip_command_in_guest(&["link", "delete", "dev", name]),
         };
-        let deleted = self.run(delete).await;
-        deleted.map(drop).or_else(|error| if is_there() { Err(io::Error::other(error)) } else { Ok(()) })
+        let result = self.run(delete_command).await;
+        result.map(drop).or_else(|error| if still_exists() { Err(io::Error::other(error)) } else { Ok(()) })
     }
 
-    /// Changes what a privileged guest may do with a device. On cgroup version 2 only its monitor can: the rules are a
-    /// program that the monitor has loaded.
+    /// Changes what a privileged guest may do with a device, through `lxc-cgroup`. On cgroup version 2, only the
+    /// guest's LXC monitor can do that, because the rules are a BPF program that the monitor has loaded.
     async fn write_device_rule(&self, cgroup_file: &str, rule: &str) -> io::Result<()> {
         let path = self.driver.lxc_path.to_string_lossy();
         let args = ["-P", &path, "-n", &self.id.to_string(), cgroup_file, rule].map(str::to_owned);
@@ -105,13 +107,13 @@ impl RunningGuest<'_> {
             None => None,
         };
         let guest_mtu = interface.mtu.as_deref().or(bridge_mtu.as_deref());
-        // As at a start: see `config::mtu`.
-        let number = |mtu: &&str| mtu.parse::<u32>().unwrap_or_default();
-        let host_mtu = guest_mtu.into_iter().chain(bridge_mtu.as_deref()).max_by_key(number);
+        // As at a start, the host end's MTU is at least the bridge's: see `config::mtu`.
+        let to_number = |mtu: &&str| mtu.parse::<u32>().unwrap_or_default();
+        let host_mtu = guest_mtu.into_iter().chain(bridge_mtu.as_deref()).max_by_key(to_number);
         let [guest_mtu, host_mtu] = [guest_mtu, host_mtu].map(|mtu| mtu.map_or_else(Vec::new, |mtu| vec!["mtu", mtu]));
-        let add =
+        let add_command =
             ip_command(&["link", "add", "dev", host_name]).args(host_mtu).args(["type", "veth", "peer", "name", name]);
-        self.run(add.args(["address", mac]).args(guest_mtu).args(["netns", &pid])).await?;
+        self.run(add_command.args(["address", mac]).args(guest_mtu).args(["netns", &pid])).await?;
         let master: Vec<&str> = link.iter().flat_map(|bridge| ["master", bridge]).collect();
         self.run(ip_command(&["link", "set", "dev", host_name]).args(master).arg("up")).await.map(drop)
     }
@@ -121,14 +123,14 @@ impl RunningGuest<'_> {
         let pid = self.init.pid.to_string();
         let link: Vec<&str> = link.iter().flat_map(|link| ["link", link]).collect();
         let mtu: Vec<&str> = mtu.iter().flat_map(|mtu| ["mtu", mtu]).collect();
-        let add = ip_command(&["link", "add"]).args(link).args(["name", name, "address", mac]).args(mtu);
-        self.run(add.args(["netns", &pid, "type", "macvlan", "mode", "bridge"])).await.map(drop)
+        let add_command = ip_command(&["link", "add"]).args(link).args(["name", name, "address", mac]).args(mtu);
+        self.run(add_command.args(["netns", &pid, "type", "macvlan", "mode", "bridge"])).await.map(drop)
     }
 
     /// Builds an `ip` command that runs in the guest's network namespace.
     fn ip_command_in_guest(&self, args: &[&str]) -> Invocation {
-        let enter = ["--target", &self.init.pid.to_string(), "--net", "ip"].map(str::to_owned);
-        command_without_module_loading("nsenter").args(enter).args(args.iter().copied())
+        let nsenter_args = ["--target", &self.init.pid.to_string(), "--net", "ip"].map(str::to_owned);
+        command_without_module_loading("nsenter").args(nsenter_args).args(args.iter().copied())
     }
 
     /// Runs a program of the host, and returns its output.
@@ -138,8 +140,8 @@ impl RunningGuest<'_> {
 }
 
 /// Builds a command that cannot load kernel modules, for programs that name an interface of the guest. The guest can
-/// rename the interface at any time, and the kernel would then load the module with the old name, which the guest's
-/// owner has chosen.
+/// rename the interface at any time, and the kernel would then load the module with the old name, which the instance's
+/// user has chosen.
 fn command_without_module_loading(program: &str) -> Invocation {
     Invocation::new("setpriv").args(["--bounding-set=-sys_module", "--inh-caps=-sys_module", program])
 }

@@ -1,4 +1,4 @@
-//! Proxies of a guest: when it starts, while it runs, and when it has ended.
+//! Starts, restarts and stops the processes of a container's proxy devices.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use crate::device::{Device, parse_devices};
 use crate::process::Process;
 use crate::proxy::{Listener, Proxy, stop_all};
 
-/// Why proxies of running guests do not work, as last logged.
+/// The last logged error of the proxies of each running guest.
 pub(super) type LoggedFaults = Mutex<BTreeMap<InstanceId, String>>;
 
 impl LxcDriver {
@@ -36,17 +36,17 @@ impl LxcDriver {
         for listener in listeners {
             let proxy = listener.proxy.clone();
             let side = listener.side;
-            let served = listener.spawn_forwarder(&*self.runner, self.directory(id).path(), init).await;
-            match served.map_err(|error| with_device_name(&proxy, &error)) {
+            let result = listener.spawn_forwarder(&*self.runner, self.directory(id).path(), init).await;
+            match result.map_err(|error| with_device_name(&proxy, &error)) {
                 Err(error) if side == Side::Instance => tracing::info!(instance = %id, %error, "a proxy must wait"),
-                served => served.map_err(step_error(id, "start its proxies"))?,
+                result => result.map_err(step_error(id, "start its proxies"))?,
             }
         }
         Ok(())
     }
 
-    /// Starts the missing proxies of a running guest: it has rebooted from inside, or their processes were killed. Does
-    /// nothing during another operation on the guest.
+    /// Starts the proxies that a running guest lacks because it has rebooted from inside or their processes were
+    /// killed. Does nothing during another operation on the guest.
     pub(super) async fn restart_missing_proxies(&self, status: &GuestStatus) {
         let id = status.id;
         let Some(init) = status.pid.and_then(Process::find) else { return };
@@ -59,11 +59,11 @@ impl LxcDriver {
         let mut faults = Vec::new();
         // Check again: the proxies may have changed before the lock was taken.
         for proxy in self.unserved_proxies(id, init) {
-            let renewed = async {
+            let restart = async {
                 proxy.stop(directory.path()).await?;
                 proxy.listen()?.spawn_forwarder(&*self.runner, directory.path(), init).await
             };
-            faults.extend(renewed.await.err().map(|error| with_device_name(&proxy, &error).to_string()));
+            faults.extend(restart.await.err().map(|error| with_device_name(&proxy, &error).to_string()));
         }
         let fault = faults.join("; ");
         if !fault.is_empty()

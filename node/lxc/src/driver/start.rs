@@ -1,4 +1,5 @@
-//! Preparing and starting guests. The order of writes lets a later driver recover from a crash at any point.
+//! Prepares and starts containers. The order of writes lets a later driver recover from a crash at any point. A monitor
+//! is the LXC process that supervises one container.
 
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -26,18 +27,18 @@ use crate::{device_file, modules, reboot, seccomp, staged};
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a monitor may take to end after LXC reported a failed start.
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much of LXC's log is searched when a start fails, in bytes: it begins with the start, and its first error is the
-/// cause.
+/// How much of LXC's log is searched when a start fails, in bytes. The log begins with this start, and its first error
+/// is the cause.
 const LOG_HEAD_BYTES: usize = 16 * 1024;
 /// Number of LXC's errors that are logged.
 const MAX_LOGGED_ERRORS: usize = 8;
-/// LXC's programs look for newuidmap in `PATH`, and if they find it they obey /etc/subuid, which limits what users may
-/// map, not what the host's own manager may. Root needs no such helper; it is never in these directories.
+/// The `PATH` for LXC's programs. If they find `newuidmap`, they obey /etc/subuid, which is meant to limit what
+/// ordinary users may map. Root needs no such helper, and it is never in these directories.
 const LXC_PATH_VARIABLE: &str = "/usr/sbin:/sbin";
 
 impl LxcDriver {
     /// Writes the runtime directory, after checking the epoch. A running guest first gets the changes that it can
-    /// accept. The files match what is in effect, even after a reboot.
+    /// accept. The files match what is in effect, so they stay valid if the guest reboots.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.directory(id);
@@ -76,16 +77,16 @@ impl LxcDriver {
             staged::remove_unused(directory.path(), &config)?;
             if is_stamp_current { Ok(()) } else { directory.write_stamp(&stamp) }
         };
-        let written = match is_stamp_current {
+        let write_result = match is_stamp_current {
             // Little or nothing is written, which is faster than handing the work to another thread.
             true => block_in_place(write_files),
             // Writing the stamp waits for an fsync.
             false => {
-                let written = spawn_blocking("lxc prepare", write_files).await;
-                written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
+                let write_result = spawn_blocking("lxc prepare", write_files).await;
+                write_result.unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
             }
         };
-        written.map_err(step_error(id, "prepare"))?;
+        write_result.map_err(step_error(id, "prepare"))?;
         failure.map_or(Ok(()), Err)
     }
 
@@ -100,8 +101,8 @@ impl LxcDriver {
         // Do this before the start: a restart must not stop a guest that could not start again.
         let modules_result = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
         let apparmor_result = self.load_apparmor_profile(container).await;
-        let refused = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
-        config.refused.extend(refused.map(|error| (Section::StartOnly, error)));
+        let errors = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
+        config.refused.extend(errors.map(|error| (Section::StartOnly, error)));
         Ok(config)
     }
 
@@ -120,12 +121,12 @@ impl LxcDriver {
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
         let check_error = |error| step_error(id, "check the config")(error);
-        let write = || {
-            let mut created =
+        let write_file = || {
+            let mut config_file =
                 std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file)?;
-            created.write_all(config.as_bytes())
+            config_file.write_all(config.as_bytes())
         };
-        block_in_place(write).map_err(check_error)?;
+        block_in_place(write_file).map_err(check_error)?;
         let [path, rcfile] = [&self.lxc_path, &file].map(|path| path.to_string_lossy());
         let args = ["-P", &path, "-n", &name, "-s", "--rcfile", &rcfile, "-o", "/dev/stderr", "-l", "ERROR"];
         let parse_result = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
@@ -167,11 +168,11 @@ impl LxcDriver {
             return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
         }
         let processes = self.discover(&stamp, true).await?;
-        if let (Some(last), true) = (&processes.last_start, processes.init.is_some()) {
-            if last.start == guest.start {
+        if let (Some(last_start), true) = (&processes.last_start, processes.init.is_some()) {
+            if last_start.start == guest.start {
                 return Ok(());
             }
-            let detail = format!("it is still running (start {})", last.start);
+            let detail = format!("it is still running (start {})", last_start.start);
             return Err(Error::Step { id, doing: "start", detail, source: None });
         }
         self.clean_up(&stamp, &processes).await?;
@@ -179,8 +180,8 @@ impl LxcDriver {
         let directory = self.directory(id);
         let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
         let mount_failures = staged::mount_all(directory.path(), guest).await;
-        let failed = device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures).next();
-        if let Some((_, error)) = failed {
+        let first_failure = device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures).next();
+        if let Some((_, error)) = first_failure {
             return Err(error);
         }
         // The root may have been mounted, or its init replaced, since prepare.
@@ -189,8 +190,9 @@ impl LxcDriver {
         self.check_ipvlan_modes(id, &config).await?;
         let listeners = self.open_proxy_listeners(id, &config)?;
         let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
-        let written = write_config(&directory, &config, Some(&profile)).and_then(|()| clear_pending_change(&directory));
-        written.map_err(step_error(id, "write the config"))?;
+        let write_result =
+            write_config(&directory, &config, Some(&profile)).and_then(|()| clear_pending_change(&directory));
+        write_result.map_err(step_error(id, "write the config"))?;
         let files = guest.device_files.iter().map(|file| file.path.as_str());
         let mount_points = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
         let record_result =
@@ -211,12 +213,12 @@ impl LxcDriver {
             self.undo_failed_start(&stamp, processes.last_start, monitor).await?;
             return Err(start_error(guest, &directory, error));
         }
-        let last = Some(self.new_start_record(guest.start, monitor, init));
+        let start_record = Some(self.new_start_record(guest.start, monitor, init));
         let proxies_result = match init {
             Some(init) => self.start_proxies(id, init, listeners).await,
             None => Ok(()),
         };
-        directory.write_run(last).map_err(step_error(id, "write the record"))?;
+        directory.write_run(start_record).map_err(step_error(id, "write the record"))?;
         if let Some(process) = monitor {
             self.watcher.watch(WatchTarget { id, process, init });
         }
@@ -231,11 +233,11 @@ impl LxcDriver {
     }
 
     fn lxc_start_args(&self, id: InstanceId, directory: &Directory) -> Vec<String> {
-        let text = |name: &str| directory.file(name).to_string_lossy().into_owned();
+        let file_path = |name: &str| directory.file(name).to_string_lossy().into_owned();
         let path = self.lxc_path.to_string_lossy().into_owned();
-        let config = text("config");
-        let pid = text("monitor.pid");
-        let log = text("lxc.log");
+        let config = file_path("config");
+        let pid = file_path("monitor.pid");
+        let log = file_path("lxc.log");
         let name = id.to_string();
         ["-P", &path, "-n", &name, "-f", &config, "-p", &pid, "-o", &log, "-l", "WARN", "-d"].map(str::to_owned).into()
     }
@@ -270,9 +272,9 @@ impl LxcDriver {
     }
 
     pub(super) fn new_start_record(&self, start: u64, monitor: Option<Process>, init: Option<Process>) -> Started {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-        Started { start, boot: self.boot_id.clone(), monitor, init, at }
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));
+        Started { start, boot: self.boot_id.clone(), monitor, init, at: started_at }
     }
 }
 
@@ -305,12 +307,12 @@ fn is_hidden_in_sysfs(bridge: &str) -> bool {
 
 /// Returns the stamp of a prepared guest. After a failure it has no generation, because the guest has neither the
 /// complete old nor the complete new configuration.
-fn build_stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
+fn build_stamp(guest: &GuestSpec, old_stamp: Option<&Stamp>, has_failed: bool) -> Stamp {
     let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
     if has_failed {
-        let old = old.into_iter().flat_map(|old| old.host_names.clone());
-        let kept: Vec<String> = old.filter(|name| !host_names.contains(name)).collect();
-        host_names.extend(kept);
+        let old_names = old_stamp.into_iter().flat_map(|stamp| stamp.host_names.clone());
+        let kept_names: Vec<String> = old_names.filter(|name| !host_names.contains(name)).collect();
+        host_names.extend(kept_names);
     }
     let generation = if has_failed { Generation::default() } else { guest.generation };
     Stamp { id: guest.id, epoch: guest.epoch, generation, host_names }

@@ -1,4 +1,5 @@
-//! Stopping guests: the signal that their init understands, then waiting until LXC has cleaned up.
+//! Stops containers: sends the signal that their init understands, then waits until the monitor, LXC's supervising
+//! process, has cleaned up.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ impl LxcDriver {
     pub(super) async fn shut_down_cleanly(&self, id: InstanceId, init: Process) -> Result<(), Error> {
         let kind = wait_for_handlers(init).await;
         match kind {
-            // A real-time signal: LXC sends the one that its config names.
+            // systemd needs a real-time signal; `lxc-stop` sends the one that the config names.
             Some(Init::Systemd) => {
                 let invocation = Invocation::new(self.programs.stop.to_string_lossy())
                     .args([
@@ -58,18 +59,21 @@ fn signal_mask_bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-/// An init that is no system manager handles SIGTERM, if any signal at all.
+/// The stop signal for an unknown init: SIGTERM if the init handles it but not SIGPWR, as programs that are not system
+/// managers do; otherwise SIGPWR.
 fn generic_stop_signal(init: Process) -> Signal {
-    let handled = init.handled_signals();
-    if handled & signal_mask_bit(nix::libc::SIGPWR) == 0 && handled & signal_mask_bit(nix::libc::SIGTERM) != 0 {
+    let handled_signals = init.handled_signals();
+    if handled_signals & signal_mask_bit(nix::libc::SIGPWR) == 0
+        && handled_signals & signal_mask_bit(nix::libc::SIGTERM) != 0
+    {
         Signal::TERM
     } else {
         Signal::POWER
     }
 }
 
-/// Waits until the init handles its stop signal, or for a moment: the kernel drops signals that an init does not
-/// handle, and a new one handles none yet. `None` if it has ended.
+/// Waits until the init handles its stop signal, for at most `HANDLER_TIMEOUT`: the kernel drops signals that an init
+/// does not handle, and a new init handles none yet. Returns the kind of init, or `None` if it has ended.
 async fn wait_for_handlers(init: Process) -> Option<Init> {
     let deadline = Instant::now() + HANDLER_TIMEOUT;
     loop {
@@ -89,9 +93,10 @@ async fn wait_for_handlers(init: Process) -> Option<Init> {
 
 fn stop_signal_mask(kind: Init) -> u64 {
     match kind {
-        // Blocked for its signalfd.
+        // SIGRTMIN+3, which systemd blocks in order to read it from a signalfd.
         Init::Systemd => signal_mask_bit(37),
-        // Busybox waits for its signals in a way that the kernel does not show; it sets this handler at the same time.
+        // Busybox waits for its signals in a way that the kernel does not show, but it sets a handler for SIGTSTP at
+        // the same time.
         Init::Busybox => signal_mask_bit(nix::libc::SIGTSTP) | signal_mask_bit(nix::libc::SIGUSR2),
         Init::Other => signal_mask_bit(nix::libc::SIGPWR) | signal_mask_bit(nix::libc::SIGTERM),
     }

@@ -1,8 +1,8 @@
 //! Ends a terminal session whose process has exited while its background jobs still run.
 //!
-//! LXC copies between our terminal and the guest's until no process in the guest has the latter open: a shell that
-//! leaves a background job would end only with that job. So LXC is instructed to detach once it has copied the
-//! process's output.
+//! LXC copies between the host's terminal and the guest's until no process in the guest has its terminal open, so a
+//! shell that leaves a background job would end only with that job. LXC is therefore told to detach once it has copied
+//! the process's output.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,8 +20,8 @@ const IDLE_POLLS: u32 = 3;
 /// Maximum bytes that LXC may still copy: more than the guest's terminal buffers. Any further output is from jobs.
 const MAX_DRAIN_BYTES: u64 = 64 * 1024;
 
-/// Waits for `process` to end (`None` if it has), then ends the `lxc_program` that copies for it. Succeeds if
-/// that ends first.
+/// Waits for `process` to end (`None` if it has ended already), then ends the `lxc_program` that copies its output.
+/// Also succeeds if `lxc_program` ends first.
 pub(super) async fn detach_after_exit(
     process: Option<Process>,
     lxc_program: Process,
@@ -36,7 +36,8 @@ pub(super) async fn detach_after_exit(
         if lxc_program.wait_for_exit_within(POLL_INTERVAL).await? {
             return Ok(());
         }
-        // LXC also sleeps while our terminal is full because the client reads slowly, which does not count as idle.
+        // LXC also sleeps while the host terminal is full because the client reads slowly, which does not count as
+        // idle.
         idle_polls = if lxc_program.is_sleeping() && !has_unread_output(&terminal)? { idle_polls + 1 } else { 0 };
     }
     match lxc_program.open()? {
@@ -49,13 +50,13 @@ pub(super) async fn detach_after_exit(
 /// Number of bytes that the process has read so far; 0 if the kernel does not count them.
 fn bytes_read(process: Process) -> u64 {
     let counters = fs::read_to_string(format!("/proc/{}/io", process.pid)).unwrap_or_default();
-    let read = counters.lines().find_map(|line| line.strip_prefix("rchar:"));
-    read.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(0)
+    let rchar = counters.lines().find_map(|line| line.strip_prefix("rchar:"));
+    rchar.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Whether the client has yet to read from the terminal.
 fn has_unread_output(terminal: &OwnedFd) -> io::Result<bool> {
-    let mut polled = [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)];
-    poll(&mut polled, PollTimeout::ZERO)?;
-    Ok(polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)))
+    let mut poll_fds = [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)];
+    poll(&mut poll_fds, PollTimeout::ZERO)?;
+    Ok(poll_fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)))
 }
