@@ -86,7 +86,7 @@ pub(crate) fn take_remote(
 ) -> Result<Option<String>> {
     // Names are valid text; other words stay as they are.
     let words: Vec<String> = command_line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let (path, names) = names(program, &words);
+    let (path, names) = find_object_names(program, &words);
     if names.iter().all(|index| split_remote(&words[*index]).is_none()) {
         return Ok(None);
     }
@@ -140,7 +140,7 @@ pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWor
 }
 
 /// Returns the canonical name of the command, and the indexes of the words that are object names.
-fn names(program: &Command, words: &[String]) -> (String, Vec<usize>) {
+fn find_object_names(program: &Command, words: &[String]) -> (String, Vec<usize>) {
     let (path, positionals) = find_positionals(program, words);
     let names = select_names(name_positions(&path), &positionals, words);
     (path, names)

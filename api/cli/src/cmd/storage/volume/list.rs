@@ -111,8 +111,8 @@ mod tests {
             assert!(!matches_filter(&data, bad), "{bad}");
         }
         let rows = [
-            Row { volume: Volume { name: "data/s".into(), ..data.clone() }, used: None },
-            Row { volume: data, used: Some(1024) },
+            Row { volume: Volume { name: "data/s".into(), ..data.clone() }, used_bytes: None },
+            Row { volume: data, used_bytes: Some(1024) },
         ];
         let table = Table::from_objects(&select_columns(COLUMNS, "ntU", "storage volume list").unwrap(), &rows);
         assert_eq!(table.render_csv(), "data/s,custom (snapshot),\ndata,custom,1.00KiB\n");
