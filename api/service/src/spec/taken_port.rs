@@ -42,9 +42,11 @@ pub(super) fn describe_conflict(
         all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced_proxies.contains(&other.proxy));
     for other_range in other_proxies.flat_map(|other| listen_ranges(&other.proxy.listen)) {
         let (_, other_ip, ..) = other_range;
-        if let Some(range) =
-            proxy_ranges.iter().find(|range @ (_, ip, ..)| *ip == other_ip && ports_overlap(range, &other_range))
-        {
+        let conflicts = |range: &&ListenRange| {
+            let (_, ip, ..) = **range;
+            ip == other_ip && ports_overlap(range, &other_range)
+        };
+        if let Some(range) = proxy_ranges.iter().find(conflicts) {
             return Some(format!("{} is taken by another proxy", format_range(*range)));
         }
     }
