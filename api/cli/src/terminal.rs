@@ -31,7 +31,7 @@ pub(crate) fn read_secret(prompt: &str) -> Result<String> {
     let mut line = String::new();
     if io::stdin().is_terminal() {
         // Without ISIG, Ctrl-C ends the line instead of the program, so the mode is always restored.
-        let _hidden = ModeGuard::change_mode(|mode| {
+        let _echo_guard = ModeGuard::change_mode(|mode| {
             mode.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
             mode.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
         })?;
@@ -73,7 +73,7 @@ pub(crate) fn size() -> (u16, u16) {
     }
 }
 
-/// Raw mode of the terminal, until this is dropped.
+/// Restores the terminal's original mode when it is dropped.
 pub(crate) struct ModeGuard {
     original_mode: Termios,
 }
@@ -84,11 +84,11 @@ impl ModeGuard {
     }
 
     fn change_mode(change: impl FnOnce(&mut Termios)) -> Result<Self> {
-        let before = tcgetattr(io::stdin()).context("cannot read the terminal's mode")?;
-        let mut raw = before.clone();
-        change(&mut raw);
-        tcsetattr(io::stdin(), OptionalActions::Drain, &raw).context("cannot set the terminal to raw mode")?;
-        Ok(Self { original_mode: before })
+        let original_mode = tcgetattr(io::stdin()).context("cannot read the terminal's mode")?;
+        let mut new_mode = original_mode.clone();
+        change(&mut new_mode);
+        tcsetattr(io::stdin(), OptionalActions::Drain, &new_mode).context("cannot set the terminal to raw mode")?;
+        Ok(Self { original_mode })
     }
 }
 
@@ -166,31 +166,35 @@ impl<R> DetachableInput<R> {
 
     /// The part of `bytes` to send to the guest; `None` when the user detaches.
     fn filter(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut forwarded = Vec::with_capacity(bytes.len() + 1);
+        let mut guest_bytes = Vec::with_capacity(bytes.len() + 1);
         for &byte in bytes {
             if std::mem::take(&mut self.is_after_ctrl_a) {
                 match byte {
                     b'q' | b'Q' => return None,
-                    CTRL_A => forwarded.push(CTRL_A),
-                    other => forwarded.extend([CTRL_A, other]),
+                    CTRL_A => guest_bytes.push(CTRL_A),
+                    other => guest_bytes.extend([CTRL_A, other]),
                 }
             } else if byte == CTRL_A {
                 self.is_after_ctrl_a = true;
             } else {
-                forwarded.push(byte);
+                guest_bytes.push(byte);
             }
         }
-        Some(forwarded)
+        Some(guest_bytes)
     }
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for DetachableInput<R> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        output_buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
             // Read at most half of the free space: each byte may need a held-back Ctrl-A before it.
             let mut bytes = [0; 4096];
-            let length = bytes.len().min(out.remaining() / 2).max(1);
+            let length = bytes.len().min(output_buffer.remaining() / 2).max(1);
             let mut buffer = ReadBuf::new(&mut bytes[..length]);
             std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, &mut buffer))?;
             if buffer.filled().is_empty() {
@@ -198,15 +202,15 @@ impl<R: AsyncRead + Unpin> AsyncRead for DetachableInput<R> {
             }
             match this.filter(buffer.filled()) {
                 // Read on: returning without data would mean the end of the input.
-                Some(forwarded) if forwarded.is_empty() => {}
-                Some(forwarded) => {
-                    out.put_slice(&forwarded);
+                Some(guest_bytes) if guest_bytes.is_empty() => {}
+                Some(guest_bytes) => {
+                    output_buffer.put_slice(&guest_bytes);
                     return Poll::Ready(Ok(()));
                 }
                 None => {
-                    if let Some(detached) = this.on_detach.take() {
+                    if let Some(detach_sender) = this.on_detach.take() {
                         // Fails only when the session has already ended.
-                        let _ = detached.send(());
+                        let _ = detach_sender.send(());
                     }
                     return Poll::Pending;
                 }

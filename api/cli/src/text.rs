@@ -11,12 +11,12 @@ pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
-    let code = |c: char| match u32::from(c) {
+    let escape_char = |c: char| match u32::from(c) {
         code @ ..=0xff => format!("\\x{code:02x}"),
         code => format!("\\u{{{code:x}}}"),
     };
     let text = text.replace("\r\n", "\n");
-    Cow::Owned(text.chars().map(|c| if needs_escape(c) { code(c) } else { c.to_string() }).collect())
+    Cow::Owned(text.chars().map(|c| if needs_escape(c) { escape_char(c) } else { c.to_string() }).collect())
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Reads YAML and JSON files that people write.
 //!
-//! A field that the object does not have is an error: ignoring it would empty the field that was meant. Read-only
-//! fields are accepted, so that the output of `show` is valid input. Numbers are text where text is expected, and an
-//! empty value is an empty text, list or group. Errors have the line and the path of the field.
+//! An unknown field is an error: if a misspelt field were ignored, the intended field would be emptied. Read-only
+//! fields are accepted, so that the output of `show` is valid input. A number is read as text where text is expected,
+//! and an empty value as an empty text, list or map. Errors include the line and the path of the field.
 //!
-//! [`Node`] wraps the YAML deserializer, and so learns the field names of each target type.
+//! `ValueDeserializer` wraps the YAML deserializer, and so learns the field names of each target type.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -24,7 +24,7 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, full_object: &Value) -> Resu
     let state = ParseState::default();
     let options = serde_saphyr::options! { coerce_quoted_scalars: true };
     let object = serde_saphyr::with_deserializer_from_str_with_options(text, options, |inner| {
-        T::deserialize(Node { inner, position: Position { state: &state, full_object } })
+        T::deserialize(ValueDeserializer { inner, position: Position { state: &state, full_object } })
     });
     if is_blank(text) || state.is_null.get() {
         bail!("the input is empty; nothing was changed");
@@ -40,8 +40,10 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, full_object: &Value) -> Resu
 
 /// Removes document markers at the end, which the parser would count as further documents.
 fn without_empty_documents(mut text: &str) -> &str {
-    while let Some((before, _)) = text.rsplit_once("\n---").filter(|(_, after)| is_blank(after)) {
-        text = text.split_at(before.len() + 1).0;
+    while let Some((earlier_documents, _)) =
+        text.rsplit_once("\n---").filter(|(_, last_document)| is_blank(last_document))
+    {
+        text = text.split_at(earlier_documents.len() + 1).0;
     }
     text
 }
@@ -80,23 +82,23 @@ impl<'a> Position<'a> {
         Self { full_object: self.full_object.get(name).unwrap_or(&Value::Null), ..self }
     }
 
-    /// All items of a list have the same fields.
+    /// Returns the position of a list's items. They all have the same fields, so the first item stands for all.
     fn item(self) -> Self {
         Self { full_object: self.full_object.get(0).unwrap_or(&Value::Null), ..self }
     }
 
     fn check_field_name<E: serde::de::Error>(self, name: &str, names: FieldNames) -> Result<(), E> {
-        let known = documented_names(names).any(|known| known == name);
+        let is_known = documented_names(names).any(|field_name| field_name == name);
         if self.state.path.borrow().is_empty() {
             self.state.first_field.borrow_mut().get_or_insert_with(|| name.to_owned());
-            self.state.has_writable_field.set(self.state.has_writable_field.get() || known);
+            self.state.has_writable_field.set(self.state.has_writable_field.get() || is_known);
         }
-        if known || self.full_object.get(name).is_some() { Ok(()) } else { Err(E::unknown_field(name, names)) }
+        if is_known || self.full_object.get(name).is_some() { Ok(()) } else { Err(E::unknown_field(name, names)) }
     }
 }
 
 /// The deserializer of one value in the document.
-struct Node<'a, D> {
+struct ValueDeserializer<'a, D> {
     inner: D,
     position: Position<'a>,
 }
@@ -113,7 +115,7 @@ enum ValueKind {
     Optional,
 }
 
-impl<'a, D> Node<'a, D> {
+impl<'a, D> ValueDeserializer<'a, D> {
     /// Deserializes the value as an option, because the parser refuses an empty value otherwise.
     fn visit<'de, V: Visitor<'de>>(self, expected_kind: ValueKind, visitor: V) -> Result<V::Value, D::Error>
     where
@@ -131,7 +133,7 @@ macro_rules! forward {
     };
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for ValueDeserializer<'_, D> {
     type Error = D::Error;
 
     forward! {
@@ -201,7 +203,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     }
 }
 
-/// Wraps a `Visitor`, `SeqAccess` or `MapAccess`, so that nested values are also read through [`Node`].
+/// Wraps a `Visitor`, `SeqAccess` or `MapAccess`, so that nested values are also read through [`ValueDeserializer`].
 struct Wrapper<'a, V> {
     visitor: V,
     position: Position<'a>,
@@ -234,7 +236,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
             ValueKind::Text => inner.deserialize_string(self.visitor),
             ValueKind::List => inner.deserialize_seq(self),
             ValueKind::Map | ValueKind::Fields(_) => inner.deserialize_map(self),
-            ValueKind::Optional => self.visitor.visit_some(Node { inner, position: self.position }),
+            ValueKind::Optional => self.visitor.visit_some(ValueDeserializer { inner, position: self.position }),
         }
     }
 
@@ -287,8 +289,8 @@ struct FieldNameSeed<'a> {
 impl<'de> DeserializeSeed<'de> for FieldNameSeed<'_> {
     type Value = String;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<String, D::Error> {
-        from.deserialize_str(self)
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
+        deserializer.deserialize_str(self)
     }
 }
 
@@ -314,7 +316,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for ValueSeed<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, inner: D) -> Result<S::Value, D::Error> {
-        self.seed.deserialize(Node { inner, position: self.position })
+        self.seed.deserialize(ValueDeserializer { inner, position: self.position })
     }
 }
 
@@ -324,13 +326,13 @@ fn format_error(error: &Error, path: &[String]) -> String {
     let error = error.without_snippet();
     let message = match unwrap_alias_error(error) {
         Error::SerdeUnknownField { field, expected, .. } => {
-            let within = if path.is_empty() { String::new() } else { format!(" in {}", path.join(".")) };
-            let lower = field.to_lowercase();
-            let known = match expected.iter().find(|name| **name == lower) {
-                Some(meant) => format!("write {meant}"),
+            let parent_suffix = if path.is_empty() { String::new() } else { format!(" in {}", path.join(".")) };
+            let lowercase_name = field.to_lowercase();
+            let advice = match expected.iter().find(|name| **name == lowercase_name) {
+                Some(intended_name) => format!("write {intended_name}"),
                 None => format!("known fields: {}", documented_names(expected).collect::<Vec<_>>().join(", ")),
             };
-            return with_line(error, &format!("unknown field {field:?}{within} ({known})"));
+            return with_line(error, &format!("unknown field {field:?}{parent_suffix} ({advice})"));
         }
         Error::Unexpected { expected: "mapping start", .. } => "must have the form KEY: VALUE".to_owned(),
         Error::Unexpected { expected: "sequence start", .. } => "must be a list".to_owned(),

@@ -51,32 +51,33 @@ impl Client {
         progress: Progress,
     ) -> Result<PathBuf> {
         let (response, action) = self.start_download(source_path, name).await?;
-        let proposed = response.headers.get(CONTENT_DISPOSITION).and_then(|value| value.to_str().ok());
-        let proposed = proposed.and_then(|value| multipart::header_parameter(value, "filename")).unwrap_or_default();
+        let proposed_name = response.headers.get(CONTENT_DISPOSITION).and_then(|value| value.to_str().ok());
+        let proposed_name =
+            proposed_name.and_then(|value| multipart::header_parameter(value, "filename")).unwrap_or_default();
         let (chunks, connection) = body_chunks(response, 0, action, progress);
-        let file = save_to_file(chunks, choose_file(&safe_file_name(&proposed, name))).await?;
+        let file = save_to_file(chunks, choose_file(&safe_file_name(&proposed_name, name))).await?;
         self.transport.return_to_pool(connection);
         Ok(file)
     }
 
-    /// Writes the file of a backup to `out` as it arrives.
+    /// Writes the file of a backup to `writer` as it arrives.
     ///
     /// # Errors
-    /// When the transfer breaks off, or `out` fails. `out` may then have a part of the file.
+    /// When the transfer breaks off, or `writer` fails. `writer` may then have a part of the file.
     pub async fn stream_backup<W: AsyncWrite + Unpin>(
         &self,
         source_path: Path,
         name: &str,
-        mut out: W,
+        mut writer: W,
         progress: Progress,
     ) -> Result<()> {
         let (response, action) = self.start_download(source_path, name).await?;
         let (mut chunks, connection) = body_chunks(response, 0, action, progress);
         let io_error = |source| Error::Io { doing: "write the backup".into(), source };
         while let Some(bytes) = chunks.next().await {
-            out.write_all(&bytes?).await.map_err(io_error)?;
+            writer.write_all(&bytes?).await.map_err(io_error)?;
         }
-        out.flush().await.map_err(io_error)?;
+        writer.flush().await.map_err(io_error)?;
         self.transport.return_to_pool(connection);
         Ok(())
     }
@@ -120,17 +121,19 @@ impl Client {
     ) -> Result<Operation> {
         // Incus and LXD would read the whole body as one backup file.
         if !self.server().await?.value.api_extensions.iter().any(|name| name == "backup_import_volumes") {
-            let why = "the server cannot import volumes with an instance: use --without-volumes";
-            return Err(Error::Invalid(why.into()));
+            let message = "the server cannot import volumes with an instance: use --without-volumes";
+            return Err(Error::Invalid(message.into()));
         }
+        // The body has the heads of all files first, so that the server can read every index, then the rest of each
+        // volume, then the rest of the instance.
         let mut body = BodyBuilder::new();
         let mut lengths = Vec::new();
-        for ExportedFile { path, head_length: head, rest_length: rest } in [instance].into_iter().chain(volumes) {
-            body = body.file_range(path, Some(0..*head))?;
-            lengths.push(format!("{head}:{rest}"));
+        for ExportedFile { path, head_length, rest_length } in [instance].into_iter().chain(volumes) {
+            body = body.file_range(path, Some(0..*head_length))?;
+            lengths.push(format!("{head_length}:{rest_length}"));
         }
-        for ExportedFile { path, head_length: head, rest_length: rest } in volumes.iter().chain([instance]) {
-            body = body.file_range(path, Some(*head..head + rest))?;
+        for ExportedFile { path, head_length, rest_length } in volumes.iter().chain([instance]) {
+            body = body.file_range(path, Some(*head_length..head_length + rest_length))?;
         }
         let collection = collection.with_query("files", &lengths.join(","));
         self.import(collection, Payload::Stream(body.finish(progress), OCTET_STREAM), name, pool).await

@@ -1,4 +1,5 @@
-//! The client: one member, one project, one optional target; typed calls, and raw queries for everything else.
+//! The API client. It is bound to one member, one project and an optional target member, and offers typed calls and raw
+//! queries.
 
 use std::path::Path as FilePath;
 use std::sync::Arc;
@@ -22,7 +23,9 @@ use crate::transport::{Call, Payload, Transport};
 #[derive(Clone)]
 pub struct Client {
     pub(crate) transport: Arc<Transport>,
+    /// `None` is the project `default`.
     project: Option<String>,
+    /// The `target` parameter of requests: a member, or `@group`.
     target: Option<String>,
 }
 
@@ -83,12 +86,12 @@ impl Client {
         Self { target: target.map(str::to_owned), ..self.clone() }
     }
 
-    /// The address that it connects to, for messages.
+    /// Returns the address that the client connects to, for messages.
     pub fn endpoint(&self) -> String {
         self.transport.endpoint().to_string()
     }
 
-    /// The project of its calls.
+    /// Returns the project of the client's calls.
     pub fn project(&self) -> &str {
         self.project.as_deref().unwrap_or("default")
     }

@@ -23,7 +23,7 @@ fn groups_path() -> Path {
 }
 
 impl Client {
-    /// The server, or the client's target if it has one.
+    /// Returns the description of the member that answers, or of the client's target if it has one.
     pub async fn server(&self) -> Result<Tagged<Server>> {
         self.get_tagged(Path::root()).await
     }
@@ -89,8 +89,8 @@ impl Client {
     }
 
     /// Renames a member.
-    pub async fn rename_member(&self, name: &str, to: &str) -> Result<()> {
-        let body = MemberName { server_name: to.to_owned() };
+    pub async fn rename_member(&self, name: &str, new_name: &str) -> Result<()> {
+        let body = MemberName { server_name: new_name.to_owned() };
         self.apply(Method::POST, members_path().segment(name), Some(&body)).await
     }
 

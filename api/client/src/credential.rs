@@ -15,8 +15,14 @@ use crate::path::Path;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Credential {
-    Token { token: String },
-    Login { cookie: String, proof: String },
+    Token {
+        token: String,
+    },
+    /// A login session: its cookie, and a second secret, the proof, that is sent in a header with every request.
+    Login {
+        cookie: String,
+        proof: String,
+    },
 }
 
 impl std::fmt::Debug for Credential {
@@ -27,17 +33,17 @@ impl std::fmt::Debug for Credential {
 
 impl Credential {
     fn headers(&self) -> Result<HeaderMap> {
-        let value = |text: &str| {
+        let header_value = |text: &str| {
             HeaderValue::from_str(text).map_err(|_| Error::Invalid("the token contains control characters".into()))
         };
         let mut headers = HeaderMap::new();
         match self {
             Credential::Token { token } => {
-                headers.insert(AUTHORIZATION, value(&format!("Bearer {}", token.trim()))?);
+                headers.insert(AUTHORIZATION, header_value(&format!("Bearer {}", token.trim()))?);
             }
             Credential::Login { cookie, proof } => {
-                headers.insert(COOKIE, value(cookie)?);
-                headers.insert(PROOF_HEADER, value(proof)?);
+                headers.insert(COOKIE, header_value(cookie)?);
+                headers.insert(PROOF_HEADER, header_value(proof)?);
             }
         }
         Ok(headers)

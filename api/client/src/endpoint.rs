@@ -45,8 +45,8 @@ impl Endpoint {
         Self::Unix(path.to_owned())
     }
 
-    pub(crate) fn https(address: &str, pin: &str, identity: Option<&Identity>) -> Result<Self> {
-        Ok(Self::Https { address: address.parse()?, tls: Arc::new(tls::pinned_config(pin, identity)?) })
+    pub(crate) fn https(address: &str, fingerprint: &str, identity: Option<&Identity>) -> Result<Self> {
+        Ok(Self::Https { address: address.parse()?, tls: Arc::new(tls::pinned_config(fingerprint, identity)?) })
     }
 
     /// The value of the `Host` header.
@@ -59,11 +59,11 @@ impl Endpoint {
 
     /// Opens a stream, within the connection deadline.
     pub(crate) async fn open(&self) -> Result<Box<dyn Stream>> {
-        let opened = match tokio::time::timeout(CONNECT_TIMEOUT, self.dial()).await {
-            Ok(opened) => opened,
+        let result = match tokio::time::timeout(CONNECT_TIMEOUT, self.dial()).await {
+            Ok(result) => result,
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
         };
-        opened.map_err(|source| Error::Connect { target: self.to_string(), source })
+        result.map_err(|source| Error::Connect { target: self.to_string(), source })
     }
 
     async fn dial(&self) -> io::Result<Box<dyn Stream>> {
@@ -84,11 +84,13 @@ async fn dial_tls(address: &Address, tls: Arc<ClientConfig>) -> io::Result<tokio
 
 /// The certificate that `address` serves, as PEM. It is not verified: the user confirms it before it is pinned.
 pub async fn server_certificate(address: &str) -> Result<String> {
-    let presented: Arc<Mutex<Option<CertificateDer<'static>>>> = Arc::default();
-    let endpoint =
-        Endpoint::Https { address: address.parse()?, tls: Arc::new(tls::recording_config(presented.clone())?) };
+    let presented_certificate: Arc<Mutex<Option<CertificateDer<'static>>>> = Arc::default();
+    let endpoint = Endpoint::Https {
+        address: address.parse()?,
+        tls: Arc::new(tls::recording_config(presented_certificate.clone())?),
+    };
     endpoint.open().await?;
-    let certificate = presented.lock().take();
+    let certificate = presented_certificate.lock().take();
     certificate
         .map(|certificate| to_pem(&certificate))
         .ok_or_else(|| Error::protocol(format!("connect to {endpoint}"), "the server sent no certificate"))
@@ -128,20 +130,20 @@ impl std::str::FromStr for Address {
 
     /// Accepts `host`, `host:port`, `[v6]:port`, a bare IPv6 address, each with or without `https://` before it.
     fn from_str(text: &str) -> Result<Self> {
-        let invalid =
+        let invalid_error =
             || Error::Invalid(format!("{text:?} is not an address: expected HOST, HOST:PORT or https://HOST:PORT"));
-        let rest = text.trim_prefix("https://").trim_end_matches('/');
-        let (host, port) = if let Some(inner) = rest.strip_prefix('[') {
-            let (host, after) = inner.split_once(']').ok_or_else(invalid)?;
-            (host, after.strip_prefix(':'))
-        } else if rest.parse::<std::net::Ipv6Addr>().is_ok() {
-            (rest, None)
+        let authority = text.trim_prefix("https://").trim_end_matches('/');
+        let (host, port) = if let Some(bracketed) = authority.strip_prefix('[') {
+            let (host, port_suffix) = bracketed.split_once(']').ok_or_else(invalid_error)?;
+            (host, port_suffix.strip_prefix(':'))
+        } else if authority.parse::<std::net::Ipv6Addr>().is_ok() {
+            (authority, None)
         } else {
-            rest.split_once(':').map_or((rest, None), |(host, port)| (host, Some(port)))
+            authority.split_once(':').map_or((authority, None), |(host, port)| (host, Some(port)))
         };
-        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| invalid())?;
+        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| invalid_error())?;
         if host.is_empty() || host.contains('/') || host.contains(char::is_whitespace) {
-            return Err(invalid());
+            return Err(invalid_error());
         }
         Ok(Self { host: host.to_owned(), port })
     }

@@ -29,6 +29,7 @@ pub(crate) struct Reply {
     /// `/1.0/operations/<uuid>` of an asynchronous response, else empty.
     pub(crate) operation: String,
     pub(crate) etag: Option<String>,
+    /// Description of the request, for error messages.
     action: String,
     metadata: String,
 }
@@ -53,14 +54,15 @@ impl Reply {
 
     /// The metadata as `T`. LXD and Incus write an empty list or map as `null`: such a field counts as missing.
     pub(crate) fn metadata<T: DeserializeOwned>(&self) -> Result<T> {
-        // Only as a second attempt, which is slower, and would change what `basalt query` prints.
-        let lenient = |_| {
+        // Null fields are removed only in a second attempt: that is slower, and would change what `basalt query`
+        // prints.
+        let parse_without_nulls = |_| {
             let mut value: Value = serde_json::from_str(&self.metadata)?;
             remove_null_fields(&mut value);
             serde_json::from_value(value)
         };
-        let read = serde_json::from_str(&self.metadata).or_else(lenient);
-        read.map_err(|e| Error::protocol(self.action.clone(), format!("metadata: {e}")))
+        let result = serde_json::from_str(&self.metadata).or_else(parse_without_nulls);
+        result.map_err(|e| Error::protocol(self.action.clone(), format!("metadata: {e}")))
     }
 }
 

@@ -20,7 +20,7 @@ pub enum Error {
     /// An operation failed or was cancelled.
     #[error("{}", operation_text(.0))]
     Operation(Box<Operation>),
-    /// The member no longer knows an operation that it had started, as after a restart. The outcome is unknown.
+    /// The member does not know an operation that it started, as happens after a restart. The outcome is unknown.
     #[error("the server was restarted before this finished")]
     Forgotten,
     /// No connection to `target`.
@@ -118,12 +118,12 @@ impl Error {
 
 /// Whether the peer closed the connection unexpectedly.
 fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(cause) = next {
+    let mut next_cause = Some(error);
+    while let Some(cause) = next_cause {
         if cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
             return true;
         }
-        next = cause.source();
+        next_cause = cause.source();
     }
     false
 }

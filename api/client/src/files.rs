@@ -75,6 +75,7 @@ pub enum Content {
 pub struct Download {
     /// Size in bytes, as announced by the member.
     pub length: u64,
+    /// Description of the request, for error messages.
     action: String,
     chunks: Pin<Box<dyn Stream<Item = Result<Bytes>> + Send>>,
     _connection: Connection,
@@ -87,23 +88,26 @@ impl std::fmt::Debug for Download {
 }
 
 impl Download {
-    /// Writes the content to `out` and reports progress.
+    /// Writes the content to `writer` and reports progress.
     ///
     /// # Errors
-    /// When the transfer fails or ends early, or when `out` fails.
-    pub async fn write_to<W: AsyncWrite + Unpin>(mut self, mut out: W, mut progress: Progress) -> Result<()> {
+    /// When the transfer fails or ends early, or when `writer` fails.
+    pub async fn write_to<W: AsyncWrite + Unpin>(mut self, mut writer: W, mut progress: Progress) -> Result<()> {
         let io_error = |source| Error::Io { doing: "write the downloaded file".into(), source };
-        let mut received = 0;
+        let mut received_bytes = 0;
         while let Some(bytes) = self.chunks.next().await {
             let bytes = bytes?;
-            out.write_all(&bytes).await.map_err(io_error)?;
-            received += bytes.len() as u64;
-            progress(received, self.length);
+            writer.write_all(&bytes).await.map_err(io_error)?;
+            received_bytes += bytes.len() as u64;
+            progress(received_bytes, self.length);
         }
-        if received < self.length {
-            return Err(Error::protocol(self.action, format!("received only {received} of {} bytes", self.length)));
+        if received_bytes < self.length {
+            return Err(Error::protocol(
+                self.action,
+                format!("received only {received_bytes} of {} bytes", self.length),
+            ));
         }
-        out.flush().await.map_err(io_error)
+        writer.flush().await.map_err(io_error)
     }
 }
 
@@ -141,14 +145,16 @@ impl Source {
             Self::Directory => Payload::Empty,
             Self::Symlink(target) => Payload::Bytes(target.into(), OCTET_STREAM),
             Self::Bytes(bytes) => Payload::Bytes(bytes.into(), OCTET_STREAM),
-            Self::File(local) => Payload::Stream(BodyBuilder::new().file(&local)?.finish(progress), OCTET_STREAM),
+            Self::File(local_path) => {
+                Payload::Stream(BodyBuilder::new().file(&local_path)?.finish(progress), OCTET_STREAM)
+            }
             Self::Reader(reader) => Payload::Stream(upload::body_from_reader(reader), OCTET_STREAM),
         })
     }
 }
 
-/// Owner and permissions. Where absent, an existing file keeps its own, and a new one belongs to root with mode 0644
-/// (a directory 0750).
+/// Owner and permissions of a file to write. Where a value is absent, an existing file keeps its value, and a new file
+/// belongs to root with mode 0644 (0750 for a directory).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub uid: Option<u32>,
@@ -190,12 +196,12 @@ impl Client {
         }
         let action = call.description();
         let response = self.transport.send_streamed(call).await?;
-        let number = |name: &str, radix| {
+        let numeric_attribute = |name: &str, radix| {
             attribute_header(&response.headers, name).and_then(|v| u32::from_str_radix(v, radix).ok())
         };
-        let uid = number("uid", 10);
-        let gid = number("gid", 10);
-        let mode = number("mode", 8);
+        let uid = numeric_attribute("uid", 10);
+        let gid = numeric_attribute("gid", 10);
+        let mode = numeric_attribute("mode", 8);
         let (Some(uid), Some(gid), Some(mode)) = (uid, gid, mode) else {
             return Err(Error::protocol(action, "the attributes of the file are missing"));
         };
