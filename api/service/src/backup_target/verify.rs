@@ -88,7 +88,7 @@ pub(super) fn start_verification(
                     return Err(Error::Refused(format!("the target {name} has no backups yet")));
                 }
                 (None, BackupChoice::NewestOf(id)) => {
-                    let instance = call.view.instances.get(&InstanceId(id.0)).map(|found| found.name.to_string());
+                    let instance = call.view.instances.get(&InstanceId(id.0)).map(|record| record.name.to_string());
                     let why = format!("the target no longer has its backups: run `basalt backup run {name} NAME`");
                     (instance.unwrap_or_else(|| format!("volume {id}")), Err(Error::Refused(why)))
                 }
