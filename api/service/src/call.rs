@@ -34,7 +34,7 @@ pub struct Call {
     pub parameters: Parameters,
 }
 
-/// Parameters that many requests share. Names are not checked yet.
+/// Parameters that many requests share. The names in them have not been validated.
 #[derive(Debug, Clone, Default)]
 pub struct Parameters {
     pub project: Option<String>,
@@ -69,12 +69,12 @@ impl Call {
     /// There is no quorum, or the caller has lost its rights.
     pub async fn refresh_with_quorum(&mut self) -> Result<(), Error> {
         self.view = self.confirmed_view().await?;
-        // A project that has just been created may be within the reach of a project manager.
+        // Recompute the caller's rights: a project manager may have rights on a project that has just been created.
         if self.caller.principal.checked_at.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
     }
 
-    /// Authorizes the request again for `need`, when its body asks for something that the right of its route does not
-    /// cover.
+    /// Authorizes the request again for `need`, when its body asks for something that the right required by its route
+    /// does not cover.
     ///
     /// # Errors
     /// The caller does not have that right in `project`.
@@ -88,12 +88,12 @@ impl Call {
     /// # Errors
     /// The project does not exist, or the caller may not see it. The error is the same in both cases.
     pub fn project(&self) -> Result<ProjectName, Error> {
-        let given = self.parameters.project.as_deref().unwrap_or_default();
-        let missing = || Error::NotFound(format!("Project {given:?}"));
-        let name = match ProjectName::new(given) {
+        let requested_name = self.parameters.project.as_deref().unwrap_or_default();
+        let not_found = || Error::NotFound(format!("Project {requested_name:?}"));
+        let name = match ProjectName::new(requested_name) {
             Ok(name) if self.view.projects.contains_key(&name) => name,
-            Ok(_) | Err(_) if means_default_project(given) => ProjectName::default_project(),
-            Ok(_) | Err(_) => return Err(missing()),
+            Ok(_) | Err(_) if means_default_project(requested_name) => ProjectName::default_project(),
+            Ok(_) | Err(_) => return Err(not_found()),
         };
         self.authorize_project(name)
     }
@@ -120,8 +120,8 @@ impl Call {
 
     /// Returns another project that a request names, if the caller may see it.
     pub(crate) fn project_named(&self, name: &str) -> Result<ProjectName, Error> {
-        let found = ProjectName::new(name).ok().filter(|p| self.view.projects.contains_key(p));
-        self.authorize_project(found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))?)
+        let existing_project = ProjectName::new(name).ok().filter(|p| self.view.projects.contains_key(p));
+        self.authorize_project(existing_project.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))?)
     }
 
     /// Returns the project whose networks, access control lists and address sets the request uses.
@@ -170,11 +170,11 @@ impl Call {
 
     /// Keeps only the URLs of objects whose project the caller may see.
     pub fn visible_urls(&self, urls: Vec<String>) -> Vec<String> {
-        let sees = |url: &String| match url.split_once("?project=") {
+        let is_visible = |url: &String| match url.split_once("?project=") {
             Some((_, project)) => ProjectName::new(project).is_ok_and(|project| self.caller.is_allowed_in(&project)),
             None => self.caller.is_allowed_in(&ProjectName::default_project()),
         };
-        urls.into_iter().filter(sees).collect()
+        urls.into_iter().filter(is_visible).collect()
     }
 
     /// Returns this member's id, if it has one.
@@ -184,22 +184,22 @@ impl Call {
 
     /// Returns this member's name, or the host name if it is not in the member list.
     pub fn local_member_name(&self) -> String {
-        let me = self.local_member_id();
-        match self.view.members.get(&me) {
+        let local_member = self.local_member_id();
+        match self.view.members.get(&local_member) {
             Some(member) => member.name.to_string(),
             None => self.ports.membership.host_facts().hostname,
         }
     }
 
-    /// Returns the member named by `target=`, unless it is this one.
+    /// Returns the member named by `target=`, unless it is the local member.
     pub fn remote_target_member(&self) -> Result<Option<NodeId>, Error> {
         let Some(name) = self.target() else { return Ok(None) };
-        let found = self.view.members.values().find(|m| m.name.as_str() == name);
-        let member = found.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?;
+        let matching_member = self.view.members.values().find(|m| m.name.as_str() == name);
+        let member = matching_member.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?;
         Ok(Some(member.id).filter(|id| *id != self.local_member_id()))
     }
 
-    /// Returns the rights that a stream of this caller depends on.
+    /// Returns a handle through which a long-running stream checks that the caller still has its rights.
     pub fn rights_lease(&self) -> RightsLease {
         RightsLease::new(self.tasks.cluster.clone(), &self.caller)
     }
@@ -216,7 +216,7 @@ impl Call {
     }
 
     /// Publishes a lifecycle event for objects that a project can own: images, and networks with their parts. Events of
-    /// the default project concern all projects.
+    /// the default project concern all projects. `source` is the object's URL.
     pub fn publish_project_event(&self, action: &str, source: String, project: &ProjectName) {
         self.publish_event(action, source, Some(project).filter(|project| !project.is_default()));
     }
@@ -239,11 +239,13 @@ impl Call {
         }
     }
 
-    /// Requests a state of an instance, and returns the number of the request. A guest that has to stop is killed.
+    /// Sets the desired run state of an instance, and returns the number of that request. A guest that has to stop is
+    /// killed.
     pub(crate) async fn force_run_intent(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
         let stop = StopMode { force: true, timeout_secs: None };
-        let at = clock::now();
-        self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+        let requested_at = clock::now();
+        self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: requested_at }))
+            .await?;
         Ok(self.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request))
     }
 
@@ -275,28 +277,28 @@ impl Call {
     }
 
     /// Returns the generation that a conditional change must match; `None` for an unconditional change.
-    pub fn expected_generation(&self, current: Generation) -> Option<Generation> {
-        self.parameters.is_conditional.then_some(current)
+    pub fn expected_generation(&self, current_generation: Generation) -> Option<Generation> {
+        self.parameters.is_conditional.then_some(current_generation)
     }
 
     /// Continues the request in an operation.
     pub(crate) fn continue_in_operation<Fut>(
         &self,
-        new: OperationSpec,
+        spec: OperationSpec,
         run: impl FnOnce(Call, OperationHandle) -> Fut,
     ) -> Outcome
     where
         Fut: Future<Output = OperationResult> + Send + 'static,
     {
-        let new = OperationSpec { requestor: Some(self.caller.requestor()), ..new };
-        let who = self.caller.clone();
-        let error_for_caller = move |error: Error| load::redact_error(&who, error);
-        outcome::started(&self.start_operation(new, |handle| run(self.clone(), handle).map_err(error_for_caller)))
+        let spec = OperationSpec { requestor: Some(self.caller.requestor()), ..spec };
+        let caller = self.caller.clone();
+        let error_for_caller = move |error: Error| load::redact_error(&caller, error);
+        outcome::started(&self.start_operation(spec, |handle| run(self.clone(), handle).map_err(error_for_caller)))
     }
 
     /// Returns an operation for a change that is already complete, where clients expect one.
-    pub(crate) fn completed_operation(&self, new: OperationSpec) -> Outcome {
-        self.continue_in_operation(new, |_, _| async { Ok(Map::new()) })
+    pub(crate) fn completed_operation(&self, spec: OperationSpec) -> Outcome {
+        self.continue_in_operation(spec, |_, _| async { Ok(Map::new()) })
     }
 }
 

@@ -34,16 +34,18 @@ fn to_wire(certificate: &Certificate) -> wire::Certificate {
     }
 }
 
-/// Finds a certificate by its fingerprint or an unambiguous prefix of it, which must be the caller's own unless the
-/// caller has `need` on the server.
-fn find(call: &Call, text: &str, need: Need) -> Result<Certificate, Error> {
-    let own = call.caller.id().and_then(|id| identity::certificate(&call.view, &id));
-    let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || own == Some(*c);
-    let mut matching =
-        call.view.certificates.values().filter(is_visible).filter(|c| c.fingerprint.as_str().starts_with(text));
-    match (matching.next(), matching.next()) {
-        (Some(only), None) if !text.is_empty() => Ok(only.clone()),
-        (Some(_), Some(_)) => Err(Error::invalid("fingerprint", format!("{text:?} matches more than one certificate"))),
+/// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller without `need` on the server finds
+/// only its own certificate.
+fn find(call: &Call, fingerprint: &str, need: Need) -> Result<Certificate, Error> {
+    let caller_certificate = call.caller.id().and_then(|id| identity::certificate(&call.view, &id));
+    let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || caller_certificate == Some(*c);
+    let mut matches =
+        call.view.certificates.values().filter(is_visible).filter(|c| c.fingerprint.as_str().starts_with(fingerprint));
+    match (matches.next(), matches.next()) {
+        (Some(certificate), None) if !fingerprint.is_empty() => Ok(certificate.clone()),
+        (Some(_), Some(_)) => {
+            Err(Error::invalid("fingerprint", format!("{fingerprint:?} matches more than one certificate")))
+        }
         (Some(_) | None, _) => Err(Error::NotFound("Certificate".into())),
     }
 }
@@ -56,7 +58,7 @@ fn parse_kind(text: &str) -> Result<CertificateKind, Error> {
     }
 }
 
-fn parse_projects(call: &Call, given: &[String]) -> Result<BTreeSet<ProjectName>, Error> {
+fn parse_projects(call: &Call, names: &[String]) -> Result<BTreeSet<ProjectName>, Error> {
     let parse_existing = |text: &String| {
         let name = ProjectName::new(text.as_str()).map_err(|e| Error::invalid("projects", e))?;
         if call.view.projects.contains_key(&name) {
@@ -65,7 +67,7 @@ fn parse_projects(call: &Call, given: &[String]) -> Result<BTreeSet<ProjectName>
             Err(Error::invalid("projects", format!("there is no project {text:?}")))
         }
     };
-    given.iter().map(parse_existing).collect()
+    names.iter().map(parse_existing).collect()
 }
 
 fn encode_pem(der: &[u8]) -> String {
@@ -74,11 +76,12 @@ fn encode_pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
-/// Returns the PEM of a trusted certificate. Release 0.1.0 has stored a key that followed it as part of the same block.
+/// Returns the PEM of a trusted certificate, without trailing data: release 0.1.0 stored a private key that followed
+/// the certificate as part of the same PEM block.
 pub fn public_pem(certificate: &Certificate) -> String {
     let der = token::pem_to_der(&certificate.certificate).unwrap_or_default();
     match x509_parser::parse_x509_certificate(&der) {
-        Ok((rest, _)) if !rest.is_empty() => encode_pem(&der[..der.len() - rest.len()]),
+        Ok((trailing_data, _)) if !trailing_data.is_empty() => encode_pem(&der[..der.len() - trailing_data.len()]),
         Ok(_) | Err(_) => certificate.certificate.clone(),
     }
 }
@@ -87,10 +90,10 @@ pub async fn list(call: Call) -> ListResult<wire::Certificate> {
     Ok(call.view.certificates.values().map(|c| (format!("/1.0/certificates/{}", c.fingerprint), to_wire(c))).collect())
 }
 
-pub async fn get(call: Call, text: String) -> ObjectResult<wire::Certificate> {
-    let shown = to_wire(&find(&call, &text, Need::Inspect)?);
-    let etag = etag::of(&shown);
-    outcome::with_etag(shown, &etag)
+pub async fn get(call: Call, fingerprint: String) -> ObjectResult<wire::Certificate> {
+    let wire_certificate = to_wire(&find(&call, &fingerprint, Need::Inspect)?);
+    let etag = etag::of(&wire_certificate);
+    outcome::with_etag(wire_certificate, &etag)
 }
 
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
@@ -115,32 +118,32 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
 
 /// Builds the certificate record from a request.
 pub fn record_from_request(call: &Call, body: &wire::Post) -> Result<Certificate, Error> {
-    let presented = certificate_to_trust(call, body)?;
+    let peer_certificate = certificate_to_trust(call, body)?;
     Ok(Certificate {
-        fingerprint: presented.fingerprint.clone(),
+        fingerprint: peer_certificate.fingerprint.clone(),
         name: if body.name.is_empty() { call.caller.principal.address.clone() } else { body.name.clone() },
         kind: parse_kind(&body.kind)?,
-        certificate: encode_pem(&presented.der),
+        certificate: encode_pem(&peer_certificate.der),
         restricted: body.restricted,
         projects: parse_projects(call, &body.projects)?,
         description: body.description.clone(),
     })
 }
 
-/// Returns the certificate to trust: the one in the body, or else the one of the connection.
+/// Returns the certificate to trust: the one in the body, or else the one that the client presented over TLS.
 fn certificate_to_trust(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
-    let presented = if !body.certificate.is_empty() {
+    let peer_certificate = if !body.certificate.is_empty() {
         return parse_peer_certificate(&body.certificate);
     } else if call.caller.is_trusted() {
         return Err(Error::Refused("Client is already trusted".into()));
     } else {
-        let presented = call.caller.certificate.as_ref();
-        presented
+        let peer_certificate = call.caller.certificate.as_ref();
+        peer_certificate
             .ok_or_else(|| Error::invalid("certificate", "is missing, and the client presented none over TLS"))?
             .as_ref()
             .clone()
     };
-    validate_certificate(presented)
+    validate_certificate(peer_certificate)
 }
 
 /// Parses a certificate from a request. Some clients send a whole PEM file, which may also have the key and a chain;
@@ -151,16 +154,16 @@ fn parse_peer_certificate(text: &str) -> Result<PeerCertificate, Error> {
     validate_certificate(PeerCertificate::new(&der))
 }
 
-fn validate_certificate(presented: PeerCertificate) -> Result<PeerCertificate, Error> {
-    usable::check(&presented.der).map_err(|why| Error::invalid("certificate", why))?;
-    check_certificate(&presented.der).map_err(|why| Error::invalid("certificate", why))?;
-    Ok(presented)
+fn validate_certificate(certificate: PeerCertificate) -> Result<PeerCertificate, Error> {
+    usable::check(&certificate.der).map_err(|why| Error::invalid("certificate", why))?;
+    check_certificate(&certificate.der).map_err(|why| Error::invalid("certificate", why))?;
+    Ok(certificate)
 }
 
-fn redeem_command(text: &str, certificate: Certificate) -> Result<IdentityCommand, Error> {
-    let bad = || Error::NotTrusted;
-    let given: wire::AddToken = token::decode(text).ok_or_else(bad)?;
-    let (id, secret) = token::split_secret(&given.secret).ok_or_else(bad)?;
+fn redeem_command(token_text: &str, certificate: Certificate) -> Result<IdentityCommand, Error> {
+    let not_trusted = || Error::NotTrusted;
+    let decoded_token: wire::AddToken = token::decode(token_text).ok_or_else(not_trusted)?;
+    let (id, secret) = token::split_secret(&decoded_token.secret).ok_or_else(not_trusted)?;
     Ok(IdentityCommand::RedeemTrust {
         token: id,
         secret_hash: token::hash_secret(secret),
@@ -201,63 +204,63 @@ pub async fn add_token(call: &Call, grant: Grant) -> Result<(Token, String), Err
 }
 
 /// Whether the request changes nothing but the certificate itself. Clients send the other fields back as they are.
-fn changes_only_certificate(body: &wire::Put, present: &wire::Certificate) -> bool {
-    fn same<T: PartialEq>(given: &Option<T>, present: &T) -> bool {
-        given.as_ref().is_none_or(|given| given == present)
+fn changes_only_certificate(body: &wire::Put, current: &wire::Certificate) -> bool {
+    fn is_unchanged<T: PartialEq>(new_value: &Option<T>, current_value: &T) -> bool {
+        new_value.as_ref().is_none_or(|value| value == current_value)
     }
-    same(&body.name, &present.name)
-        && same(&body.kind, &present.kind)
-        && same(&body.restricted, &present.restricted)
-        && same(&body.projects, &present.projects)
-        && same(&body.description, &present.description)
+    is_unchanged(&body.name, &current.name)
+        && is_unchanged(&body.kind, &current.kind)
+        && is_unchanged(&body.restricted, &current.restricted)
+        && is_unchanged(&body.projects, &current.projects)
+        && is_unchanged(&body.description, &current.description)
 }
 
-pub async fn update(call: Call, text: String, body: wire::Put) -> Outcome {
-    let current = find(&call, &text, Need::Cluster)?;
-    call.check_etag(|| etag::of(&to_wire(&current)))?;
-    if !call.caller.has_full_access() && !changes_only_certificate(&body, &to_wire(&current)) {
+pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> Outcome {
+    let current_record = find(&call, &fingerprint_prefix, Need::Cluster)?;
+    call.check_etag(|| etag::of(&to_wire(&current_record)))?;
+    if !call.caller.has_full_access() && !changes_only_certificate(&body, &to_wire(&current_record)) {
         return Err(Error::Forbidden("only the certificate itself can be changed by its owner".into()));
     }
-    // A login expires, and does not prove possession of the key.
+    // A login session expires, and does not prove possession of the certificate's key.
     if !call.caller.has_full_access() && call.caller.principal.login.is_some() {
         return Err(Error::Forbidden("a login cannot change its certificate: connect with the certificate".into()));
     }
-    let renewed = body.certificate.as_ref().filter(|c| !c.is_empty() && **c != current.certificate);
-    let renewed = renewed
-        .map(|text| parse_peer_certificate(text))
+    let replacement = body.certificate.as_ref().filter(|c| !c.is_empty() && **c != current_record.certificate);
+    let replacement = replacement
+        .map(|fingerprint_prefix| parse_peer_certificate(fingerprint_prefix))
         .transpose()?
-        .filter(|new| new.fingerprint != current.fingerprint);
-    let before = current.clone();
-    let changed = Certificate {
-        name: body.name.unwrap_or_else(|| current.name.clone()),
-        kind: body.kind.as_deref().map_or(Ok(current.kind), parse_kind)?,
-        restricted: body.restricted.unwrap_or(current.restricted),
+        .filter(|new_certificate| new_certificate.fingerprint != current_record.fingerprint);
+    let old_record = current_record.clone();
+    let new_record = Certificate {
+        name: body.name.unwrap_or_else(|| current_record.name.clone()),
+        kind: body.kind.as_deref().map_or(Ok(current_record.kind), parse_kind)?,
+        restricted: body.restricted.unwrap_or(current_record.restricted),
         projects: match body.projects {
-            Some(given) => parse_projects(&call, &given)?,
-            None => current.projects.clone(),
+            Some(project_names) => parse_projects(&call, &project_names)?,
+            None => current_record.projects.clone(),
         },
-        description: body.description.unwrap_or_else(|| current.description.clone()),
-        ..current
+        description: body.description.unwrap_or_else(|| current_record.description.clone()),
+        ..current_record
     };
-    if changed != before {
-        call.propose(Command::Identity(IdentityCommand::UpdateCertificate(changed))).await?;
+    if new_record != old_record {
+        call.propose(Command::Identity(IdentityCommand::UpdateCertificate(new_record))).await?;
     }
-    let mut fingerprint = before.fingerprint;
-    if let Some(new) = renewed {
+    let mut fingerprint = old_record.fingerprint;
+    if let Some(new_certificate) = replacement {
         let command = IdentityCommand::ReplaceCertificate {
             old: fingerprint,
-            new: new.fingerprint.clone(),
-            certificate: encode_pem(&new.der),
+            new: new_certificate.fingerprint.clone(),
+            certificate: encode_pem(&new_certificate.der),
         };
         call.propose(Command::Identity(command)).await?;
-        fingerprint = new.fingerprint;
+        fingerprint = new_certificate.fingerprint;
     }
     call.publish_event("certificate-updated", format!("/1.0/certificates/{fingerprint}"), None);
     outcome::done()
 }
 
-pub async fn delete(call: Call, text: String) -> Outcome {
-    let fingerprint: Fingerprint = find(&call, &text, Need::Cluster)?.fingerprint;
+pub async fn delete(call: Call, fingerprint_prefix: String) -> Outcome {
+    let fingerprint: Fingerprint = find(&call, &fingerprint_prefix, Need::Cluster)?.fingerprint;
     let location = format!("/1.0/certificates/{fingerprint}");
     call.propose(Command::Identity(IdentityCommand::RemoveCertificate(fingerprint))).await?;
     call.publish_event("certificate-deleted", location, None);

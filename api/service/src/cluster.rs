@@ -1,4 +1,4 @@
-//! The cluster as a whole: create, join, leave.
+//! Requests about the cluster as a whole: create, join, leave, and replace its certificates.
 
 pub mod ca_rotation;
 mod confirmed;
@@ -46,20 +46,20 @@ pub async fn put(call: Call, body: Put) -> Outcome {
         };
     }
     let ticket = token.map(|text| parse_join_token(&text)).transpose()?;
-    let given = match (&ticket, body.server_name.is_empty()) {
+    let requested_name = match (&ticket, body.server_name.is_empty()) {
         (Some(ticket), true) => ticket.name.to_string(),
         (Some(_) | None, _) => body.server_name,
     };
-    let name = MemberName::new(given).map_err(|e| Error::invalid("server_name", e))?;
+    let name = MemberName::new(requested_name).map_err(|e| Error::invalid("server_name", e))?;
     if let Some(ticket) = &ticket
         && ticket.name != name
     {
         return Err(Error::invalid("server_name", format!("the token was made for {}", ticket.name)));
     }
-    let given = [body.server_address, body.cluster_address].into_iter().find(|address| !address.is_empty());
+    let requested_address = [body.server_address, body.cluster_address].into_iter().find(|address| !address.is_empty());
     let listen = call.ports.listen;
-    let api_address = match (given, &ticket) {
-        (Some(given), _) => given,
+    let api_address = match (requested_address, &ticket) {
+        (Some(requested_address), _) => requested_address,
         (None, None) => bootstrap::reachable_address(listen),
         (None, Some(_)) => check_own_address(listen, bootstrap::reachable_address(listen))?,
     };
@@ -84,16 +84,17 @@ fn new_operation(description: &'static str) -> OperationSpec {
 /// Checks the address that this host has detected for itself before it joins a cluster.
 ///
 /// # Errors
-/// The other members could not reach it there.
-fn check_own_address(listen: SocketAddr, own: String) -> Result<String, Error> {
-    let is_loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
+/// The address is a loopback address, which the other members could not reach.
+fn check_own_address(listen: SocketAddr, detected_address: String) -> Result<String, Error> {
+    let is_loopback =
+        detected_address.parse::<SocketAddr>().is_ok_and(|detected_address| detected_address.ip().is_loopback());
     if listen.ip().is_unspecified() && is_loopback {
         Err(Error::invalid(
             "server_address",
             "is missing: specify an address at which other members can reach this one",
         ))
     } else {
-        Ok(own)
+        Ok(detected_address)
     }
 }
 
@@ -150,14 +151,14 @@ pub async fn set_web_certificate<E: ToString>(
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
     let certificate = validate_chain_and_key([("certificate", &certificate), ("key", &key)], check_pair)?;
-    let uploaded = secrets::WebCertificate { certificate, key, order: String::new() };
-    call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(uploaded))).await?;
+    let web_certificate = secrets::WebCertificate { certificate, key, order: String::new() };
+    call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(web_certificate))).await?;
     call.publish_event("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
     outcome::done()
 }
 
-/// Checks a certificate and its key, each given with the name of its field. Returns only the certificate chain, without
-/// other PEM blocks such as the key.
+/// Checks a certificate and its key. `pair` has the field name and the PEM text of each, the certificate first. Returns
+/// only the certificate chain, without other PEM blocks such as the key.
 fn validate_chain_and_key<E: ToString>(
     pair: [(&str, &str); 2],
     check_pair: fn(&str, &str) -> Result<(), E>,

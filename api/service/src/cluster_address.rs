@@ -1,4 +1,4 @@
-//! The address at which the other members reach this one.
+//! The address at which the other members reach this member's cluster port.
 
 use std::net::SocketAddr;
 

@@ -15,8 +15,9 @@ const RECREATE_ADVICE: &str = "create another, for example with `openssl req -x5
 
 /// Returns why a client could not connect with this certificate.
 pub(super) fn check(der: &[u8]) -> Result<(), String> {
-    let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| "is not an X.509 certificate".to_owned())?;
-    if !rest.is_empty() {
+    let (trailing_data, certificate) =
+        X509Certificate::from_der(der).map_err(|_| "is not an X.509 certificate".to_owned())?;
+    if !trailing_data.is_empty() {
         return Err("is followed by other data: send only the certificate".into());
     }
     if certificate.version() != X509Version::V3 {

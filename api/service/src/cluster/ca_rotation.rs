@@ -11,7 +11,7 @@ use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::wait;
 
-/// Begins a rotation, or waits for the one that is in progress.
+/// Begins a rotation of the CA, or waits for the rotation that is in progress.
 pub async fn post(call: Call) -> Outcome {
     if call.view.feature_level < LEVEL_11 {
         return Err(Error::Refused("some members run a release that cannot replace the CA: upgrade them first".into()));

@@ -1,7 +1,7 @@
-//! Plans that a client was shown, and sends back with its request to evacuate, restore or fence a member.
+//! Checks the plan that a client has reviewed, and sends back with its request to evacuate, restore or fence a member.
 //!
-//! The leader plans again, preferring the members that were shown, and refuses the request unless the result is the same.
-//! The command stores these members, so every leader that executes it prefers them, too.
+//! The leader plans again, preferring the target members of the reviewed plan, and refuses the request unless the
+//! result is the same. The command stores these targets, so every leader that executes it prefers them, too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,45 +13,49 @@ use basalt_types::migration::{Guest, Plan};
 
 use crate::error::Error;
 
-/// Returns the members that the instances of `node` go to. `plan` computes the plan for a state.
+/// Returns the target member for each instance of `node`. `compute_plan` computes the plan for a state.
 ///
 /// # Errors
-/// The plan that was `reviewed` to the client can no longer be executed.
+/// The current plan differs from `reviewed_plans`.
 pub(super) fn check_reviewed_plan(
     view: &StateView,
     node: NodeId,
-    reviewed: &[Plan],
-    plan: impl FnOnce(&StateView) -> Vec<Plan>,
+    reviewed_plans: &[Plan],
+    compute_plan: impl FnOnce(&StateView) -> Vec<Plan>,
 ) -> Result<PlannedMembers, Error> {
-    let promised = targets_and_effects(reviewed);
-    let mut planned = PlannedMembers::new();
-    // Older feature levels cannot store the planned members, so the plan holds only if the scheduler still chooses
-    // them.
+    let reviewed_moves = targets_and_effects(reviewed_plans);
+    let mut planned_members = PlannedMembers::new();
+    // Older feature levels cannot store the planned members, so there the plan is accepted only if the scheduler
+    // chooses the same members by itself.
     if view.feature_level >= LEVEL_11 {
         for instance in view.undeleted_instances_on(node) {
-            if let Some((to, _)) = promised.get(&(instance.project.as_str(), instance.name.as_str()))
-                && let Some(member) = view.members.values().find(|member| member.name.as_str() == *to)
+            if let Some((target_name, _)) = reviewed_moves.get(&(instance.project.as_str(), instance.name.as_str()))
+                && let Some(member) = view.members.values().find(|member| member.name.as_str() == *target_name)
             {
-                planned.insert(instance.id, member.id);
+                planned_members.insert(instance.id, member.id);
             }
         }
     }
-    let current = plan(&with_planned_members(view, node, planned.clone()));
-    let possible = targets_and_effects(&current);
-    let changed = promised.keys().chain(possible.keys()).find(|name| promised.get(*name) != possible.get(*name));
-    match changed {
+    let current_plans = compute_plan(&with_planned_members(view, node, planned_members.clone()));
+    let current_moves = targets_and_effects(&current_plans);
+    let differing_instance = reviewed_moves
+        .keys()
+        .chain(current_moves.keys())
+        .find(|name| reviewed_moves.get(*name) != current_moves.get(*name));
+    match differing_instance {
         Some((project, instance)) => Err(Error::Conflict(format!(
             "the plan is out of date for instance {instance} in project {project}, and nothing was done: review the new one"
         ))),
-        None => Ok(planned),
+        None => Ok(planned_members),
     }
 }
 
-/// Returns a copy of the state in which `planned` replaces the planned target members of the instances on `node`.
-pub(super) fn with_planned_members(view: &StateView, node: NodeId, planned: PlannedMembers) -> StateView {
+/// Returns a copy of the state in which `planned_members` replaces the planned target members of the instances on
+/// `node`.
+pub(super) fn with_planned_members(view: &StateView, node: NodeId, planned_members: PlannedMembers) -> StateView {
     let mut state = ClusterState::clone(view);
     if let Some(member) = state.members.get_mut(&node) {
-        member.planned = planned;
+        member.planned = planned_members;
     }
     StateView::new(view.version, Arc::new(state))
 }

@@ -1,7 +1,8 @@
 //! Evacuation of a member for maintenance, and its restore.
 //!
-//! The order is stored in the replicated state, and the leader executes it (see `basalt_model::evacuation`). This
-//! operation only monitors it: if its member or the leader dies, the order is still executed.
+//! The order to evacuate or restore is stored in the replicated state, and the leader executes it (see
+//! `basalt_model::evacuation`). The operation only monitors it: if the member that runs the operation or the leader
+//! dies, the order is still executed.
 
 mod events;
 mod results;
@@ -39,24 +40,28 @@ pub(crate) async fn evacuate_or_restore(call: Call, member: Member, body: &Membe
         other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
     };
     check_online(&member)?;
-    let planned = match &body.plan {
-        Some(reviewed) => confirmed::check_reviewed_plan(&call.view, member.id, reviewed, |view| {
+    let planned_members = match &body.plan {
+        Some(reviewed_plans) => confirmed::check_reviewed_plan(&call.view, member.id, reviewed_plans, |view| {
             let plans = render_plans(view, forecast(&call, view, &member, task), &LiveStates::default());
             plans.into_iter().map(|(_, plan)| plan).collect()
         })?,
         None => PlannedMembers::new(),
     };
-    let forecast =
-        forecast(&call, &confirmed::with_planned_members(&call.view, member.id, planned.clone()), &member, task);
+    let forecast = forecast(
+        &call,
+        &confirmed::with_planned_members(&call.view, member.id, planned_members.clone()),
+        &member,
+        task,
+    );
     let order = Order { task, at: clock::now() };
-    call.propose(Command::Member(MemberCommand::Order { id: member.id, order, planned })).await?;
+    call.propose(Command::Member(MemberCommand::Order { id: member.id, order, planned: planned_members })).await?;
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
-    let new = OperationSpec { description, resources, ..OperationSpec::default() };
-    call.continue_in_operation(new, move |call, handle| async move {
-        let work = wait::order_executed(&call.tasks, member.id, order, &handle);
-        let ended = events::publish_events_until(&call, member.id, work).await;
+    let spec = OperationSpec { description, resources, ..OperationSpec::default() };
+    call.continue_in_operation(spec, move |call, handle| async move {
+        let completion = wait::order_executed(&call.tasks, member.id, order, &handle);
+        let result = events::publish_events_until(&call, member.id, completion).await;
         handle.set_metadata("instances", json!(results::compare_instances(forecast, &call.view, &call.latest_view())));
-        ended?;
+        result?;
         call.publish_event(event, format!("/1.0/cluster/members/{}", member.name), None);
         Ok(Map::new())
     })
@@ -65,7 +70,7 @@ pub(crate) async fn evacuate_or_restore(call: Call, member: Member, body: &Membe
 /// Returns what an evacuation or a restore would do to each instance of the member.
 ///
 /// # Errors
-/// It would be refused, or another action is given.
+/// The member is offline, or the action or the mode is invalid.
 pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> ObjectResult<Vec<wire::Plan>> {
     let mode = parse_mode(&body.mode)?;
     let task = match body.action.as_str() {
@@ -76,30 +81,30 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
     check_online(&member)?;
     let view = confirmed::with_planned_members(&call.view, member.id, PlannedMembers::new());
     let forecast = forecast(&call, &view, &member, task);
-    let live = call.ports.telemetry.live_states().await;
-    outcome::without_etag(migrate::plan::add_size_estimates(&call, render_plans(&view, forecast, &live)).await)
+    let live_states = call.ports.telemetry.live_states().await;
+    outcome::without_etag(migrate::plan::add_size_estimates(&call, render_plans(&view, forecast, &live_states)).await)
 }
 
 fn render_plans<'a>(
     view: &'a StateView,
     forecast: Vec<Forecast>,
-    live: &LiveStates,
+    live_states: &LiveStates,
 ) -> Vec<(&'a Instance, wire::Plan)> {
-    let plan = |predicted: Forecast| {
-        let instance = view.instances.get(&predicted.id)?;
-        let base_plan = render::base_move_plan(view, instance, live);
-        let base_plan = match predicted.guest {
-            GuestEffect::KeepsRunning if predicted.to.is_some() => {
-                render::with_running_guest(base_plan, instance, live)
+    let render_plan = |prediction: Forecast| {
+        let instance = view.instances.get(&prediction.id)?;
+        let base_plan = render::base_move_plan(view, instance, live_states);
+        let base_plan = match prediction.guest {
+            GuestEffect::KeepsRunning if prediction.to.is_some() => {
+                render::with_running_guest(base_plan, instance, live_states)
             }
             GuestEffect::KeepsRunning => wire::Plan { guest: wire::Guest::Runs, ..base_plan },
             GuestEffect::Stops => wire::Plan { guest: wire::Guest::Stops, ..base_plan },
             GuestEffect::Down => wire::Plan { guest: wire::Guest::Down, ..base_plan },
         };
-        let to = predicted.to.map_or_else(String::new, |to| render::member_name(view, Some(to)));
-        Some((instance, wire::Plan { to, obstacles: predicted.why.into_iter().collect(), ..base_plan }))
+        let target_name = prediction.to.map_or_else(String::new, |target| render::member_name(view, Some(target)));
+        Some((instance, wire::Plan { to: target_name, obstacles: prediction.why.into_iter().collect(), ..base_plan }))
     };
-    forecast.into_iter().filter_map(plan).collect()
+    forecast.into_iter().filter_map(render_plan).collect()
 }
 
 fn forecast(call: &Call, view: &StateView, member: &Member, task: Task) -> Vec<Forecast> {

@@ -1,8 +1,8 @@
 //! Fencing of a lost member: an operator declares that its host is off, and other members take over the instances for
 //! which they have standby copies.
 //!
-//! The leader chooses the targets (see `basalt_model::failover`). The operation here only watches: if its member dies,
-//! the others still take over.
+//! The leader chooses the targets (see `basalt_model::failover`). The operation only monitors the failover, which
+//! continues if the member that runs the operation dies.
 
 use std::collections::BTreeMap;
 
@@ -28,18 +28,18 @@ pub(crate) const ACTION: &str = "fence";
 /// Fences the member, and starts an operation that reports the failover of its instances.
 ///
 /// # Errors
-/// The member is online, or the plan that was `reviewed` is out of date.
-pub(crate) async fn fence_member(call: Call, member: Member, reviewed: Option<&[Plan]>) -> Outcome {
+/// The member is online, or `reviewed_plans`, which the client was shown, is out of date.
+pub(crate) async fn fence_member(call: Call, member: Member, reviewed_plans: Option<&[Plan]>) -> Outcome {
     if member.health == Health::Online {
         return Err(Error::Refused(format!(
             "member {} is online: evacuate it, or turn it off and wait until it is shown as offline",
             member.name
         )));
     }
-    let planned = match reviewed {
-        Some(reviewed) => {
+    let planned_members = match reviewed_plans {
+        Some(reviewed_plans) => {
             let copies = call.ports.telemetry.standby_copies().await;
-            confirmed::check_reviewed_plan(&call.view, member.id, reviewed, |view| {
+            confirmed::check_reviewed_plan(&call.view, member.id, reviewed_plans, |view| {
                 forecast(&call, view, &member, copies)
             })?
         }
@@ -47,13 +47,13 @@ pub(crate) async fn fence_member(call: Call, member: Member, reviewed: Option<&[
     };
     let lost_instances: Vec<_> =
         call.view.undeleted_instances_on(member.id).map(|i| (i.id, i.pending.highest_epoch)).collect();
-    let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned };
+    let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned: planned_members };
     call.propose(Command::Failover(fence)).await?;
     let url = format!("/1.0/cluster/members/{}", member.name);
     call.publish_event("cluster-member-fenced", url.clone(), None);
     let resources = vec![("cluster-members", url)];
-    let new = OperationSpec { description: "Fencing cluster member", resources, ..OperationSpec::default() };
-    call.continue_in_operation(new, move |call, handle| async move {
+    let spec = OperationSpec { description: "Fencing cluster member", resources, ..OperationSpec::default() };
+    call.continue_in_operation(spec, move |call, handle| async move {
         let takeovers = wait::taken_over(&call.tasks, member.id, &lost_instances, &handle).await?;
         let plans = render_plans(&call.latest_view(), &member, takeovers);
         Ok(Map::from_iter([("instances".to_owned(), json!(plans))]))
@@ -67,6 +67,8 @@ pub(crate) async fn plan(call: Call, member: Member) -> ObjectResult<Vec<Plan>> 
     outcome::without_etag(forecast(&call, &view, &member, copies))
 }
 
+/// Predicts the failover of the member's instances. `copies` lists, for each instance, the members with a standby copy
+/// and its age in seconds.
 fn forecast(
     call: &Call,
     view: &StateView,
@@ -75,15 +77,15 @@ fn forecast(
 ) -> Vec<Plan> {
     let lost_instances: Vec<&Instance> = view.undeleted_instances_on(member.id).collect();
     copies.extend(basalt_scheduler::shared_copies(view, &lost_instances));
-    let mut fenced = simulate_fence(call, member);
+    let mut fenced_state = simulate_fence(call, member);
     let mut takeovers = Vec::new();
     for (id, successor) in basalt_scheduler::choose_successors(view, &call.member_loads(), &lost_instances, &copies) {
-        let outcome = match &mut fenced {
-            Ok(state) => successor.and_then(|to| simulate_takeover(state, id, to)),
+        let outcome = match &mut fenced_state {
+            Ok(state) => successor.and_then(|target| simulate_takeover(state, id, target)),
             Err(why) => Err(why.clone()),
         };
         takeovers.push(match outcome {
-            Ok(to) => FailoverResult { id, new_owner: Some(to), reason: None },
+            Ok(target) => FailoverResult { id, new_owner: Some(target), reason: None },
             Err(why) => FailoverResult { id, new_owner: None, reason: Some(why) },
         });
     }
@@ -93,43 +95,45 @@ fn forecast(
 /// Returns the state after the member is turned off and fenced, or the reason why it could not be fenced.
 fn simulate_fence(call: &Call, member: &Member) -> Result<ClusterState, String> {
     let voters = call.tasks.cluster.raft_status().voters;
-    let remaining = voters.iter().filter(|voter| **voter != member.id && call.view.is_online(**voter)).count();
-    if voters.contains(&member.id) && remaining * 2 <= voters.len() {
+    let remaining_voters = voters.iter().filter(|voter| **voter != member.id && call.view.is_online(**voter)).count();
+    if voters.contains(&member.id) && remaining_voters * 2 <= voters.len() {
         return Err(format!(
             "without member {}, no majority of the voters is left to decide on a takeover: evacuate it instead, or first \
              add members until three are online",
             member.name
         ));
     }
-    let at = clock::now();
-    let offline = Command::Member(MemberCommand::SetHealth { id: member.id, health: Health::Offline { since: at } });
-    let fence = Command::Failover(FailoverCommand::Fence { node: member.id, at, planned: PlannedMembers::new() });
+    let now = clock::now();
+    let offline_command =
+        Command::Member(MemberCommand::SetHealth { id: member.id, health: Health::Offline { since: now } });
+    let fence_command =
+        Command::Failover(FailoverCommand::Fence { node: member.id, at: now, planned: PlannedMembers::new() });
     let mut state = ClusterState::clone(&call.view);
-    state.apply(&offline).and_then(|()| state.apply(&fence)).map_err(|refusal| refusal.to_string())?;
+    state.apply(&offline_command).and_then(|()| state.apply(&fence_command)).map_err(|refusal| refusal.to_string())?;
     Ok(state)
 }
 
 /// Applies the command that the leader would propose, so that the plan promises nothing that would be refused.
-fn simulate_takeover(state: &mut ClusterState, id: InstanceId, to: NodeId) -> Result<NodeId, String> {
+fn simulate_takeover(state: &mut ClusterState, id: InstanceId, target: NodeId) -> Result<NodeId, String> {
     let owner = state.instances.get(&id).and_then(|instance| instance.placement.owner());
     let (_, epoch) = owner.ok_or("it is not on a member yet")?;
-    let command = FailoverCommand::TakeOver { id, epoch, to, round: state.failover.round };
+    let command = FailoverCommand::TakeOver { id, epoch, to: target, round: state.failover.round };
     state.apply(&Command::Failover(command)).map_err(|refusal| refusal.to_string())?;
-    Ok(to)
+    Ok(target)
 }
 
 fn render_plans(view: &StateView, member: &Member, takeovers: impl IntoIterator<Item = FailoverResult>) -> Vec<Plan> {
-    let plan = |fate: FailoverResult| {
-        let instance = view.instances.get(&fate.id)?;
+    let render_plan = |result: FailoverResult| {
+        let instance = view.instances.get(&result.id)?;
         Some(Plan {
             instance: instance.name.to_string(),
             project: instance.project.to_string(),
             from: member.name.to_string(),
-            to: fate.new_owner.map_or_else(String::new, |to| render::member_name(view, Some(to))),
+            to: result.new_owner.map_or_else(String::new, |target| render::member_name(view, Some(target))),
             guest: if instance.starts_after_loss() { Guest::Stops } else { Guest::Down },
-            obstacles: fate.reason.into_iter().collect(),
+            obstacles: result.reason.into_iter().collect(),
             ..Plan::default()
         })
     };
-    takeovers.into_iter().filter_map(plan).collect()
+    takeovers.into_iter().filter_map(render_plan).collect()
 }

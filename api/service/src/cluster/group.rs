@@ -1,4 +1,4 @@
-//! Groups of members.
+//! Requests about cluster groups, which are named sets of members.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
+/// Returns the default group if it is implicit: it is not stored in the state, and contains every member.
 fn implicit_default_group(call: &Call) -> Option<wire::Group> {
     call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| wire::Group {
         name: DEFAULT_GROUP.into(),
@@ -25,8 +26,8 @@ fn implicit_default_group(call: &Call) -> Option<wire::Group> {
 }
 
 fn member_names(call: &Call, group: &GroupName) -> Vec<String> {
-    let has_all = call.view.is_implicit_default_group(group.as_str());
-    let members = call.view.members.values().filter(|member| has_all || member.groups.contains(group));
+    let has_all_members = call.view.is_implicit_default_group(group.as_str());
+    let members = call.view.members.values().filter(|member| has_all_members || member.groups.contains(group));
     members.map(|m| m.name.to_string()).collect()
 }
 
@@ -60,13 +61,13 @@ fn find(call: &Call, name: &str) -> Result<Group, Error> {
             "the group {DEFAULT_GROUP} contains every member, and cannot be renamed or deleted"
         )));
     }
-    let missing = || Error::NotFound("Cluster group".into());
-    let name = GroupName::new(name).map_err(|_| missing())?;
-    call.view.groups.get(&name).cloned().ok_or_else(missing)
+    let not_found = || Error::NotFound("Cluster group".into());
+    let name = GroupName::new(name).map_err(|_| not_found())?;
+    call.view.groups.get(&name).cloned().ok_or_else(not_found)
 }
 
-fn parse_member_names(given: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
-    given.into_iter().map(|m| MemberName::new(m).map_err(|e| Error::invalid("members", e))).collect()
+fn parse_member_names(names: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
+    names.into_iter().map(|m| MemberName::new(m).map_err(|e| Error::invalid("members", e))).collect()
 }
 
 pub async fn list(call: Call) -> ListResult<wire::Group> {
@@ -75,19 +76,19 @@ pub async fn list(call: Call) -> ListResult<wire::Group> {
 }
 
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Group> {
-    let shown = match implicit_default_group(&call).filter(|group| group.name == name) {
+    let wire_group = match implicit_default_group(&call).filter(|group| group.name == name) {
         Some(group) => group,
         None => to_wire(&call, &find(&call, &name)?),
     };
-    let etag = etag::of(&shown);
-    outcome::with_etag(shown, &etag)
+    let etag = etag::of(&wire_group);
+    outcome::with_etag(wire_group, &etag)
 }
 
 pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let name = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let initial_members = parse_member_names(body.members)?;
-    if let Some(missing) = initial_members.iter().find(|m| call.view.member_named(m).is_none()) {
-        return Err(Error::invalid("members", format!("there is no member {missing:?}")));
+    if let Some(unknown_member) = initial_members.iter().find(|m| call.view.member_named(m).is_none()) {
+        return Err(Error::invalid("members", format!("there is no member {unknown_member:?}")));
     }
     let config = spec::config_after_patch(&Map::new(), body.config.unwrap_or_default());
     spec::check_config(&call.view, keys::group::TABLE, &config)?;
@@ -107,14 +108,14 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
     let members = Some(parse_member_names(body.members.unwrap_or_default())?);
-    let config = body.config.map(|given| spec::config_after_patch(&Map::new(), given));
+    let config = body.config.map(|requested_config| spec::config_after_patch(&Map::new(), requested_config));
     update(&call, &group, body.description.unwrap_or_default(), config, members).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
     let members = body.members.map(parse_member_names).transpose()?;
-    let config = body.config.map(|given| spec::config_after_patch(&group.config, given));
+    let config = body.config.map(|requested_config| spec::config_after_patch(&group.config, requested_config));
     update(&call, &group, body.description.unwrap_or_else(|| group.description.clone()), config, members).await
 }
 
@@ -136,9 +137,9 @@ async fn update(
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let group = find(&call, &name)?;
-    let to = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let location = format!("/1.0/cluster/groups/{to}");
-    call.propose(Command::Member(MemberCommand::RenameGroup { name: group.name, to })).await?;
+    let new_name = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let location = format!("/1.0/cluster/groups/{new_name}");
+    call.propose(Command::Member(MemberCommand::RenameGroup { name: group.name, to: new_name })).await?;
     call.publish_event("cluster-group-renamed", location.clone(), None);
     outcome::created(&location)
 }

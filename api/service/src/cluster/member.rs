@@ -1,4 +1,4 @@
-//! Members of the cluster.
+//! Requests about the members of the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,39 +26,39 @@ use crate::{etag, spec, token, token_operation};
 const COMPUTED_ROLES: [&str; 3] = ["database", "database-leader", "database-standby"];
 
 fn role_names(call: &Call, member: &Member) -> Vec<String> {
-    let standing = call.tasks.cluster.raft_status();
+    let raft_status = call.tasks.cluster.raft_status();
     let mut roles = Vec::new();
-    if standing.leader == Some(member.id) {
+    if raft_status.leader == Some(member.id) {
         roles.push("database-leader".to_owned());
     }
-    if standing.voters.contains(&member.id) {
+    if raft_status.voters.contains(&member.id) {
         roles.push("database".into());
     }
-    let assigned = &member.roles;
-    if standing.learners.contains(&member.id) && !assigned.contains(&Role::DatabaseClient) {
+    let assigned_roles = &member.roles;
+    if raft_status.learners.contains(&member.id) && !assigned_roles.contains(&Role::DatabaseClient) {
         roles.push("database-standby".into());
     }
-    roles.extend(assigned.iter().map(|role| role.as_str().to_owned()));
+    roles.extend(assigned_roles.iter().map(|role| role.as_str().to_owned()));
     roles
 }
 
 /// Returns the requested roles that users can assign, without the computed ones.
-fn parse_assignable_roles(requested: &[String]) -> Result<BTreeSet<Role>, Error> {
-    let assignable = requested.iter().filter(|name| !COMPUTED_ROLES.contains(&name.as_str()));
-    let role = |name: &String| {
+fn parse_assignable_roles(requested_roles: &[String]) -> Result<BTreeSet<Role>, Error> {
+    let assignable_names = requested_roles.iter().filter(|name| !COMPUTED_ROLES.contains(&name.as_str()));
+    let parse_role = |name: &String| {
         Role::from_name(name).ok_or_else(|| {
-            let known: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
-            Error::invalid("roles", format!("{name:?} is not an assignable role: use {}", known.join(", ")))
+            let valid_names: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
+            Error::invalid("roles", format!("{name:?} is not an assignable role: use {}", valid_names.join(", ")))
         })
     };
-    assignable.map(role).collect()
+    assignable_names.map(parse_role).collect()
 }
 
-/// Returns a computed role that `requested` adds or omits, if there is one.
-fn changed_computed_role<'a>(current: &'a [String], requested: &'a [String]) -> Option<&'a str> {
+/// Returns a computed role that `requested_roles` adds or omits, if there is one.
+fn changed_computed_role<'a>(current_roles: &'a [String], requested_roles: &'a [String]) -> Option<&'a str> {
     let differs = |name: &&&str| {
-        let has = |all: &[String]| all.iter().any(|role| role == **name);
-        has(current) != has(requested)
+        let is_in = |roles: &[String]| roles.iter().any(|role| role == **name);
+        is_in(current_roles) != is_in(requested_roles)
     };
     COMPUTED_ROLES.iter().find(differs).copied()
 }
@@ -82,28 +82,28 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
     let unreachable_message = state.warnings.values().find(is_open_warning).map(|warning| warning.message.clone());
     let message = unreachable_message.unwrap_or(default_message);
     match state.failover.fenced.get(&member.id) {
-        Some(at) => (status, format!("{message}; fenced at {}", clock::text(*at))),
+        Some(fenced_at) => (status, format!("{message}; fenced at {}", clock::text(*fenced_at))),
         None => (status, message),
     }
 }
 
-/// Returns the status `Unknown` for another member if this one has lost the quorum: only a leader with a quorum records
-/// failures, so the recorded status may be stale.
+/// Returns the status `Unknown`, with its message, for another member if the local member has lost the quorum: only a
+/// leader with a quorum records failures, so the recorded status may be stale.
 fn status_without_quorum(
     state: &ClusterState,
-    standing: &RaftStatus,
+    raft_status: &RaftStatus,
     member: &Member,
 ) -> Option<(&'static str, String)> {
     let threshold = Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&state.config));
-    let is_cut_off = standing.stale && standing.last_contact.is_none_or(|silence| silence >= threshold);
-    (is_cut_off && member.id != standing.me && member.health == Health::Online)
+    let is_cut_off = raft_status.stale && raft_status.last_contact.is_none_or(|silence| silence >= threshold);
+    (is_cut_off && member.id != raft_status.me && member.health == Health::Online)
         .then(|| ("Unknown", "The member that answers has no contact with a majority".to_owned()))
 }
 
 fn to_wire(call: &Call, member: &Member) -> wire::Member {
     let roles = role_names(call, member);
-    let unknown = status_without_quorum(&call.view, &call.tasks.cluster.raft_status(), member);
-    let (status, message) = unknown.unwrap_or_else(|| status_and_message(&call.view, member));
+    let unknown_status = status_without_quorum(&call.view, &call.tasks.cluster.raft_status(), member);
+    let (status, message) = unknown_status.unwrap_or_else(|| status_and_message(&call.view, member));
     wire::Member {
         server_name: member.name.to_string(),
         url: format!("https://{}", member.announced.api_address),
@@ -129,8 +129,8 @@ fn group_names(call: &Call, member: &Member) -> Vec<String> {
 }
 
 fn find(call: &Call, name: &str) -> Result<Member, Error> {
-    let found = call.view.members.values().find(|m| m.name.as_str() == name);
-    found.cloned().ok_or_else(|| Error::NotFound("Cluster member".into()))
+    let member = call.view.members.values().find(|m| m.name.as_str() == name);
+    member.cloned().ok_or_else(|| Error::NotFound("Cluster member".into()))
 }
 
 fn compute_etag(member: &Member) -> String {
@@ -146,7 +146,7 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::Member> {
     outcome::with_etag(to_wire(&call, &member), &compute_etag(&member))
 }
 
-/// Creates a join token. Clients read all of it from this response.
+/// Creates a join token. Its secret is not stored, so clients must read the whole token from this response.
 pub async fn create_join_token(call: Call, body: wire::MemberName) -> Outcome {
     let name = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
     let now = clock::now();
@@ -190,20 +190,23 @@ async fn update(
     spec::check_changed_config(&call.view, keys::member::TABLE, &config, &member.config)?;
     let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), parse_assignable_roles)?;
     let omits_default_group = call.view.is_implicit_default_group(DEFAULT_GROUP)
-        && body.groups.as_ref().is_some_and(|requested| !requested.iter().any(|name| name == DEFAULT_GROUP));
+        && body
+            .groups
+            .as_ref()
+            .is_some_and(|requested_names| !requested_names.iter().any(|name| name == DEFAULT_GROUP));
     let groups: BTreeSet<GroupName> = groups
         .into_iter()
         // In LXD and Incus every member is in the default group, and clients may send that back.
         .filter(|name| !call.view.is_implicit_default_group(name))
         .map(|g| GroupName::new(g).map_err(|e| Error::invalid("groups", e)))
         .collect::<Result<_, _>>()?;
-    let field_value = |given: Option<String>, current: &str| match given {
+    let field_value = |new_value: Option<String>, current_value: &str| match new_value {
         Some(text) => text,
         None if replaces_all => String::new(),
-        None => current.to_owned(),
+        None => current_value.to_owned(),
     };
     let domain = field_value(body.failure_domain, &member.failure_domain);
-    let updated = Member {
+    let updated_member = Member {
         failure_domain: if domain.is_empty() { "default".to_owned() } else { domain },
         description: field_value(body.description, &member.description),
         groups,
@@ -211,26 +214,26 @@ async fn update(
         config: config.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
         ..member.clone()
     };
-    // Clients send back the roles that they were shown, and the computed ones may have changed since. A difference in
-    // computed roles is intended only if the request changes nothing else.
-    if let (true, Some(requested)) = (updated == *member && !omits_default_group, &body.roles)
-        && let Some(role) = changed_computed_role(&role_names(call, member), requested)
+    // Clients send back the roles that they were shown, and the computed roles may have changed since. A difference in
+    // computed roles is treated as intended only if the request changes nothing else.
+    if let (true, Some(requested_names)) = (updated_member == *member && !omits_default_group, &body.roles)
+        && let Some(role) = changed_computed_role(&role_names(call, member), requested_names)
     {
         let why = format!("{role:?} cannot be assigned or removed: the cluster chooses its voters and leader");
         return Err(Error::invalid("roles", why));
     }
     if omits_default_group {
         let Group { name, description, .. } = super::group::find_to_update(call, DEFAULT_GROUP)?;
-        let store = MemberCommand::UpdateGroup { name, description, members: None, config: None };
-        call.propose(Command::Member(store)).await?;
+        let store_default_group = MemberCommand::UpdateGroup { name, description, members: None, config: None };
+        call.propose(Command::Member(store_default_group)).await?;
     }
     let update = MemberCommand::Update {
         id: member.id,
-        failure_domain: updated.failure_domain,
-        description: updated.description,
-        groups: updated.groups,
-        config: updated.config,
-        roles: (updated.roles != member.roles).then_some(updated.roles),
+        failure_domain: updated_member.failure_domain,
+        description: updated_member.description,
+        groups: updated_member.groups,
+        config: updated_member.config,
+        roles: (updated_member.roles != member.roles).then_some(updated_member.roles),
     };
     call.propose(Command::Member(update)).await?;
     call.publish_event("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
@@ -239,9 +242,9 @@ async fn update(
 
 pub async fn rename(call: Call, name: String, body: wire::MemberName) -> Outcome {
     let member = find(&call, &name)?;
-    let to = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
-    let location = format!("/1.0/cluster/members/{to}");
-    call.propose(Command::Member(MemberCommand::Rename { id: member.id, name: to })).await?;
+    let new_name = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
+    let location = format!("/1.0/cluster/members/{new_name}");
+    call.propose(Command::Member(MemberCommand::Rename { id: member.id, name: new_name })).await?;
     call.publish_event("cluster-member-renamed", location.clone(), None);
     outcome::created(&location)
 }
@@ -254,16 +257,16 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         call.view.check_forced_removal(member.id)?;
     }
     call.ports.membership.remove(member.id, force).await?;
-    let after_removal = call.latest_view();
+    let view_after_removal = call.latest_view();
     for instance in call
         .view
         .instances_on_or_moving_to(member.id)
-        .filter(|instance| !after_removal.instances.contains_key(&instance.id))
+        .filter(|instance| !view_after_removal.instances.contains_key(&instance.id))
     {
         call.trace_instance("deleted-with-member", instance);
     }
     for volume in call.view.volumes.values() {
-        if volume.owner == member.id && !after_removal.volumes.contains_key(&volume.id) {
+        if volume.owner == member.id && !view_after_removal.volumes.contains_key(&volume.id) {
             call.trace_volume("deleted-with-member", volume);
         }
     }
@@ -279,11 +282,11 @@ pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberSta
     }
     let telemetry = &call.ports.telemetry;
     let load = telemetry.load(member.id).unwrap_or_default();
-    let disks = telemetry.pool_device_numbers();
+    let device_numbers = telemetry.pool_device_numbers();
     let pools = telemetry.pool_space().into_iter().map(|(name, (free, total))| {
         let space = Usage { used: total.saturating_sub(free), total };
         let is_shared = PoolName::new(name.as_str()).is_ok_and(|pool| call.view.is_shared_pool(&pool));
-        let disk = match disks.get(&name) {
+        let disk = match device_numbers.get(&name) {
             _ if is_shared => format!("pool {name}"),
             Some(device) => format!("device {device} of {}", member.name),
             None => format!("pool {name} of {}", member.name),

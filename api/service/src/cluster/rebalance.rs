@@ -1,4 +1,4 @@
-//! Evens out the use of the members: moves running instances away from the fullest ones, one after another.
+//! Balances the load of the cluster: moves running instances away from the most loaded members, one after another.
 
 use std::collections::BTreeMap;
 
@@ -23,41 +23,45 @@ const MIN_CPU_WINDOW_MICROS: u64 = 5 * 60 * 1_000_000;
 
 pub async fn get(call: Call) -> ObjectResult<Vec<Plan>> {
     call.forward_to_leader()?;
-    let live = call.ports.telemetry.live_states().await;
-    let plan = |step: Step| {
+    let live_states = call.ports.telemetry.live_states().await;
+    let render_plan = |step: Step| {
         let instance = call.view.instances.get(&step.id)?;
-        let plan = render::with_running_guest(render::base_move_plan(&call.view, instance, &live), instance, &live);
+        let plan = render::with_running_guest(
+            render::base_move_plan(&call.view, instance, &live_states),
+            instance,
+            &live_states,
+        );
         Some((instance, Plan { to: render::member_name(&call.view, Some(step.to)), ..plan }))
     };
-    let plans = compute_steps(&call, &live)?.into_iter().filter_map(plan).collect();
+    let plans = compute_steps(&call, &live_states)?.into_iter().filter_map(render_plan).collect();
     outcome::without_etag(migrate::plan::add_size_estimates(&call, plans).await)
 }
 
-/// Moves the instances in an operation. If one cannot be moved, the others still are.
+/// Moves the instances in an operation. A failed move does not stop the others.
 pub async fn post(call: Call, body: RebalancePost) -> Outcome {
     call.forward_to_leader()?;
     let steps: Vec<Step> = match &body.plan {
-        Some(reviewed) => {
-            reviewed.iter().map(|plan| step_from_reviewed_plan(&call.view, plan)).collect::<Result<_, _>>()?
+        Some(reviewed_plans) => {
+            reviewed_plans.iter().map(|plan| step_from_reviewed_plan(&call.view, plan)).collect::<Result<_, _>>()?
         }
         None => compute_steps(&call, &call.ports.telemetry.live_states().await)?,
     };
-    let new = OperationSpec { description: "Rebalancing cluster", may_cancel: true, ..OperationSpec::default() };
-    call.continue_in_operation(new, |call, handle| async move {
-        let mut moved = 0;
-        let mut failed = Vec::new();
-        for (at, step) in steps.iter().enumerate() {
+    let spec = OperationSpec { description: "Rebalancing cluster", may_cancel: true, ..OperationSpec::default() };
+    call.continue_in_operation(spec, |call, handle| async move {
+        let mut moved_count = 0;
+        let mut failures = Vec::new();
+        for (index, step) in steps.iter().enumerate() {
             handle.allow_cancel();
-            match execute_step(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
-                Ok(true) => moved += 1,
+            match execute_step(&call, *step, &format!("{} of {}", index + 1, steps.len()), &handle).await {
+                Ok(true) => moved_count += 1,
                 Ok(false) => {}
-                Err(why) => failed.push(why.to_string()),
+                Err(why) => failures.push(why.to_string()),
             }
         }
-        if failed.is_empty() {
-            Ok(Map::from_iter([("moved".to_owned(), json!(moved))]))
+        if failures.is_empty() {
+            Ok(Map::from_iter([("moved".to_owned(), json!(moved_count))]))
         } else {
-            Err(Error::Refused(format!("moved {moved} of {} instances: {}", steps.len(), failed.join("; "))))
+            Err(Error::Refused(format!("moved {moved_count} of {} instances: {}", steps.len(), failures.join("; "))))
         }
     })
 }
@@ -66,37 +70,41 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
 fn step_from_reviewed_plan(view: &ClusterState, plan: &Plan) -> Result<Step, Error> {
     let outdated_error =
         || Error::Conflict(format!("the plan is out of date for {}: review the new one", plan.instance));
-    let from = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated_error)?;
-    let to = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated_error)?;
-    let is_named = |found: &&Instance| found.name.as_str() == plan.instance && found.project.as_str() == plan.project;
+    let source = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated_error)?;
+    let target = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated_error)?;
+    let is_named =
+        |candidate: &&Instance| candidate.name.as_str() == plan.instance && candidate.project.as_str() == plan.project;
     let instance = view
-        .undeleted_instances_on(from.id)
+        .undeleted_instances_on(source.id)
         .find(is_named)
-        .filter(|found| found.can_move_live())
+        .filter(|candidate| candidate.can_move_live())
         .ok_or_else(outdated_error)?;
-    if from.id == to.id {
+    if source.id == target.id {
         return Err(Error::invalid("plan", format!("{} is on {} already", plan.instance, plan.to)));
     }
-    Ok(Step { id: instance.id, from: from.id, to: to.id })
+    Ok(Step { id: instance.id, from: source.id, to: target.id })
 }
 
-fn compute_steps(call: &Call, live: &LiveStates) -> Result<Vec<Step>, Error> {
-    let standing = call.tasks.cluster.raft_status();
-    if standing.leader != Some(standing.me) {
+fn compute_steps(call: &Call, live_states: &LiveStates) -> Result<Vec<Step>, Error> {
+    let raft_status = call.tasks.cluster.raft_status();
+    if raft_status.leader != Some(raft_status.me) {
         // Without the load of the members, there would seem to be nothing to move.
         let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
         return Err(Error::Unavailable(why.into()));
     }
-    let usage: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, guest_usage(live))).collect();
+    let usage: BTreeMap<_, _> = live_states.iter().map(|(id, state)| (*id, guest_usage(state))).collect();
     Ok(basalt_scheduler::rebalance(&call.view, &call.member_loads(), &usage))
 }
 
 /// Returns the resource usage of a guest: its memory without the inactive page cache, which the host counts as free,
 /// and its average CPU usage since it started.
-fn guest_usage(live: &LiveState) -> Usage {
-    let cache = live.memory_parts.get("inactive_file").copied().unwrap_or_default();
-    let micros = clock::now().0.saturating_sub(live.started_at.0).max(MIN_CPU_WINDOW_MICROS);
-    Usage { memory: live.memory.saturating_sub(cache), cpus: live.cpu_ns as f64 / 1000.0 / micros as f64 }
+fn guest_usage(live_state: &LiveState) -> Usage {
+    let cache_bytes = live_state.memory_parts.get("inactive_file").copied().unwrap_or_default();
+    let window_micros = clock::now().0.saturating_sub(live_state.started_at.0).max(MIN_CPU_WINDOW_MICROS);
+    Usage {
+        memory: live_state.memory.saturating_sub(cache_bytes),
+        cpus: live_state.cpu_ns as f64 / 1000.0 / window_micros as f64,
+    }
 }
 
 /// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
@@ -106,13 +114,13 @@ async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &Ope
     let is_still_on_source =
         |i: &&Instance| i.can_move_live() && i.placement.owner().is_some_and(|(owner, _)| owner == step.from);
     let instance = view.instances.get(&step.id).filter(is_still_on_source).filter(|i| i.pending.evacuation.is_none());
-    let (Some(instance), Some(to)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
-    handle.set_progress("balance_progress", format!("Moving {} to {} ({position_text})", instance.name, to.name));
+    let (Some(instance), Some(target)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
+    handle.set_progress("balance_progress", format!("Moving {} to {} ({position_text})", instance.name, target.name));
     let no_capacity_error =
-        |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
-    check_member(&view, &call.member_loads(), &Request::of(&view, instance), to.id).map_err(no_capacity_error)?;
+        |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, target.name));
+    check_member(&view, &call.member_loads(), &Request::of(&view, instance), target.id).map_err(no_capacity_error)?;
     let move_error = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
-    migrate::move_running(call, instance, to.id, handle).await.map_err(move_error)?;
+    migrate::move_running(call, instance, target.id, handle).await.map_err(move_error)?;
     Ok(true)
 }
 

@@ -7,64 +7,67 @@ use basalt_model::{Epoch, InstanceId, NodeId, StateView};
 
 use crate::call::Call;
 
-/// An owner with its epoch.
-type Ownership = (NodeId, Epoch);
+/// The facts about an instance whose changes cause events.
+#[derive(Clone, Copy)]
+struct InstanceStatus {
+    owner: NodeId,
+    epoch: Epoch,
+    /// Whether the guest runs or is about to.
+    may_run: bool,
+}
 
-/// The owner of each instance, and whether its guest runs there or is about to.
-type InstanceStatuses = BTreeMap<InstanceId, (Ownership, bool)>;
+type InstanceStatuses = BTreeMap<InstanceId, InstanceStatus>;
 
-/// Waits for `end`. Meanwhile, publishes lifecycle events for the instances that are on `member` or were evacuated from
-/// it.
-pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
+/// Waits for `completion`. Meanwhile, publishes lifecycle events for the instances that are on `member` or were
+/// evacuated from it.
+pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, completion: impl Future<Output = T>) -> T {
     let mut view = call.view.clone();
     let is_affected = |instance: &&Instance| {
         let is_evacuated_from_member =
             instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
         is_evacuated_from_member || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
     };
-    let concerned = view.instances.values().filter(is_affected);
+    let affected_instances = view.instances.values().filter(is_affected);
     let mut last_statuses: InstanceStatuses =
-        concerned.filter_map(|instance| Some((instance.id, instance_status(instance)?))).collect();
-    tokio::pin!(end);
+        affected_instances.filter_map(|instance| Some((instance.id, instance_status(instance)?))).collect();
+    tokio::pin!(completion);
     loop {
         tokio::select! {
-            ended = &mut end => {
+            result = &mut completion => {
                 publish_changes(call, &call.latest_view(), &mut last_statuses);
-                return ended;
+                return result;
             }
-            next = call.tasks.cluster.changed_since(view.version) => view = next,
+            changed_view = call.tasks.cluster.changed_since(view.version) => view = changed_view,
         }
         publish_changes(call, &view, &mut last_statuses);
     }
 }
 
-fn instance_status(instance: &Instance) -> Option<(Ownership, bool)> {
-    Some((instance.placement.owner()?, instance.may_run()))
+fn instance_status(instance: &Instance) -> Option<InstanceStatus> {
+    let (owner, epoch) = instance.placement.owner()?;
+    Some(InstanceStatus { owner, epoch, may_run: instance.may_run() })
 }
 
 /// Whether the instance has been moved from one member to another. A failover is not a move: the leader reports it.
-fn is_moved(instance: &Instance, (from, epoch): Ownership, (to, _): Ownership) -> bool {
-    from != to && !instance.pending.abandoned.contains(&epoch)
+fn is_moved(instance: &Instance, old_status: InstanceStatus, new_status: InstanceStatus) -> bool {
+    old_status.owner != new_status.owner && !instance.pending.abandoned.contains(&old_status.epoch)
 }
 
 fn publish_changes(call: &Call, view: &StateView, last_statuses: &mut InstanceStatuses) {
-    for (id, last) in last_statuses {
-        let Some((instance, now)) =
-            view.instances.get(id).and_then(|instance| Some((instance, instance_status(instance)?)))
-        else {
-            continue;
-        };
+    for (id, last_status) in last_statuses {
+        let Some(instance) = view.instances.get(id) else { continue };
+        let Some(status) = instance_status(instance) else { continue };
         let publish = |action| call.publish_instance_event(action, instance);
-        if is_moved(instance, last.0, now.0) {
+        if is_moved(instance, *last_status, status) {
             publish("instance-migrated");
         }
-        match (last.1, now.1) {
+        match (last_status.may_run, status.may_run) {
             (true, false) if instance.run.stop.force => publish("instance-stopped"),
             (true, false) => publish("instance-shutdown"),
             (false, true) => publish("instance-started"),
             (true, true) | (false, false) => {}
         }
-        *last = now;
+        *last_status = status;
     }
 }
 

@@ -7,32 +7,34 @@ use basalt_types::migration::{Guest, Plan};
 
 use crate::render;
 
-/// Compares the instances of a `forecast` before and after the order. Those that were deleted meanwhile are left out.
-pub(super) fn compare_instances(forecast: Vec<Forecast>, before: &StateView, after: &StateView) -> Vec<Plan> {
-    let result = |forecast: Forecast| {
-        let old = before.instances.get(&forecast.id)?;
-        let new = after.instances.get(&forecast.id)?;
-        let (from, _) = old.placement.owner()?;
-        let (to, _) = new.placement.owner()?;
-        let guest = match (old.runs(), new.runs()) {
-            (true, true) if old.run.start == new.run.start => Guest::Runs,
+/// Compares the instances of a `forecast` before and after the evacuation or restore. Instances that were deleted
+/// meanwhile are left out.
+pub(super) fn compare_instances(forecast: Vec<Forecast>, old_view: &StateView, new_view: &StateView) -> Vec<Plan> {
+    let compare_instance = |forecast: Forecast| {
+        let old_instance = old_view.instances.get(&forecast.id)?;
+        let new_instance = new_view.instances.get(&forecast.id)?;
+        let (source, _) = old_instance.placement.owner()?;
+        let (target, _) = new_instance.placement.owner()?;
+        let guest_effect = match (old_instance.runs(), new_instance.runs()) {
+            (true, true) if old_instance.run.start == new_instance.run.start => Guest::Runs,
             (_, true) => Guest::Restarts,
             (true, false) => Guest::Stops,
             (false, false) => Guest::Down,
         };
-        let failed = new.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
+        let failure = new_instance.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
         // The state records no reason for an instance that stays as planned, so the reason is taken from the forecast.
-        let forecast_reason = if forecast.to.is_none() && from == to && !new.runs() { forecast.why } else { None };
+        let forecast_reason =
+            if forecast.to.is_none() && source == target && !new_instance.runs() { forecast.why } else { None };
         Some(Plan {
-            instance: new.name.to_string(),
-            project: new.project.to_string(),
-            from: render::member_name(before, Some(from)),
-            to: if from == to { String::new() } else { render::member_name(after, Some(to)) },
-            guest,
-            paused: new.phase() == Some(Phase::Frozen),
-            obstacles: failed.or(forecast_reason).into_iter().collect(),
+            instance: new_instance.name.to_string(),
+            project: new_instance.project.to_string(),
+            from: render::member_name(old_view, Some(source)),
+            to: if source == target { String::new() } else { render::member_name(new_view, Some(target)) },
+            guest: guest_effect,
+            paused: new_instance.phase() == Some(Phase::Frozen),
+            obstacles: failure.or(forecast_reason).into_iter().collect(),
             ..Plan::default()
         })
     };
-    forecast.into_iter().filter_map(result).collect()
+    forecast.into_iter().filter_map(compare_instance).collect()
 }
