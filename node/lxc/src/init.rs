@@ -45,10 +45,10 @@ impl Init {
 fn resolve_init_program(root: &Path) -> Option<String> {
     block_in_place(|| {
         let root = File::open(root).ok()?;
-        let how = OpenHow::new()
+        let open_options = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        let init = openat2(&root, "sbin/init", how).ok()?;
+        let init = openat2(&root, "sbin/init", open_options).ok()?;
         let path = std::fs::read_link(format!("/proc/self/fd/{}", init.as_raw_fd())).ok()?;
         Some(path.file_name()?.to_string_lossy().into_owned())
     })

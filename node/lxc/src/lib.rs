@@ -1,28 +1,29 @@
-//! System containers through LXC: its programs as child processes, its monitors as daemons that outlive the agent.
+//! System containers through LXC. The driver runs LXC's programs as child processes. Each container has a monitor, an
+//! LXC daemon that supervises it and outlives the agent.
 //!
 //! ```text
-//!   agent --> LxcDriver --lxc-start-->  [lxc monitor] --> init of the guest        own session, own cgroup: not ours
-//!                 |  \--lxc-attach, lxc-console: exec, console (end with us)
+//!   agent --> LxcDriver --lxc-start-->  [lxc monitor] --> init of the guest        outside the agent's session and cgroup
+//!                 |  \--lxc-attach, lxc-console: exec, console (end with the agent)
 //!                 |--- STATE/lxc/<id>/   config, seccomp, runtime.json, run.json, logs    see `host::record`
 //!                 |                      devices/, proxies/, made                 see `device_file`, `proxy`, `mount_points`
 //!                 |--- cgroup files: limits, usage, freezer                               see `host::cgroup`
-//!                 |--- ip, and a thread in its mount namespace: devices of a running guest    see `driver::change`
-//!                 |--- a socket for each guest, to call its host                        see `driver::guest_api`
-//!                 |--- a process for each proxy, which ends with the guest               see `proxy`
-//!                 |--- mounts on the host, for disks with options of their own           see `staged`
-//!                 |--- LXC's last hook: starts a guest again that reboots from inside     see `reboot`
-//!                 '--- pidfd of the monitor: its end is the guest's end --> Event         see `host::watch`
+//!                 |--- ip, and a thread in the guest's mount namespace: hot-plugging      see `driver::change`
+//!                 |--- a socket for each guest, to call its host                          see `driver::guest_api`
+//!                 |--- a process for each proxy, which ends with the guest                see `proxy`
+//!                 |--- mounts on the host, for disks with options of their own            see `staged`
+//!                 |--- LXC's post-stop hook: restarts a guest that reboots from inside    see `reboot`
+//!                 '--- pidfd of the monitor: its exit means that the guest has ended      see `host::watch`
 //! ```
 //!
-//! **Invariants.** Nothing is known only to this process: a new driver finds every guest by its runtime directory, and its
-//! processes by pid and start time. A guest counts as stopped when its init is gone; it is started again only after its
-//! old monitor, cgroups and network interfaces are gone, too. Only short transitions of the kernel that have no event
-//! are polled, each with a deadline.
+//! **Invariants.** No state exists only in this process: a new driver finds every guest by its runtime directory, and
+//! the guest's processes by pid and start time. A guest counts as stopped when its init is gone; it is started again
+//! only after its old monitor, cgroups and network interfaces are gone too. Only short transitions of the kernel that
+//! have no event are polled, each with a deadline.
 //!
-//! **Failure.** A start that fails or is interrupted leaves either a running guest or nothing but the directory; the
-//! driver finds out which. A killed monitor takes its guest along; the driver removes what the monitor would have.
+//! **Failure.** A start that fails or is interrupted leaves either a running guest or only the runtime directory; the
+//! driver finds out which. Killing a monitor also ends its guest, and the driver then does the monitor's cleanup.
 //!
-//! **Not here.** Root file systems and bridges: the agent creates them before `start`.
+//! **Out of scope.** The agent creates root file systems and bridges before `start`.
 
 mod apparmor;
 mod config;
@@ -60,7 +61,7 @@ pub use driver::LxcDriver;
 pub struct LxcOptions {
     /// Parent of the directory `lxc/`, which holds the runtime directories.
     pub state_dir: PathBuf,
-    /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
+    /// The node's own cgroup, e.g. `basalt/node1`. Two nodes on one host must use different prefixes.
     pub cgroup_prefix: String,
     /// Runs LXC's programs.
     pub runner: Arc<dyn CommandRunner>,

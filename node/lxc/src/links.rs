@@ -1,43 +1,44 @@
 //! Resolves symbolic links, such as `/var/run`, in a guest's paths.
 //!
-//! LXC mounts nothing behind a link. For one with an absolute target, it even looks for the directory on the host.
+//! LXC refuses a mount point whose path contains a link. For a link with an absolute target, it even looks for the
+//! directory on the host.
 
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
 use basalt_runtime::fs;
 
-/// As many as the kernel follows.
+/// The maximum number of links in one path, as in the kernel.
 const MAX_LINKS: usize = 40;
 
 /// Directories that are mounted at runtime, so their content is not on the root disk.
 const RUNTIME_MOUNT_POINTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// Follows the links in an absolute path of a guest with this root, as the guest would. What does not exist stays as it
-/// is, and so does a path with too many links.
+/// Follows the links in an absolute path of a guest with this root, as the guest would. Components that do not exist
+/// are kept, and a path with too many links is returned unchanged.
 pub(crate) fn resolve_in_root(root: &Path, path: &Path) -> PathBuf {
-    let mut resolved = PathBuf::from("/");
-    let mut remaining = reversed_components(path);
+    let mut resolved_path = PathBuf::from("/");
+    let mut remaining_parts = reversed_components(path);
     let mut link_count = 0;
-    while let Some(part) = remaining.pop() {
+    while let Some(part) = remaining_parts.pop() {
         if part == ".." {
-            resolved.pop();
+            resolved_path.pop();
             continue;
         }
-        let next = resolved.join(&part);
-        match link_target(root, &next) {
-            None => resolved = next,
+        let next_path = resolved_path.join(&part);
+        match link_target(root, &next_path) {
+            None => resolved_path = next_path,
             Some(_) if link_count == MAX_LINKS => return path.to_owned(),
             Some(target) => {
                 link_count += 1;
                 if target.is_absolute() {
-                    resolved = PathBuf::from("/");
+                    resolved_path = PathBuf::from("/");
                 }
-                remaining.extend(reversed_components(&target));
+                remaining_parts.extend(reversed_components(&target));
             }
         }
     }
-    resolved
+    resolved_path
 }
 
 /// Returns the parts of a path, the last one first.

@@ -16,7 +16,7 @@ const PROC_FILES: [&str; 8] = [
 ];
 const CPU_DIRECTORY: &str = "sys/devices/system/cpu";
 
-/// Whether an lxcfs runs that has its files in `directory`.
+/// Whether lxcfs is running and serves its files in `directory`.
 pub(crate) fn is_running(directory: &Path) -> bool {
     fs::is_dir(directory.join("proc"))
 }
@@ -26,13 +26,14 @@ pub(crate) fn provides_file(path: &str) -> bool {
     PROC_FILES.contains(&path) || path.starts_with(CPU_DIRECTORY)
 }
 
-/// Files and directories that a container gets, by their paths both in `directory` and in the container; none if no lxcfs runs.
+/// The files and directories to mount into a container. Each path is relative both to `directory` and to the
+/// container's root. Empty if lxcfs is not running.
 pub(crate) fn files_to_mount(directory: &Path) -> Vec<String> {
     if !is_running(directory) {
         return Vec::new();
     }
-    // Some releases have the whole directory of the CPUs, others only one of its files.
+    // Some releases of lxcfs provide the whole CPU directory, others only its file `online`.
     let has_cpu_directory = fs::exists(directory.join(CPU_DIRECTORY).join("uevent"));
-    let cpus = if has_cpu_directory { CPU_DIRECTORY.to_owned() } else { format!("{CPU_DIRECTORY}/online") };
-    PROC_FILES.map(str::to_owned).into_iter().chain([cpus]).collect()
+    let cpu_path = if has_cpu_directory { CPU_DIRECTORY.to_owned() } else { format!("{CPU_DIRECTORY}/online") };
+    PROC_FILES.map(str::to_owned).into_iter().chain([cpu_path]).collect()
 }

@@ -1,4 +1,4 @@
-//! Modules of the host's kernel that a guest needs. It cannot load any itself.
+//! Loads the modules of the host's kernel that a container needs, since a container cannot load any itself.
 
 use std::path::Path;
 
@@ -12,10 +12,10 @@ pub(crate) async fn load(runner: &dyn CommandRunner, modules: &[String]) -> Resu
         if fs::exists(Path::new("/sys/module").join(module.replace('-', "_"))) {
             continue;
         }
-        // Succeeds for built-in ones, too.
+        // `modprobe` also succeeds for built-in modules.
         if let Err(error) = runner.run(Invocation::new("modprobe").arg(module)).await {
-            let why = error.stderr().lines().next().map_or_else(|| error.to_string(), str::to_owned);
-            return Err(Error::Host(format!("{}: cannot load {module}: {why}", instance::LINUX_KERNEL_MODULES)));
+            let reason = error.stderr().lines().next().map_or_else(|| error.to_string(), str::to_owned);
+            return Err(Error::Host(format!("{}: cannot load {module}: {reason}", instance::LINUX_KERNEL_MODULES)));
         }
     }
     Ok(())

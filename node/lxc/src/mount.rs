@@ -1,10 +1,10 @@
-//! Directories and files of the host in the mount namespace of a running guest.
+//! Mounts and unmounts directories and files of the host in the mount namespace of a running guest.
 //!
 //! ```text
-//!   a private copy of the host's mounts: the source, read-only if asked --clone--> enter the guest, move it there
+//!   private copy of the host's mounts --> clone the source, read-only if requested --> enter the guest --> move_mount
 //! ```
-//! A thread that enters a namespace stays in it, so each change has a thread of its own. All that it mounts on the way
-//! ends with it, even if the agent is killed.
+//! A thread that enters a namespace stays in it, so each change has a thread of its own. The thread's temporary mounts
+//! disappear with it, even if the agent is killed.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -45,11 +45,11 @@ pub(crate) struct Disk {
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
     let created_mount_points = CreatedMountPoints::of(&directory);
     let path = disk.path.clone();
-    let attached = run_on_own_thread(move || {
+    let result = run_on_own_thread(move || {
         let user_namespace = File::open(format!("/proc/{}/ns/user", init.pid))?;
         // This also verifies that the pid, and so the user namespace opened above, belongs to the guest.
         let guest = GuestNamespaces::open(init)?;
-        // Open the list now: it is unreachable from the guest's mount namespace.
+        // The list of mount points is opened first, because it is unreachable from the guest's mount namespace.
         let mut created_mount_points = CreatedMountPoints::of(&directory).open_for_append()?;
         let is_dir = disk.source.is_dir();
         let tree = clone_mount_tree(&disk).map_err(error_with_field("source", &disk.source))?;
@@ -57,10 +57,10 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
             make_id_mapped(&tree, &user_namespace).map_err(error_with_field("shift", &disk.source))?;
         }
         guest.enter_mount_namespace()?;
-        let mounted = guest
+        let mount_result = guest
             .create_mount_point(&disk.path, is_dir, &mut created_mount_points)
             .and_then(|()| Ok(move_mount(&tree, "", CWD, &disk.path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?));
-        mounted.map_err(error_with_field("path", &disk.path))?;
+        mount_result.map_err(error_with_field("path", &disk.path))?;
         let propagation_result = disk.propagation.map_or(Ok(()), |flags| mount(NONE, &disk.path, NONE, flags, NONE));
         if propagation_result.is_err() {
             unmount(&disk.path, UnmountFlags::DETACH)?;
@@ -68,12 +68,12 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
         propagation_result.map_err(|error| error_with_field("propagation", &disk.path)(error.into()))
     })
     .await;
-    if attached.is_err()
+    if result.is_err()
         && let Err(error) = remove_mount_point(init, &created_mount_points, path).await
     {
         tracing::warn!(%error, "cannot remove what was made for a disk");
     }
-    attached
+    result
 }
 
 /// Unmounts the disk in the guest, if it is mounted, and removes a mount point that was created for it. Restores one of
@@ -82,21 +82,22 @@ pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::R
     let path = disk.path.clone();
     let lacks_default_device = run_on_own_thread(move || {
         let guest = GuestNamespaces::open(init)?;
-        let identity = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-        let source_identity = identity(&disk.source);
+        let device_and_inode =
+            |path: &Path| std::fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        let source_identity = device_and_inode(&disk.source);
         unshare(CloneFlags::CLONE_FS)?;
         guest.enter_mount_namespace()?;
         // Also unmount whatever the guest has mounted over the disk.
         loop {
-            let is_our_mount = source_identity.is_some() && identity(&disk.path) == source_identity;
+            let is_disk_mount = source_identity.is_some() && device_and_inode(&disk.path) == source_identity;
             match unmount(&disk.path, UnmountFlags::DETACH) {
-                Ok(()) if is_our_mount => break,
+                Ok(()) if is_disk_mount => break,
                 Ok(()) => {}
                 Err(Errno::INVAL | Errno::NOENT) => break,
                 Err(error) => return Err(error_with_field("path", &disk.path)(error.into())),
             }
         }
-        let is_device = || std::fs::metadata(&disk.path).is_ok_and(|found| found.file_type().is_char_device());
+        let is_device = || std::fs::metadata(&disk.path).is_ok_and(|metadata| metadata.file_type().is_char_device());
         Ok(DEFAULT_DEVICES.iter().any(|default_device| disk.path == Path::new(default_device)) && !is_device())
     })
     .await?;
@@ -149,16 +150,16 @@ impl GuestNamespaces {
     /// Creates a directory or an empty file as a mount point unless it exists, and records it in the given list.
     fn create_mount_point(&self, path: &Path, is_dir: bool, created_mount_points: &mut File) -> io::Result<()> {
         match path.metadata() {
-            Ok(existing) if existing.is_dir() == is_dir => return Ok(()),
+            Ok(metadata) if metadata.is_dir() == is_dir => return Ok(()),
             Ok(_) if is_dir => return Err(io::Error::other("the instance has a file there, not a directory")),
             Ok(_) => return Err(io::Error::other("the instance has a directory there, not a file")),
             Err(_) => {}
         }
         writeln!(created_mount_points, "{}", path.display())?;
-        let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
-        for to_create in missing.into_iter().rev() {
-            self.run_in_parent_directory(to_create, |directory, name| {
-                if is_dir || to_create != path {
+        let missing_paths: Vec<&Path> = path.ancestors().take_while(|ancestor| !ancestor.is_dir()).collect();
+        for missing_path in missing_paths.into_iter().rev() {
+            self.run_in_parent_directory(missing_path, |directory, name| {
+                if is_dir || missing_path != path {
                     return mkdirat(directory, name, Mode::from_raw_mode(0o777));
                 }
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -169,13 +170,13 @@ impl GuestNamespaces {
     }
 
     fn remove_empty(&self, path: &Path) {
-        let Ok(existing) = path.symlink_metadata() else { return };
-        let removed = self.run_in_parent_directory(path, |directory, name| match existing.is_dir() {
+        let Ok(metadata) = path.symlink_metadata() else { return };
+        let result = self.run_in_parent_directory(path, |directory, name| match metadata.is_dir() {
             true => unlinkat(directory, name, AtFlags::REMOVEDIR),
-            false if existing.is_file() && existing.len() == 0 => unlinkat(directory, name, AtFlags::empty()),
+            false if metadata.is_file() && metadata.len() == 0 => unlinkat(directory, name, AtFlags::empty()),
             false => Ok(()),
         });
-        if let Err(error) = removed {
+        if let Err(error) = result {
             tracing::debug!(path = %path.display(), %error, "cannot remove the mount point of the disk");
         }
     }

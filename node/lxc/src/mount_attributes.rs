@@ -31,7 +31,7 @@ pub(crate) fn add_flags(tree: impl AsFd, flags: &[MountFlag]) -> io::Result<()> 
             MountFlag::ReadOnly => libc::MOUNT_ATTR_RDONLY,
             MountFlag::StrictAtime => libc::MOUNT_ATTR_STRICTATIME,
         };
-        // These three are values of one field, which must be cleared first.
+        // The three atime flags are values of one field, which must be cleared first.
         if matches!(flag, MountFlag::NoAtime | MountFlag::RelAtime | MountFlag::StrictAtime) {
             attributes.attr_clr |= libc::MOUNT_ATTR__ATIME;
             attributes.attr_set &= !libc::MOUNT_ATTR__ATIME;

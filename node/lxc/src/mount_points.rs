@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 use crate::links;
 
-/// The list of one guest.
+/// The file that lists the created mount points of one guest.
 #[derive(Debug)]
 pub(crate) struct CreatedMountPoints(PathBuf);
 
@@ -43,14 +43,14 @@ impl CreatedMountPoints {
 
     /// Adds the `paths` that are missing in a guest with this root: LXC creates them when the guest starts.
     pub(crate) fn add_missing<'a>(&self, root: &Path, paths: impl Iterator<Item = &'a str>) -> io::Result<()> {
-        let before = self.read()?;
-        let mut mount_points = before.clone();
+        let old_mount_points = self.read()?;
+        let mut mount_points = old_mount_points.clone();
         for path in paths.map(|path| links::resolve_in_root(root, Path::new(path))) {
             if !mount_points.contains(&path) && is_missing_in_root(root, &path) {
                 mount_points.push(path);
             }
         }
-        if mount_points == before { Ok(()) } else { self.write(&mount_points) }
+        if mount_points == old_mount_points { Ok(()) } else { self.write(&mount_points) }
     }
 
     fn read(&self) -> io::Result<Vec<PathBuf>> {

@@ -19,14 +19,14 @@ use crate::programs::Programs;
 /// Host facts that the config depends on.
 pub(crate) fn read_host_facts() -> io::Result<HostFacts> {
     let devices = ["/dev/fuse", "/dev/net/tun"].iter().map(PathBuf::from).filter(|path| fs::exists(path)).collect();
-    let can_load =
+    let can_load_profiles =
         is_parameter_enabled("/sys/module/apparmor/parameters/enabled") && find_program("apparmor_parser").is_some();
-    let apparmor = if can_load { Support::with_parser() } else { Support::None };
-    let seccomp = fs::exists("/proc/sys/kernel/seccomp/actions_avail");
+    let apparmor = if can_load_profiles { Support::with_parser() } else { Support::None };
+    let has_seccomp = fs::exists("/proc/sys/kernel/seccomp/actions_avail");
     Ok(HostFacts {
         cgroup_layout: Layout::read_from_host()?,
         apparmor,
-        has_seccomp: seccomp,
+        has_seccomp,
         devices,
         lxcfs_directory: "/var/lib/lxcfs".into(),
     })
@@ -39,8 +39,8 @@ fn is_parameter_enabled(path: &str) -> bool {
 /// The full probe. Runs one program, for its version.
 pub(crate) async fn probe(host: &HostFacts, programs: &Programs, runner: &dyn CommandRunner) -> Probe {
     let mut problems = Vec::new();
-    let missing: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();
-    let version = match missing.first() {
+    let missing_programs: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();
+    let version = match missing_programs.first() {
         Some(path) => {
             problems.push(format!("{} is missing: apt-get install lxc", path.display()));
             None
@@ -76,7 +76,7 @@ async fn query_lxc_version(
 ) -> Option<String> {
     let command = Invocation::new(programs.start.to_string_lossy()).arg("--version").deadline(Duration::from_secs(20));
     match runner.run(command).await {
-        Ok(finished) => Some(finished.text().trim().to_owned()),
+        Ok(output) => Some(output.text().trim().to_owned()),
         Err(error) => {
             problems.push(format!("lxc-start does not run: {error}"));
             None
@@ -118,7 +118,7 @@ fn add_missing_facilities(host: &HostFacts, problems: &mut Vec<String>) {
         problems.push(format!("no lxcfs: containers see the host's CPUs, memory and uptime; {remedy}"));
     }
     for device in ["/dev/fuse", "/dev/net/tun"] {
-        if !host.devices.iter().any(|has| has == Path::new(device)) {
+        if !host.devices.iter().any(|path| path == Path::new(device)) {
             let module = device.rsplit('/').next().unwrap_or(device);
             problems.push(format!("no {device}: it is unavailable to containers; modprobe {module}"));
         }

@@ -1,4 +1,5 @@
-//! The processes of a container, as LXC arranges them.
+//! Finds the processes of a container: `lxc-start`, the monitor (the LXC daemon that supervises the container), and the
+//! init.
 
 use std::io;
 use std::path::Path;
@@ -12,8 +13,8 @@ pub(crate) const REBOOT_SCRIPT: &str = "again";
 
 /// The init of the container that `monitor` supervises.
 pub(crate) fn init_of(monitor: Process) -> Option<Process> {
-    let inits = monitor.children().into_iter().filter_map(Process::find);
-    inits.into_iter().find(|child| child.pid_namespace_depth() > monitor.pid_namespace_depth())
+    let children = monitor.children().into_iter().filter_map(Process::find);
+    children.into_iter().find(|child| child.pid_namespace_depth() > monitor.pid_namespace_depth())
 }
 
 /// LXC's processes for one container.
@@ -24,8 +25,8 @@ pub(crate) struct EngineProcesses {
     pub(crate) monitor: Option<Process>,
 }
 
-/// Finds LXC's processes for the container `name` under `lxc_path` by their command lines. Reads those of all host
-/// processes, so it is used only to recover from a crash.
+/// Finds LXC's processes for the container `name` under `lxc_path` by their command lines. This reads the command lines
+/// of all host processes, so it is used only to recover from a crash.
 pub(crate) fn find_lxc_processes(lxc_path: &Path, name: &str) -> io::Result<EngineProcesses> {
     let mut processes = EngineProcesses::default();
     // The monitor overwrites its command line with a single text, cut off at the length of the original.

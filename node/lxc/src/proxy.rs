@@ -1,9 +1,9 @@
-//! Proxies from addresses of the host into a guest, and the other way round.
+//! Proxy devices, which forward connections from addresses of the host into a guest, or the other way round.
 //!
 //! ```text
-//!   agent: listens, so that it knows at once if it cannot --sockets--> a process for each proxy: accepts on this side,
-//!                                                                      connects on the other, and ends with the guest
-//!   STATE/lxc/<id>/proxies/<pid>   by which the next agent knows the process; see `record`
+//!   agent: opens the listening sockets, so that errors show at once
+//!     '--sockets--> one process per proxy: accepts on one side, connects on the other, and ends with the guest
+//!   STATE/lxc/<id>/proxies/<pid>   lets a restarted agent find the process; see `record`
 //! ```
 //! The process outlives the agent. After a reboot from inside, the guest has a new init, and the agent starts a new
 //! process at its next inspection. It also does so if the guest has lost the socket file: a booting guest often mounts
@@ -32,7 +32,7 @@ use tokio::net::unix::pipe;
 use crate::process::Process;
 use record::{Record, read_records};
 
-/// First argument of the program that makes it serve a proxy.
+/// The first argument that makes `basaltd` serve a proxy.
 pub const SUBCOMMAND: &str = "proxy";
 /// Line that the process prints once it serves. Any other line is an error message.
 const READY_LINE: &str = "ready";
@@ -57,7 +57,7 @@ impl Proxy {
         Ok(serde_json::from_str(&self.settings)?)
     }
 
-    /// Whether it listens in the guest. Only an attempt shows whether that is possible.
+    /// Whether the proxy listens in the guest. Only an attempt shows whether it can listen there.
     pub(crate) fn listens_in_guest(&self) -> bool {
         self.parse_settings().is_ok_and(|settings| settings.bind == Side::Instance)
     }
@@ -73,7 +73,7 @@ impl Proxy {
         }
     }
 
-    /// Identifies the socket's file in the guest with this init. `None` if the guest has no such file.
+    /// The device and inode of the socket's file in the guest with this init. `None` if the guest has no such file.
     fn socket_inode_in_guest(&self, init: Process) -> Option<(u64, u64)> {
         let (side, path) = self.socket_file()?;
         (side == Side::Instance).then(|| listen::device_and_inode(init, &path)).flatten()
@@ -92,12 +92,13 @@ impl Proxy {
 
     /// Whether a process serves the proxy for the guest with this init. `directory` is the guest's runtime directory.
     pub(crate) fn is_served(&self, directory: &Path, init: Process) -> bool {
-        let file = self.socket_inode_in_guest(init);
-        let has_file = file.is_some() || !matches!(self.socket_file(), Some((Side::Instance, _)));
-        let serves = |record: &Record| {
-            record.proxy == *self && record.init == init && record.is_process_alive() && record.file == file
+        let socket_inode = self.socket_inode_in_guest(init);
+        let has_file = socket_inode.is_some() || !matches!(self.socket_file(), Some((Side::Instance, _)));
+        let serves_this_proxy = |record: &Record| {
+            record.proxy == *self && record.init == init && record.is_process_alive() && record.file == socket_inode
         };
-        has_file && read_records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves(record)))
+        has_file
+            && read_records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves_this_proxy(record)))
     }
 
     /// Ends the process that serves the device, if there is one.
@@ -119,7 +120,7 @@ pub(crate) async fn stop_all(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A proxy that no process serves yet. On the host, it already listens.
+/// A proxy that no process serves yet. If it listens on the host, its sockets are already open.
 #[derive(Debug)]
 pub(crate) struct Listener {
     pub(crate) proxy: Proxy,
@@ -142,7 +143,7 @@ impl Listener {
         }
         let log = block_in_place(|| File::options().create(true).append(true).open(directory.join("proxy.log")))?;
         let (status_reader, status_writer) = io::pipe()?;
-        // The program that runs now, even if an upgrade has replaced its file.
+        // The running executable, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, SUBCOMMAND, &directory.to_string_lossy(), &self.proxy.device])
@@ -151,15 +152,15 @@ impl Listener {
         let (sender, input) = UnixStream::pair()?;
         hand_over::send(sender, &self.sockets)?;
         let stdio = [input.into(), status_writer.into(), log.into()];
-        let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
-        started.wait().await.map_err(io::Error::other)?;
+        let setsid_process = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
+        setsid_process.wait().await.map_err(io::Error::other)?;
         let mut status_reader = BufReader::new(pipe::Receiver::from_owned_fd(status_reader.into())?).lines();
         match tokio::time::timeout(PROCESS_TIMEOUT, status_reader.next_line()).await??.as_deref() {
             Some(READY_LINE) => {
                 self.host_socket_path = None;
                 Ok(())
             }
-            Some(why) => Err(io::Error::other(why.to_owned())),
+            Some(message) => Err(io::Error::other(message.to_owned())),
             None => Err(io::Error::other(
                 "its process exited immediately: see proxy.log in the instance's directory on the member",
             )),
@@ -182,7 +183,7 @@ pub(crate) fn settings_of(pairs: &[(&str, &str)]) -> device::Proxy {
     let properties = basalt_model::testing::map(&[&[("type", "proxy")][..], pairs].concat());
     match device::parse(&properties) {
         Ok(device::Device::Proxy(proxy)) => proxy,
-        other => panic!("{other:?}"),
+        result => panic!("{result:?}"),
     }
 }
 

@@ -1,14 +1,14 @@
-//! Reboots from inside the guest: a new LXC process, from the current config.
+//! Handles a reboot from inside the guest by starting a new LXC process from the current config.
 //!
-//! LXC itself would restart the guest from memory. By then it has lost the mount options of the root (all files would
-//! belong to nobody), and it has the limits of the last start instead of those set since. So its last hook refuses the
-//! restart, and a shell that outlives LXC starts a new one. This needs no agent.
+//! LXC itself would restart the guest from the config in its memory. By then it has lost the mount options of the root
+//! (all files would belong to nobody), and it has the limits of the last start instead of those set since. So LXC's
+//! post-stop hook refuses the restart, and a shell that outlives LXC runs `lxc-start` again. This needs no agent.
 //!
 //! ```text
-//!   guest's init ends --> hook: the record of its start becomes reboot.json, a shell begins to wait --> the engine ends
-//!                                                          shell: cgroups removed --> lxc-start, as in `start`
+//!   guest's init ends --> hook: copies the start record to reboot.json, starts a waiting shell --> LXC exits
+//!                                                          shell: removes the cgroups --> lxc-start, as in `start`
 //! ```
-//! To a driver this is a start that someone else began: it waits for it and adopts the result (see `discover`).
+//! To a driver, this is a start that it did not begin: it waits for that start and adopts the result (see `discover`).
 
 use std::path::Path;
 
@@ -67,11 +67,11 @@ interfaces() {
 }
 "#;
 
-/// Lines that leave the guest's groups, in which the hook runs, and remove them.
+/// The script's lines that leave the guest's cgroups, in which the hook runs, and remove them.
 fn leave_cgroup_lines(mount: &Path, guest_cgroup: &Path) -> String {
     let mount = shell_quote(&mount.to_string_lossy());
     let guest_cgroup = shell_quote(&guest_cgroup.to_string_lossy());
-    // If the top group accepts no processes, the host's own init has a group for itself.
+    // If the root cgroup accepts no processes, the shell moves to the cgroup of the host's init instead.
     format!(
         "echo $$ > {mount}/cgroup.procs || echo $$ > {mount}/init.scope/cgroup.procs\nretry_until removed {guest_cgroup}\n"
     )

@@ -4,8 +4,9 @@
 //! the host's file, `lxc-attach` copies itself into a sealed memfd and re-executes, unless it already runs from one.
 //! That takes a third of its run time, which a cached copy saves. The copy is never mapped here.
 //!
-//! Seals protect the content, but not the mode or the owner. A guest that has the host's root could make a shared copy
-//! useless for all others, so such guests get none: LXC makes one for each of their commands.
+//! Seals protect the content, but not the mode or the owner. A guest in which a user maps to the host's root could make
+//! a shared copy useless for all other guests, so such guests do not use it: LXC makes a copy for each of their
+//! commands.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;
@@ -31,7 +32,7 @@ pub(crate) struct SealedCopyCache(Mutex<Option<CopyAttempt>>);
 struct CopyAttempt {
     source: FileIdentity,
     attempted_at: Instant,
-    /// `None` if it has failed.
+    /// `None` if the attempt has failed.
     copy: Option<Arc<SealedCopy>>,
 }
 
@@ -41,7 +42,7 @@ impl CopyAttempt {
     }
 }
 
-/// Changes when a file is replaced or written: device, inode, and time of the last change.
+/// Changes when a file is replaced or written: device, inode, and ctime in seconds and nanoseconds.
 type FileIdentity = (u64, u64, i64, i64);
 
 fn file_identity(file: &Metadata) -> FileIdentity {
@@ -51,8 +52,8 @@ fn file_identity(file: &Metadata) -> FileIdentity {
 /// A sealed copy.
 #[derive(Debug)]
 pub(crate) struct SealedCopy {
-    /// Valid only while this value lives. The path is below our `/proc/PID`, so that no child has to inherit the
-    /// descriptor.
+    /// Valid only while this value lives. The path is below the agent's `/proc/PID`, so that no child has to inherit
+    /// the descriptor.
     pub(crate) path: PathBuf,
     _file: File,
 }
@@ -61,11 +62,11 @@ impl SealedCopyCache {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
     pub(crate) async fn get_or_create(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<SealedCopy>> {
         let source = file_identity(&fs::metadata(program).ok()?);
-        if let Some(last) = self.0.lock().as_ref().filter(|last| last.is_valid_for(source)) {
-            return last.copy.clone();
+        if let Some(attempt) = self.0.lock().as_ref().filter(|attempt| attempt.is_valid_for(source)) {
+            return attempt.copy.clone();
         }
-        let created = create_and_test_copy(program, runner).await.map(Arc::new);
-        let copy = created.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
+        let result = create_and_test_copy(program, runner).await.map(Arc::new);
+        let copy = result.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
         *self.0.lock() = Some(CopyAttempt { source, attempted_at: Instant::now(), copy: copy.clone() });
         copy
     }
@@ -84,7 +85,7 @@ fn copy_to_sealed_memfd(program: &Path) -> io::Result<SealedCopy> {
         // `vm.memfd_noexec` = 1 requires this flag, 2 refuses it, and kernels before 6.3 do not know it.
         let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
             Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
-            created => created?,
+            result => result?,
         });
         io::copy(&mut File::open(program)?, &mut file)?;
         // Read-only, because a file that is open for writing cannot be executed.
@@ -100,8 +101,8 @@ fn copy_to_sealed_memfd(program: &Path) -> io::Result<SealedCopy> {
 pub(crate) fn lacks_host_root(config: &str) -> bool {
     let maps = config.lines().filter_map(|line| line.strip_prefix("lxc.idmap = u "));
     let mut first_host_ids =
-        maps.map(|map| map.split(' ').nth(1).and_then(|first| first.parse::<u32>().ok())).peekable();
-    first_host_ids.peek().is_some() && first_host_ids.all(|first| first.is_some_and(|first| first > 0))
+        maps.map(|map| map.split(' ').nth(1).and_then(|first_id| first_id.parse::<u32>().ok())).peekable();
+    first_host_ids.peek().is_some() && first_host_ids.all(|first_id| first_id.is_some_and(|first_id| first_id > 0))
 }
 
 #[cfg(test)]

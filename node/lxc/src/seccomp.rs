@@ -4,8 +4,8 @@
 //! LXC has no setting for `security.syscalls.deny_compat`, and applies each rule to all architectures, whichever
 //! section of the profile it is in. But it queries the kernel for the host architecture (uname(2)). On a 32-bit host,
 //! it translates the profile only for the architecture that LXC itself is built for, and the kernel kills any process
-//! that makes a system call of another one. So LXC's programs run as if on such a host (personality(2)). The guest does
-//! not: `lxc.arch` sets its own personality.
+//! that makes a system call of another architecture. So, to implement that key, LXC's programs run with the
+//! personality(2) of a 32-bit host. The guest does not inherit it: `lxc.arch` sets the guest's personality.
 
 use std::path::Path;
 
@@ -44,28 +44,32 @@ const NATIVE_CALLS_MARKER: &str = "# Only calls of the guest's own architecture.
 const SETARCH: &str = "/usr/bin/setarch";
 
 /// Whether a container has the default rules, which deny vsock. LXC skips that rule for 32-bit programs.
-pub(crate) fn denies_vsock(container: &LowLevelSettings) -> bool {
-    matches!(container.syscalls, Syscalls::Deny { default: true, .. })
+pub(crate) fn denies_vsock(settings: &LowLevelSettings) -> bool {
+    matches!(settings.syscalls, Syscalls::Deny { default: true, .. })
 }
 
 /// Whether only seccomp blocks a container's access to vsock. Then the filter must also deny the ways around its rule:
 /// io_uring, and 32-bit x86 system calls, whose socketcall(2) passes the address family in memory that a filter cannot
 /// read.
-pub(crate) fn blocks_vsock_without_apparmor(container: &LowLevelSettings, has_apparmor: bool) -> bool {
-    denies_vsock(container) && !has_apparmor
+pub(crate) fn blocks_vsock_without_apparmor(settings: &LowLevelSettings, has_apparmor: bool) -> bool {
+    denies_vsock(settings) && !has_apparmor
 }
 
 /// Returns the profile of a container.
-pub(crate) fn profile(container: &LowLevelSettings, has_apparmor: bool) -> String {
-    let is_only_vsock_barrier = blocks_vsock_without_apparmor(container, has_apparmor);
-    let denies_compat = container.deny_compat || (is_only_vsock_barrier && cfg!(target_arch = "x86_64"));
+pub(crate) fn profile(settings: &LowLevelSettings, has_apparmor: bool) -> String {
+    let is_only_vsock_barrier = blocks_vsock_without_apparmor(settings, has_apparmor);
+    let denies_compat = settings.deny_compat || (is_only_vsock_barrier && cfg!(target_arch = "x86_64"));
     let native_marker = if denies_compat { format!("{NATIVE_CALLS_MARKER}\n") } else { String::new() };
-    match &container.syscalls {
-        Syscalls::Deny { more, .. } if is_only_vsock_barrier => {
-            format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{DENY_IO_URING_RULE}{more}")
+    match &settings.syscalls {
+        Syscalls::Deny { more: extra_rules, .. } if is_only_vsock_barrier => {
+            format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{DENY_IO_URING_RULE}{extra_rules}")
         }
-        Syscalls::Deny { default: true, more } => format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{more}"),
-        Syscalls::Deny { default: false, more } => format!("2\ndenylist\n{native_marker}[all]\n{more}"),
+        Syscalls::Deny { default: true, more: extra_rules } => {
+            format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{extra_rules}")
+        }
+        Syscalls::Deny { default: false, more: extra_rules } => {
+            format!("2\ndenylist\n{native_marker}[all]\n{extra_rules}")
+        }
         Syscalls::Allow(rules) => format!("2\nallowlist\n{native_marker}[all]\n{rules}"),
         Syscalls::Profile(profile) => profile.clone(),
     }

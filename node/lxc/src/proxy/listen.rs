@@ -20,7 +20,8 @@ use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chmodat, chownat
 use crate::guest::{GuestNamespaces, run_on_own_thread};
 use crate::process::Process;
 
-/// Where this process finds its open files, also when it sees the paths of a guest.
+/// The directory of this process's file descriptors. It is opened before the thread enters a guest, where the path
+/// would lead elsewhere.
 const OWN_FD_DIRECTORY: &str = "/proc/self/fd";
 
 /// Opens the sockets of a proxy on the host, in the order of their ports. If one cannot be opened, the error names it.
@@ -50,7 +51,7 @@ fn enter_guest(init: Process) -> io::Result<GuestNamespaces> {
 
 fn open_sockets(proxy: &Proxy, guest: Option<&GuestNamespaces>, fd_directory: &File) -> io::Result<Vec<OwnedFd>> {
     let open_one = |endpoint: &Socket| {
-        let opened = match endpoint {
+        let result = match endpoint {
             Socket::Tcp(address) => TcpListener::bind(address).map(OwnedFd::from),
             Socket::Udp(address) => UdpSocket::bind(address).map(OwnedFd::from),
             Socket::Unix(path) => match path.strip_prefix('@') {
@@ -60,7 +61,7 @@ fn open_sockets(proxy: &Proxy, guest: Option<&GuestNamespaces>, fd_directory: &F
                 None => bind_socket_file(path, proxy, guest, fd_directory).map(OwnedFd::from),
             },
         };
-        opened.map_err(|error| io::Error::new(error.kind(), format!("listen: {endpoint}: {error}")))
+        result.map_err(|error| io::Error::new(error.kind(), format!("listen: {endpoint}: {error}")))
     };
     proxy.listen.sockets().iter().map(open_one).collect()
 }
@@ -111,7 +112,7 @@ fn run_as_directory_owner<T>(
 
 /// Removes a stale socket file, whose process was killed. With a `guest`, this thread must have entered it.
 fn remove_stale_socket(path: &str, guest: Option<&GuestNamespaces>) -> io::Result<()> {
-    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_socket && refuses_connections(path)? {
         ignore_missing(run_as_directory_owner(path, guest, || fs::remove_file(path)))
     } else {
@@ -142,8 +143,8 @@ pub(super) fn device_and_inode(init: Process, path: &str) -> Option<(u64, u64)> 
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let root =
             rustix::fs::open(format!("/proc/{}/root", init.pid), flags | OFlags::DIRECTORY, Mode::empty()).ok()?;
-        let found = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
-        let found = File::from(found).metadata().ok()?;
-        Some((found.dev(), found.ino()))
+        let file = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
+        let metadata = File::from(file).metadata().ok()?;
+        Some((metadata.dev(), metadata.ino()))
     })
 }

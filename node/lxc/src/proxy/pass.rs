@@ -28,12 +28,12 @@ type Connections = JoinSet<io::Result<()>>;
 
 /// Forwards traffic from the `sockets` of `proxy`. Returns only if one of them fails.
 pub(super) async fn forward_all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
-    let mut serving = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for (socket, (listen, upstream)) in sockets.into_iter().zip(proxy.socket_pairs()) {
-        serving.spawn(serve_socket(socket, listen, upstream, proxy.tells_client));
+        tasks.spawn(serve_socket(socket, listen, upstream, proxy.tells_client));
     }
-    match serving.join_next().await {
-        Some(ended) => ended.map_err(io::Error::other)?,
+    match tasks.join_next().await {
+        Some(result) => result.map_err(io::Error::other)?,
         None => Err(io::Error::other("there are no sockets")),
     }
 }
@@ -46,14 +46,14 @@ async fn serve_socket(socket: OwnedFd, listen: Socket, upstream: Socket, uses_pr
             listener.set_nonblocking(true)?;
             let listener = TcpListener::from_std(listener)?;
             loop {
-                let Ok((client, from)) = listener.accept().await else {
+                let Ok((client, client_address)) = listener.accept().await else {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 set_socket_options(&client);
                 // Never forward without the PROXY header: a client could forge its own.
                 let Ok(local_address) = client.local_addr() else { continue };
-                let proxy_header = uses_proxy_protocol.then(|| proxy_header(from, local_address));
+                let proxy_header = uses_proxy_protocol.then(|| proxy_header(client_address, local_address));
                 spawn_connection(&mut connections, forward_connection(client, upstream.clone(), proxy_header));
             }
         }
@@ -92,12 +92,12 @@ fn set_socket_options(stream: &TcpStream) {
 }
 
 /// The first line of a connection in the PROXY protocol, version 1.
-fn proxy_header(from: SocketAddr, to: SocketAddr) -> String {
+fn proxy_header(client_address: SocketAddr, local_address: SocketAddr) -> String {
     // A dual-stack socket reports IPv4-mapped IPv6 addresses.
-    let source = from.ip().to_canonical();
-    let target = to.ip().to_canonical();
+    let source = client_address.ip().to_canonical();
+    let target = local_address.ip().to_canonical();
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
-    format!("PROXY {family} {source} {target} {} {}\r\n", from.port(), to.port())
+    format!("PROXY {family} {source} {target} {} {}\r\n", client_address.port(), local_address.port())
 }
 
 async fn forward_connection<C>(client: C, upstream: Socket, proxy_header: Option<String>) -> io::Result<()>

@@ -1,4 +1,5 @@
-//! The record that a proxy process writes before it serves, so that no process is unknown if the agent is killed.
+//! The record that the process of a proxy device writes before it serves, so that a restarted agent finds every such
+//! process.
 //!
 //! ```text
 //!   STATE/lxc/<id>/proxies/<pid>
@@ -21,6 +22,7 @@ pub(super) const RECORDS_DIRECTORY: &str = "proxies";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
+    /// The host's boot id.
     boot: String,
     process: Process,
     /// Init of the guest that the proxy serves.
@@ -58,10 +60,10 @@ impl Record {
         match self.proxy.socket_file() {
             Some((Side::Member, path)) => remove_on_host(&path)?,
             Some((Side::Instance, path)) => {
-                let removed = remove_in_guest(self.init, path).await;
+                let result = remove_in_guest(self.init, path).await;
                 // If the guest has stopped, the next proxy on that path removes the file.
                 if self.init.is_alive() {
-                    removed?;
+                    result?;
                 }
             }
             None => {}
@@ -76,12 +78,12 @@ pub(super) fn read_records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut parsed = Vec::new();
+    let mut records = Vec::new();
     for entry in entries {
         let path = entry?.path();
         // A process that ran out of space before completing its record does not serve.
         let record = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-        parsed.extend(record.map(|record| (path, record)));
+        records.extend(record.map(|record| (path, record)));
     }
-    Ok(parsed)
+    Ok(records)
 }

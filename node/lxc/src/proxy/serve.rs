@@ -1,4 +1,5 @@
-//! The process behind one proxy: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`, with its listening sockets as input.
+//! The process that serves one proxy device: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`. It receives its listening
+//! sockets on stdin.
 //!
 //! To connect in the guest, it enters the guest's network namespace. That keeps the guest's interfaces alive, so it
 //! must exit as soon as the guest does. It has at most the rights of the guest's root, so an attacker who takes it over
@@ -35,7 +36,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     // The agent starts it through a link whose name, `exe`, would be meaningless to administrators in `ss` and `ps`.
     rustix::thread::set_name(c"basalt-proxy")?;
     let (guest, proxy) = match enter_and_drop_privileges(Path::new(directory), device, init, settings) {
-        Ok(entered) => entered,
+        Ok(guest_and_proxy) => guest_and_proxy,
         Err(error) => {
             writeln!(io::stdout(), "{error}")?;
             return Err(error);
@@ -47,8 +48,8 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     writeln!(io::stdout(), "{READY_LINE}")?;
     runtime.block_on(async {
         tokio::select! {
-            ended = guest.wait_for_exit() => ended,
-            failed = pass::forward_all(sockets, &proxy) => failed,
+            result = guest.wait_for_exit() => result,
+            result = pass::forward_all(sockets, &proxy) => result,
         }
     })
 }
@@ -57,17 +58,18 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
 fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
     let init: Process = serde_json::from_str(init)?;
     let proxy: Proxy = serde_json::from_str(settings)?;
-    let namespace = |name: &str| File::open(format!("/proc/{}/ns/{name}", init.pid));
-    let network_namespace = namespace("net")?;
-    let mount_namespace = namespace("mnt")?;
-    let user_namespace = namespace("user")?;
+    let open_namespace = |name: &str| File::open(format!("/proc/{}/ns/{name}", init.pid));
+    let network_namespace = open_namespace("net")?;
+    let mount_namespace = open_namespace("mnt")?;
+    let user_namespace = open_namespace("user")?;
     let own_user_namespace = File::open("/proc/self/ns/user")?;
-    // Only now is it certain that the namespaces are the guest's.
+    // The pid may have been reused. Only if the init is still alive are the namespaces opened above certainly the
+    // guest's.
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
     let own_process =
         Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
-    let served = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
-    Record::new(own_process, init, served)?.write(directory)?;
+    let recorded_proxy = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
+    Record::new(own_process, init, recorded_proxy)?.write(directory)?;
 
     let connects_in_guest = proxy.bind == Side::Member;
     if connects_in_guest {
@@ -81,7 +83,8 @@ fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, setting
     if is_mapped {
         setns(&user_namespace, CloneFlags::CLONE_NEWUSER)?;
     }
-    // Unix socket servers may accept only root. A privileged guest's root is the host's, so otherwise use `nobody`.
+    // Unix socket servers may accept only root. In all other cases without a user namespace, root would be the host's
+    // root, so `nobody` is used.
     let default_id = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
     let uid = proxy.connects_as.0.unwrap_or(default_id);
     let gid = proxy.connects_as.1.unwrap_or(default_id);
