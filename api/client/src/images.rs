@@ -29,7 +29,7 @@ use crate::upload::{self, BodyBuilder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, 
 pub enum ImageSource {
     /// One archive with metadata and root file system.
     Unified(PathBuf),
-    /// Two files; `disk` when the root is the disk of a virtual machine.
+    /// Two files. `disk` is set if `rootfs` is the disk of a virtual machine.
     Split { metadata: PathBuf, rootfs: PathBuf, disk: bool },
 }
 
@@ -85,8 +85,8 @@ impl Client {
 
     /// Images of all projects.
     pub async fn images_of_all_projects(&self) -> Result<Vec<Image>> {
-        let all = Path::of("images").with_query("recursion", "1").with_query("all-projects", "true");
-        self.in_project(None).get(all).await
+        let list_path = Path::of("images").with_query("recursion", "1").with_query("all-projects", "true");
+        self.in_project(None).get(list_path).await
     }
 
     /// One image, by its fingerprint or a prefix of it.
@@ -105,20 +105,20 @@ impl Client {
 
     /// Uploads an image; the operation's metadata has its `fingerprint`.
     pub async fn upload_image(&self, request: &ImageUpload, progress: Progress) -> Result<Operation> {
-        let (body, kind, filename) = match &request.source {
+        let (body, content_type, filename) = match &request.source {
             ImageSource::Unified(file) => {
                 (BodyBuilder::new().file(file)?, "application/octet-stream".to_owned(), file_name(file))
             }
             ImageSource::Split { metadata, rootfs, disk } => {
                 let boundary = format!("basalt-{}", uuid::Uuid::new_v4().simple());
-                let root = if *disk { "rootfs.img" } else { "rootfs" };
-                let parts = [("metadata", metadata.clone()), (root, rootfs.clone())];
+                let root_part_name = if *disk { "rootfs.img" } else { "rootfs" };
+                let parts = [("metadata", metadata.clone()), (root_part_name, rootfs.clone())];
                 let body = upload::multipart(&boundary, &parts)?;
                 (body, format!("multipart/form-data; boundary={boundary}"), file_name(metadata))
             }
         };
         let mut call = self.new_call(Method::POST, Path::of("images")).deadline(TRANSFER_TIMEOUT);
-        call.payload = Payload::Stream(body.finish(progress), header_value(&kind)?);
+        call.payload = Payload::Stream(body.finish(progress), header_value(&content_type)?);
         call = call.header(HeaderName::from_static("x-incus-filename"), header_value(&filename)?);
         if request.public {
             call = call.header(HeaderName::from_static("x-incus-public"), HeaderValue::from_static("1"));
@@ -147,13 +147,15 @@ impl Client {
         let call = self.new_call(Method::GET, path(fingerprint).segment("export")).deadline(DEFAULT_DEADLINE);
         let action = call.description();
         let response = self.transport.send_streamed(call).await?;
-        let text = |name| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
-        let length = text(CONTENT_LENGTH).parse().unwrap_or(0);
-        let kind = text(CONTENT_TYPE);
-        let disposition = text(CONTENT_DISPOSITION);
+        let header_text =
+            |name| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
+        let length = header_text(CONTENT_LENGTH).parse().unwrap_or(0);
+        let content_type = header_text(CONTENT_TYPE);
+        let disposition = header_text(CONTENT_DISPOSITION);
         let (chunks, connection) = body_chunks(response, length, action.clone(), progress);
-        let files = if kind.starts_with("multipart/") {
-            let reader = multipart::Reader::new(chunks, &kind, |why| Error::protocol(action.clone(), why))?;
+        let files = if content_type.starts_with("multipart/") {
+            let reader =
+                multipart::Reader::new(chunks, &content_type, |detail| Error::protocol(action.clone(), detail))?;
             save_parts(reader, choose_file, fingerprint).await?
         } else {
             let name = multipart::header_parameter(&disposition, "filename").unwrap_or_else(|| fingerprint.to_owned());
@@ -184,8 +186,8 @@ impl Client {
     }
 
     /// Renames an alias.
-    pub async fn rename_image_alias(&self, name: &str, to: &str) -> Result<()> {
-        self.apply(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": to}))).await
+    pub async fn rename_image_alias(&self, name: &str, new_name: &str) -> Result<()> {
+        self.apply(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": new_name}))).await
     }
 
     /// Deletes an alias.
@@ -198,9 +200,9 @@ fn file_name(path: &FilePath) -> String {
     path.file_name().and_then(|name| name.to_str()).unwrap_or("image").to_owned()
 }
 
-/// The file name that a member proposed, reduced to its last part: it must not lead out of the directory.
-pub(crate) fn safe_file_name(proposed: &str, fallback: &str) -> String {
-    let name = FilePath::new(proposed).file_name().and_then(|name| name.to_str());
+/// Reduces a file name that a member proposed to its last component, so that it cannot lead out of the directory.
+pub(crate) fn safe_file_name(proposed_name: &str, fallback: &str) -> String {
+    let name = FilePath::new(proposed_name).file_name().and_then(|name| name.to_str());
     name.filter(|name| !name.starts_with('.')).unwrap_or(fallback).to_owned()
 }
 
@@ -210,19 +212,19 @@ fn urlencoded(map: &Map) -> String {
     pairs.join("&")
 }
 
-/// The chunks of a response's body, with reports of progress.
+/// Returns the chunks of a response's body, and its connection. Reading them reports progress towards `length` bytes.
 pub(crate) fn body_chunks(
     response: StreamedResponse,
     length: u64,
     action: String,
     mut progress: Progress,
 ) -> (impl Stream<Item = Result<Bytes>> + Unpin, Connection) {
-    let mut received = 0;
+    let mut received_bytes = 0;
     let data = BodyStream::new(response.body.map_err(move |e| Error::transport(action.clone(), e)));
     let chunks = data.map(move |frame| {
         let bytes = frame?.into_data().unwrap_or_default();
-        received += bytes.len() as u64;
-        progress(received, length);
+        received_bytes += bytes.len() as u64;
+        progress(received_bytes, length);
         Ok(bytes)
     });
     (Box::pin(chunks), response.connection)
@@ -268,39 +270,39 @@ pub(crate) async fn save_to_file(
 /// A file that is being downloaded. It has a temporary name until it is complete, and is removed if the download fails.
 /// A separate thread writes it while more data arrives.
 struct PartialFile {
-    /// None once everything was passed to the writer.
+    /// `None` once all chunks have been passed to the writer.
     chunks: Option<mpsc::Sender<Bytes>>,
     writer: JoinHandle<std::io::Result<()>>,
-    temporary: PathBuf,
+    temporary_path: PathBuf,
     path: PathBuf,
 }
 
 impl PartialFile {
     async fn create(path: PathBuf) -> Result<Self> {
         if path.symlink_metadata().is_ok() {
-            let why = "the file already exists: remove it, or choose another name";
-            return Err(write_error(&path, std::io::Error::new(ErrorKind::AlreadyExists, why)));
+            let message = "the file already exists: remove it, or choose another name";
+            return Err(write_error(&path, std::io::Error::new(ErrorKind::AlreadyExists, message)));
         }
-        let temporary = path.with_file_name(format!(".{}.partial", file_name(&path)));
+        let temporary_path = path.with_file_name(format!(".{}.partial", file_name(&path)));
         // Remove the temporary file that a killed process may have left behind.
-        match std::fs::remove_file(&temporary) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(write_error(&temporary, error)),
+        match std::fs::remove_file(&temporary_path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(write_error(&temporary_path, error)),
             Ok(()) | Err(_) => {}
         }
         // Exports and images may contain guest data, so only the owner may read the file.
-        let created = File::options().write(true).create_new(true).mode(0o600).open(&temporary);
-        let mut file = created.map_err(|source| write_error(&temporary, source))?;
+        let open_result = File::options().write(true).create_new(true).mode(0o600).open(&temporary_path);
+        let mut file = open_result.map_err(|source| write_error(&temporary_path, source))?;
         // Freeing a large block raises glibc's trim threshold (see mallopt(3)). Otherwise, the memory of each chunk is
         // returned to the kernel and faulted in again.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(QUEUE_DEPTH << 20)));
-        let (chunks, mut received) = mpsc::channel::<Bytes>(QUEUE_DEPTH);
+        let (chunks, mut chunk_receiver) = mpsc::channel::<Bytes>(QUEUE_DEPTH);
         let writer = tokio::task::spawn_blocking(move || {
-            while let Some(bytes) = received.blocking_recv() {
+            while let Some(bytes) = chunk_receiver.blocking_recv() {
                 file.write_all(&bytes)?;
             }
             Ok(())
         });
-        Ok(Self { chunks: Some(chunks), writer, temporary, path })
+        Ok(Self { chunks: Some(chunks), writer, temporary_path, path })
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
@@ -315,14 +317,14 @@ impl PartialFile {
     /// Waits until everything is written.
     async fn wait_for_writer(&mut self) -> Result<()> {
         self.chunks = None;
-        let written = (&mut self.writer).await.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
-        written.map_err(|source| write_error(&self.path, source))
+        let write_result = (&mut self.writer).await.unwrap_or_else(|join_error| Err(std::io::Error::other(join_error)));
+        write_result.map_err(|source| write_error(&self.path, source))
     }
 
     async fn finish(mut self) -> Result<PathBuf> {
         self.wait_for_writer().await?;
         let io_error = |source| write_error(&self.path, source);
-        std::fs::rename(&self.temporary, &self.path).map_err(io_error)?;
+        std::fs::rename(&self.temporary_path, &self.path).map_err(io_error)?;
         Ok(self.path.clone())
     }
 }
@@ -330,7 +332,7 @@ impl PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         // This fails harmlessly if `finish` has renamed the file.
-        let _ = std::fs::remove_file(&self.temporary);
+        let _ = std::fs::remove_file(&self.temporary_path);
     }
 }
 

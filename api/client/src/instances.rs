@@ -29,13 +29,13 @@ fn path(name: &str) -> Path {
 impl Client {
     /// Instances with their state; with `filter`, those that match this expression of the API's filter language.
     pub async fn instances(&self, filter: Option<&str>, all_projects: bool) -> Result<Vec<Full>> {
-        let mut list = Path::of("instances").with_query("recursion", "2").with_optional_query("filter", filter);
+        let mut list_path = Path::of("instances").with_query("recursion", "2").with_optional_query("filter", filter);
         if all_projects {
-            list = list.with_query("all-projects", "true");
+            list_path = list_path.with_query("all-projects", "true");
         }
         // A list of all projects must not have the parameter `project`.
         let client = if all_projects { self.in_project(None) } else { self.clone() };
-        client.get(list).await
+        client.get(list_path).await
     }
 
     /// One instance, with its `ETag`.
@@ -85,7 +85,7 @@ impl Client {
             .await
     }
 
-    /// Starts a program in an instance and attaches to its streams. Sets `wanted.wait_for_websocket`.
+    /// Starts a program in an instance and attaches to its streams. Always sets `wait_for_websocket` in the request.
     pub async fn exec(&self, name: &str, request: &Exec) -> Result<Session> {
         let request = Exec { wait_for_websocket: true, ..request.clone() };
         let operation = self.start_operation(Method::POST, path(name).segment("exec"), Some(&request)).await?;
@@ -98,9 +98,9 @@ impl Client {
         let session = self.exec(name, &Exec { command, ..Exec::default() }).await?;
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
-        let (_keep, control) = mpsc::channel(1);
-        let ended = session.run(input, &mut stdout, &mut stderr, control).await?;
-        Ok(Output { code: exit_code(&ended)?, stdout, stderr })
+        let (_control_sender, control) = mpsc::channel(1);
+        let final_operation = session.run(input, &mut stdout, &mut stderr, control).await?;
+        Ok(Output { code: exit_code(&final_operation)?, stdout, stderr })
     }
 
     /// Attaches to the text console of an instance; `force` disconnects another user.
@@ -121,12 +121,12 @@ impl Client {
         self.get_bytes(path(name).segment("console").with_query("type", "vga")).await
     }
 
-    /// The log of its console.
+    /// Returns the console log of an instance.
     pub async fn console_log(&self, name: &str) -> Result<Bytes> {
         self.get_bytes(path(name).segment("console")).await
     }
 
-    /// A log of the engine that runs it, such as `lxc.log`.
+    /// Returns a log file of an instance's engine (LXC or QEMU), such as `lxc.log`.
     pub async fn instance_log(&self, name: &str, file: &str) -> Result<Bytes> {
         self.get_bytes(path(name).segment("logs").segment(file)).await
     }

@@ -14,9 +14,9 @@
 //! the member with the pinned certificate is accepted. Dropping a value ends all background work that it started.
 //!
 //! Failure: [`Error`] distinguishes errors of the API from failed connections, after which it is unknown whether a
-//! change was made. Its `next_step` suggests a remedy to the user.
+//! change was made. `Error::hint` suggests a remedy to the user.
 //!
-//! Not here: choosing a member, configuration files and output. Those belong to the callers.
+//! Choosing a member, configuration files and output are left to the callers.
 
 mod backup_targets;
 mod backups;

@@ -30,44 +30,50 @@ impl Client {
             return Err(Error::Invalid("this cluster has no address for other clusters: use --mode=relay".to_owned()));
         }
         let path = Path::of("operations").segment(&operation.id);
-        let target = |address| Target {
+        let target_at = |address| Target {
             operation: format!("{address}{path}"),
             certificate: environment.certificate.clone(),
             secrets: secrets.clone(),
         };
-        Ok(addresses.into_iter().map(target).collect())
+        Ok(addresses.into_iter().map(target_at).collect())
     }
 
     /// Connects an operation of this cluster with one of another cluster, until both have closed their websockets.
-    pub async fn relay(&self, operation: &Operation, other: &Client, other_operation: &Operation) -> Result<()> {
-        let mut pairs = Vec::new();
+    pub async fn relay(&self, operation: &Operation, other_client: &Client, other_operation: &Operation) -> Result<()> {
+        let mut socket_pairs = Vec::new();
         for name in SOCKET_NAMES {
-            let near = self.transport.open_websocket(&socket_path(operation, name)?).await?;
-            pairs.push((near, other.transport.open_websocket(&socket_path(other_operation, name)?).await?));
+            let first_socket = self.transport.open_websocket(&socket_path(operation, name)?).await?;
+            socket_pairs.push((
+                first_socket,
+                other_client.transport.open_websocket(&socket_path(other_operation, name)?).await?,
+            ));
         }
-        futures_util::future::join_all(pairs.into_iter().map(|(near, far)| relay_sockets(near, far))).await;
+        futures_util::future::join_all(
+            socket_pairs.into_iter().map(|(first_socket, second_socket)| relay_sockets(first_socket, second_socket)),
+        )
+        .await;
         Ok(())
     }
 }
 
 /// Forwards messages in both directions, and closes each socket when the other one closes, which Incus waits for.
 /// Errors are ignored, because the operations report the outcome.
-async fn relay_sockets(near: WebSocket, far: WebSocket) {
-    let (to_near, from_near) = near.split();
-    let (to_far, from_far) = far.split();
+async fn relay_sockets(first_socket: WebSocket, second_socket: WebSocket) {
+    let (first_sink, first_stream) = first_socket.split();
+    let (second_sink, second_stream) = second_socket.split();
     // After an error, `forward` would not close the other side.
-    let from_near = from_near.take_while(|message| ready(message.is_ok()));
-    let from_far = from_far.take_while(|message| ready(message.is_ok()));
-    let _ = tokio::join!(from_near.forward(to_far), from_far.forward(to_near));
+    let first_stream = first_stream.take_while(|message| ready(message.is_ok()));
+    let second_stream = second_stream.take_while(|message| ready(message.is_ok()));
+    let _ = tokio::join!(first_stream.forward(second_sink), second_stream.forward(first_sink));
 }
 
 fn socket_secrets(operation: &Operation) -> Result<Map> {
-    let secret = |name: &str| {
-        let found = operation.metadata.as_ref()?.get(name)?.as_str()?;
-        Some((name.to_owned(), found.to_owned()))
+    let secret_entry = |name: &str| {
+        let secret_text = operation.metadata.as_ref()?.get(name)?.as_str()?;
+        Some((name.to_owned(), secret_text.to_owned()))
     };
     let missing_error = || Error::protocol("copy", "the operation has no websockets for another cluster");
-    SOCKET_NAMES.into_iter().map(secret).collect::<Option<Map>>().ok_or_else(missing_error)
+    SOCKET_NAMES.into_iter().map(secret_entry).collect::<Option<Map>>().ok_or_else(missing_error)
 }
 
 fn socket_path(operation: &Operation, name: &str) -> Result<String> {

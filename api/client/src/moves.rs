@@ -21,11 +21,11 @@ fn rebalance_path() -> Path {
 impl Client {
     /// Moves in progress.
     pub async fn migrations(&self, all_projects: bool) -> Result<Vec<Migration>> {
-        let list = migrations_path().with_query("recursion", "1");
+        let list_path = migrations_path().with_query("recursion", "1");
         match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with_query("all-projects", "true")).await,
-            false => self.get(list).await,
+            true => self.in_project(None).get(list_path.with_query("all-projects", "true")).await,
+            false => self.get(list_path).await,
         }
     }
 
@@ -71,7 +71,7 @@ impl Client {
         self.get(rebalance_path()).await
     }
 
-    /// Starts to move running instances from the fullest members to others, or to make the moves of a `plan`.
+    /// Starts to move running instances from the most loaded members to others. With a `plan`, makes exactly its moves.
     pub async fn rebalance(&self, plan: Option<Vec<Plan>>) -> Result<Operation> {
         self.start_operation(Method::POST, rebalance_path(), Some(&RebalancePost { plan })).await
     }

@@ -82,7 +82,7 @@ impl Client {
         self.get(Project::path(name).segment("state")).await
     }
 
-    /// Leases of a network.
+    /// Returns the DHCP leases of a network.
     pub async fn leases(&self, network: &str) -> Result<Vec<Lease>> {
         self.get(Network::path(network).segment("leases")).await
     }

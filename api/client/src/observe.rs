@@ -16,7 +16,7 @@ pub trait Observer: fmt::Debug + Send + Sync {
     fn on_warning(&self, text: &str);
 
     /// A request has ended.
-    fn on_request_end(&self, _exchange: &RequestSummary<'_>) {}
+    fn on_request_end(&self, _request: &RequestSummary<'_>) {}
 }
 
 /// A request that has ended.
@@ -37,6 +37,7 @@ pub(crate) struct RequestTimer<'a> {
     method: Method,
     path: String,
     started_at: Instant,
+    /// The response's status, and the time until its headers arrived.
     response: Option<(StatusCode, Duration)>,
 }
 
@@ -47,7 +48,7 @@ impl<'a> RequestTimer<'a> {
         Self { observer, method, path, started_at: Instant::now(), response: None }
     }
 
-    /// The headers of the response have arrived.
+    /// Records that the headers of the response have arrived.
     pub(crate) fn record_response(&mut self, status: StatusCode) {
         self.response = Some((status, self.started_at.elapsed()));
     }
@@ -68,13 +69,13 @@ pub(crate) fn parse_warning_headers(headers: &HeaderMap) -> Vec<String> {
     let mut texts = Vec::new();
     for header in headers.get_all(WARNING) {
         let header = String::from_utf8_lossy(header.as_bytes());
-        let mut rest: &str = &header;
-        while let Some((_, quoted)) = rest.split_once('"') {
-            let (text, after) = parse_quoted(quoted);
+        let mut remaining_text: &str = &header;
+        while let Some((_, quoted_text)) = remaining_text.split_once('"') {
+            let (text, trailing_text) = parse_quoted(quoted_text);
             texts.push(text);
-            rest = match after.trim_start().strip_prefix('"') {
+            remaining_text = match trailing_text.trim_start().strip_prefix('"') {
                 Some(date) => parse_quoted(date).1,
-                None => after,
+                None => trailing_text,
             };
         }
     }
@@ -82,17 +83,17 @@ pub(crate) fn parse_warning_headers(headers: &HeaderMap) -> Vec<String> {
 }
 
 /// Unescapes a quoted string up to its closing quote. Returns it and the remaining text.
-fn parse_quoted(quoted: &str) -> (String, &str) {
+fn parse_quoted(quoted_text: &str) -> (String, &str) {
     let mut text = String::new();
-    let mut rest = quoted.chars();
-    while let Some(c) = rest.next() {
+    let mut chars = quoted_text.chars();
+    while let Some(c) = chars.next() {
         match c {
             '"' => break,
-            '\\' => text.extend(rest.next()),
+            '\\' => text.extend(chars.next()),
             c => text.push(c),
         }
     }
-    (text, rest.as_str())
+    (text, chars.as_str())
 }
 
 /// Returns the warning in the metadata of a finished operation, which takes the place of the `Warning` header.

@@ -24,7 +24,8 @@ const MAX_FAILURES: u32 = 5;
 const POLL_EXPIRED_TEXT: &str = "context deadline exceeded";
 
 impl Client {
-    /// Any member finds an operation by its id alone, and a target would send the request to the wrong one.
+    /// Returns the client without its target. Any member finds an operation by its id alone, and a target would send
+    /// the request to the wrong member.
     fn without_target(&self) -> Self {
         self.with_target(None)
     }
@@ -36,11 +37,11 @@ impl Client {
 
     /// All operations of the project, or of all projects.
     pub async fn operations(&self, all_projects: bool) -> Result<Vec<Operation>> {
-        let list = Path::of("operations").with_query("recursion", "1");
+        let list_path = Path::of("operations").with_query("recursion", "1");
         let by_status: BTreeMap<String, Vec<Operation>> = match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with_query("all-projects", "true")).await?,
-            false => self.get(list).await?,
+            true => self.in_project(None).get(list_path.with_query("all-projects", "true")).await?,
+            false => self.get(list_path).await?,
         };
         Ok(by_status.into_values().flatten().collect())
     }
@@ -56,11 +57,11 @@ impl Client {
         let mut failures = 0;
         loop {
             match self.poll_operation(&operation.id).await {
-                Ok(current) if current.is_final() => {
-                    if let Some(text) = observe::warning_of(&current) {
+                Ok(operation_state) if operation_state.is_final() => {
+                    if let Some(text) = observe::warning_of(&operation_state) {
                         self.transport.warn(text);
                     }
-                    return into_result(current);
+                    return into_result(operation_state);
                 }
                 Ok(_) => failures = 0,
                 Err(Error::Api { text, .. }) if text == POLL_EXPIRED_TEXT => failures = 0,
@@ -96,20 +97,20 @@ impl Client {
         let report_progress = async {
             let Ok(mut events) = self.events(&["operation"], true).await else { return };
             while let Some(Ok(event)) = events.next().await {
-                if let Some(current) = operation_in_event(&event, &operation.id) {
-                    progress(&current);
+                if let Some(operation_state) = operation_in_event(&event, &operation.id) {
+                    progress(&operation_state);
                 }
             }
         };
         tokio::pin!(report_progress);
-        let wait = self.wait(operation);
-        tokio::pin!(wait);
+        let completion = self.wait(operation);
+        tokio::pin!(completion);
         // Polled by reference: the wait continues when the event stream ends.
         tokio::select! {
-            ended = &mut wait => return ended,
+            result = &mut completion => return result,
             () = &mut report_progress => {}
         }
-        wait.await
+        completion.await
     }
 }
 
@@ -117,8 +118,8 @@ fn operation_in_event(event: &Event, id: &str) -> Option<Operation> {
     if event.kind != Kind::Operation {
         return None;
     }
-    let current: Operation = serde_json::from_value(event.metadata.clone()).ok()?;
-    (current.id == id).then_some(current)
+    let operation: Operation = serde_json::from_value(event.metadata.clone()).ok()?;
+    (operation.id == id).then_some(operation)
 }
 
 fn into_result(operation: Operation) -> Result<Operation> {

@@ -21,12 +21,12 @@ impl Path {
         Self { text: path.to_owned(), query: query.to_owned() }
     }
 
-    /// `/1.0/` and a collection, such as `instances` or `images/aliases`, which is not escaped.
+    /// Returns the path `/1.0/COLLECTION`. `collection`, such as `instances` or `images/aliases`, is not escaped.
     pub fn of(collection: &str) -> Self {
         Self { text: format!("/1.0/{collection}"), query: String::new() }
     }
 
-    /// Adds a segment, escaped: any name is one segment.
+    /// Appends `name` as one path segment, escaping any slashes in it.
     pub fn segment(mut self, name: &str) -> Self {
         self.text.push('/');
         self.text.push_str(&percent_encode(name));

@@ -42,8 +42,8 @@ impl Control {
     }
 }
 
-/// Sends all of `input`, then the end marker. It is no error when the member closes the socket: the program reads no
-/// more.
+/// Sends all of `input`, then the end marker. If the member closes the socket, the program has stopped reading, which
+/// is not an error.
 pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) -> Result<()> {
     let mut buffer = vec![0; MAX_FRAME_SIZE];
     loop {

@@ -78,19 +78,19 @@ impl Screen {
     {
         let Self { client, path, control } = self;
         let (_sink, mut control) = control.split();
-        let ended = pump::answer_pings(&mut control);
-        tokio::pin!(ended);
+        let control_closed = pump::answer_pings(&mut control);
+        tokio::pin!(control_closed);
         let mut connections = FuturesUnordered::new();
         // All arms are cancel-safe.
         loop {
             tokio::select! {
-                () = &mut ended => return Ok(()),
-                accepted = accept() => {
-                    let accepted = accepted.map_err(|source| Error::Io { doing: "accept a viewer".to_owned(), source });
-                    connections.push(relay_connection(client.clone(), path.clone(), accepted?));
+                () = &mut control_closed => return Ok(()),
+                accept_result = accept() => {
+                    let accept_result = accept_result.map_err(|source| Error::Io { doing: "accept a viewer".to_owned(), source });
+                    connections.push(relay_connection(client.clone(), path.clone(), accept_result?));
                 }
-                Some(closed) = connections.next() => {
-                    closed?;
+                Some(relay_result) = connections.next() => {
+                    relay_result?;
                     if connections.is_empty() {
                         return Ok(());
                     }
@@ -104,12 +104,12 @@ impl Screen {
 async fn relay_connection(client: Client, path: String, viewer: impl AsyncRead + AsyncWrite) -> Result<()> {
     let (mut sink, mut source) = client.transport.open_websocket(&path).await?.split();
     let (input, output) = tokio::io::split(viewer);
-    let copied = tokio::select! {
-        sent = pump::send(input, &mut sink) => sent,
-        received = pump::receive(&mut source, output) => received,
+    let result = tokio::select! {
+        send_result = pump::send(input, &mut sink) => send_result,
+        receive_result = pump::receive(&mut source, output) => receive_result,
     };
-    match copied {
-        // The guest has stopped, or somebody else has taken the console; or the viewer has closed first.
+    match result {
+        // The guest has stopped, another user has taken the console, or the viewer has closed its connection.
         Err(Error::Transport { .. } | Error::Io { .. }) => Ok(()),
         other => other,
     }

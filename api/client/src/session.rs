@@ -1,7 +1,8 @@
-//! The websockets of a running program: opened together, copied from and to local streams until the program has ended.
+//! An exec or console session: opens the operation's websockets, and copies between them and local streams until the
+//! program has ended.
 //!
 //! ```text
-//!  terminal   local in ──> 0 ──> local out                    control: sizes, signals, and the program's lease
+//!  terminal   local in ──> 0 ──> local out                    control: sizes, signals; closing it kills the program
 //!  pipes      local in ──> 0     1 ──> local out     2 ──> local err
 //! ```
 //!
@@ -47,17 +48,17 @@ impl Session {
     pub(crate) async fn attach(client: Client, operation: Operation, has_terminal: bool) -> Result<Self> {
         let names: &[&str] = if has_terminal { &["control", "0"] } else { &["control", "0", "1", "2"] };
         let paths = names.iter().map(|name| socket_path(&operation, name)).collect::<Result<Vec<_>>>()?;
-        let opened = try_join_all(paths.iter().map(|path| client.transport.open_websocket(path))).await;
-        let mut sockets = match opened {
+        let open_result = try_join_all(paths.iter().map(|path| client.transport.open_websocket(path))).await;
+        let mut sockets = match open_result {
             Ok(sockets) => sockets.into_iter(),
             Err(error) => return Err(explain_attach_error(&client, &operation, error).await),
         };
-        let mut next = || sockets.next().expect("one socket per name");
-        let control = next();
+        let mut next_socket = || sockets.next().expect("one socket per name");
+        let control = next_socket();
         let streams = if has_terminal {
-            Streams::Terminal(Box::new(next()))
+            Streams::Terminal(Box::new(next_socket()))
         } else {
-            Streams::Pipes(Box::new([next(), next(), next()]))
+            Streams::Pipes(Box::new([next_socket(), next_socket(), next_socket()]))
         };
         Ok(Self { client, operation, streams, control })
     }
@@ -91,19 +92,20 @@ impl Session {
                     match pump::receive(&mut source, output).await {
                         // A terminal may lose its connection because the program has ended.
                         Err(Error::Transport { .. }) => Ok(()),
-                        ended => ended,
+                        result => result,
                     }
                 };
                 run_until_end(inputs, control, outputs, client.wait(&operation)).await
             }
             Streams::Pipes(sockets) => {
                 let [stdin, stdout, stderr] = *sockets;
-                let (mut sink, mut pings) = stdin.split();
-                let (_out, mut stdout) = stdout.split();
-                let (_err, mut stderr) = stderr.split();
+                let (mut sink, mut stdin_source) = stdin.split();
+                let (_stdout_sink, mut stdout) = stdout.split();
+                let (_stderr_sink, mut stderr) = stderr.split();
                 let inputs = async {
-                    let (sent, ()) = tokio::join!(pump::send(input, &mut sink), pump::answer_pings(&mut pings));
-                    sent
+                    let (send_result, ()) =
+                        tokio::join!(pump::send(input, &mut sink), pump::answer_pings(&mut stdin_source));
+                    send_result
                 };
                 let outputs = async {
                     try_join(pump::receive(&mut stdout, output), pump::receive(&mut stderr, error)).await.map(drop)
@@ -120,25 +122,18 @@ async fn run_until_end(
     inputs: impl Future<Output = Result<()>>,
     control: impl Future<Output = ()>,
     outputs: impl Future<Output = Result<()>>,
-    ended: impl Future<Output = Result<Operation>>,
+    completion: impl Future<Output = Result<Operation>>,
 ) -> Result<Operation> {
     let main = async {
         match outputs.await {
-            Ok(()) => ended.await,
+            Ok(()) => completion.await,
             // If the program failed, report its result, which may explain the lost connection. If it succeeded, report
             // the lost connection, or a script would accept truncated output.
-            Err(lost @ Error::Transport { .. }) => match ended.await? {
-                ended
-                    if ended
-                        .metadata
-                        .as_ref()
-                        .and_then(|metadata| metadata.get("return"))
-                        .is_some_and(|code| code == 0) =>
-                {
-                    Err(lost)
-                }
-                ended => Ok(ended),
-            },
+            Err(transport_error @ Error::Transport { .. }) => {
+                let operation = completion.await?;
+                let exit_code = operation.metadata.as_ref().and_then(|metadata| metadata.get("return"));
+                if exit_code.is_some_and(|code| code == 0) { Err(transport_error) } else { Ok(operation) }
+            }
             Err(error) => Err(error),
         }
     };
@@ -172,7 +167,9 @@ async fn explain_attach_error(client: &Client, operation: &Operation, error: Err
         return error;
     }
     match client.operation(&operation.id).await {
-        Ok(current) if current.is_final() && !current.succeeded() => Error::Operation(Box::new(current)),
+        Ok(operation_state) if operation_state.is_final() && !operation_state.succeeded() => {
+            Error::Operation(Box::new(operation_state))
+        }
         Ok(_) | Err(_) => error,
     }
 }

@@ -29,8 +29,8 @@ impl Client {
     }
 
     /// Renames a snapshot.
-    pub async fn rename_snapshot(&self, instance: &str, name: &str, to: &str) -> Result<()> {
-        let request = Rename { name: to.to_owned(), ..Rename::default() };
+    pub async fn rename_snapshot(&self, instance: &str, name: &str, new_name: &str) -> Result<()> {
+        let request = Rename { name: new_name.to_owned(), ..Rename::default() };
         self.apply(Method::POST, snapshots_path(instance).segment(name), Some(&request)).await
     }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {
-        let why = "the text is not valid UTF-8 or UTF-16: save it as UTF-8";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let message = "the text is not valid UTF-8 or UTF-16: save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     Ok(text.into_owned())
 }
@@ -19,7 +19,7 @@ pub fn decode_document(bytes: &[u8]) -> io::Result<String> {
     Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
 }
 
-/// Reads a [`decode_document`].
+/// Reads a file and decodes it with `decode_document`.
 pub fn read(path: &Path) -> io::Result<String> {
     decode_document(&std::fs::read(path)?)
 }

@@ -1,8 +1,9 @@
-//! TLS connections to a member. A member is identified by the SHA-256 of its API certificate, which all members of a
-//! cluster share, not by a name or a certificate authority. The pin comes from a token, or the user confirms it.
+//! TLS connections to a member. A member is identified by the SHA-256 fingerprint of its API certificate, which all
+//! members of a cluster share, not by a name or a certificate authority. The pin, the expected fingerprint, comes from
+//! a token or is confirmed by the user.
 //!
-//! Invariant: signatures are always verified, so that the server proves possession of its key. Only the choice of the
-//! accepted certificate is ours.
+//! Handshake signatures are always verified, so the server proves possession of its key. Only the decision which
+//! certificate to accept is customized.
 
 use std::sync::Arc;
 
@@ -26,13 +27,15 @@ pub fn pinned_config(pin: &str, identity: Option<&Identity>) -> Result<ClientCon
 }
 
 /// A client configuration that accepts any certificate and records it, only to show it to the user.
-pub(crate) fn recording_config(presented: Arc<Mutex<Option<CertificateDer<'static>>>>) -> Result<ClientConfig> {
-    config(AcceptedCertificate::Any(presented), None)
+pub(crate) fn recording_config(
+    presented_certificate: Arc<Mutex<Option<CertificateDer<'static>>>>,
+) -> Result<ClientConfig> {
+    config(AcceptedCertificate::Any(presented_certificate), None)
 }
 
-fn config(accepted: AcceptedCertificate, identity: Option<&Identity>) -> Result<ClientConfig> {
+fn config(accepted_certificate: AcceptedCertificate, identity: Option<&Identity>) -> Result<ClientConfig> {
     let provider = basalt_tls::provider();
-    let verifier = Arc::new(Verifier { accepted, provider: provider.clone() });
+    let verifier = Arc::new(Verifier { accepted_certificate, provider: provider.clone() });
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(|e| Error::Invalid(format!("TLS: {e}")))?
@@ -48,13 +51,15 @@ fn config(accepted: AcceptedCertificate, identity: Option<&Identity>) -> Result<
 
 #[derive(Debug)]
 enum AcceptedCertificate {
+    /// Only the certificate with this fingerprint.
     Pin(String),
+    /// Any certificate, which is recorded here.
     Any(Arc<Mutex<Option<CertificateDer<'static>>>>),
 }
 
 #[derive(Debug)]
 struct Verifier {
-    accepted: AcceptedCertificate,
+    accepted_certificate: AcceptedCertificate,
     provider: Arc<CryptoProvider>,
 }
 
@@ -67,11 +72,11 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match &self.accepted {
+        match &self.accepted_certificate {
             AcceptedCertificate::Pin(pin) if fingerprint(end_entity) == *pin => Ok(ServerCertVerified::assertion()),
             AcceptedCertificate::Pin(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
-            AcceptedCertificate::Any(presented) => {
-                *presented.lock() = Some(end_entity.clone().into_owned());
+            AcceptedCertificate::Any(presented_certificate) => {
+                *presented_certificate.lock() = Some(end_entity.clone().into_owned());
                 Ok(ServerCertVerified::assertion())
             }
         }

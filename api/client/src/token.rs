@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 
 /// A token in its text form.
 pub trait Token: Serialize + DeserializeOwned {
-    /// Its name in messages.
+    /// The name of this kind of token in messages.
     const KIND_NAME: &'static str;
 
     /// Whether the fields that this kind of token needs are present.
@@ -29,12 +29,12 @@ pub trait Token: Serialize + DeserializeOwned {
 
     /// Reads the text of a token.
     fn decode(text: &str) -> Result<Self> {
-        let invalid = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
+        let invalid_error = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
         // Ignore whitespace: terminals wrap long tokens.
-        let compact: String = crate::text::trim_token(text).chars().filter(|c| !c.is_whitespace()).collect();
-        let bytes = STANDARD.decode(compact).map_err(|e| invalid(e.to_string()))?;
-        let token: Self = serde_json::from_slice(&bytes).map_err(|e| invalid(e.to_string()))?;
-        if token.is_complete() { Ok(token) } else { Err(invalid("fields are missing".to_owned())) }
+        let base64_text: String = crate::text::trim_token(text).chars().filter(|c| !c.is_whitespace()).collect();
+        let bytes = STANDARD.decode(base64_text).map_err(|e| invalid_error(e.to_string()))?;
+        let token: Self = serde_json::from_slice(&bytes).map_err(|e| invalid_error(e.to_string()))?;
+        if token.is_complete() { Ok(token) } else { Err(invalid_error("fields are missing".to_owned())) }
     }
 }
 
