@@ -68,7 +68,7 @@ pub struct Context {
     pub outgoing_migrations: OutgoingMigrations,
     /// The guests that the lease guard watches.
     pub guarded: GuardedGuests,
-    /// The instances that have migrated to this member.
+    /// Incoming instances whose volumes are complete, and that wait for the rest of their instance group.
     pub arrived: ArrivedInstances,
 }
 

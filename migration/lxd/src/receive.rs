@@ -147,7 +147,7 @@ impl IncomingCopy for Transfer {
         snapshots: Vec<SnapshotId>,
         on_progress: Box<ProgressSink>,
     ) -> Box<dyn IncomingVolume> {
-        Box::new(IncomingContent { transfer: self.clone(), id, snapshots, notify: on_progress })
+        Box::new(IncomingContent { transfer: self.clone(), id, snapshots, on_progress })
     }
 
     async fn report_result(self: Box<Self>, failure: Option<String>) {
