@@ -1,10 +1,12 @@
-//! How long guests are down when they are moved: measured for the metrics, and kept to estimate the next move.
+//! Measures how long guests are down when they are moved. The result is reported as a metric, and stored to estimate
+//! the downtime of the next move.
 //!
 //! ```text
-//!  source stops the guest -- down --> last changes are fetched -- copied --> start -- it runs
+//!  source stops the guest -- stopped_at --> last changes are fetched -- copied_at --> guest is started -- guest runs
 //! ```
-//! Ordinary stops and starts of a container take as long as those of a move, so they are recorded, too. Each guest has
-//! a file, because guests outlive the agent. Losing the file only makes the next estimate unknown.
+//! Ordinary stops and starts of a container take as long as those of a move, so they are recorded, too. The durations
+//! are stored in one file per guest, because guests outlive the agent. Losing the file only makes the next estimate
+//! unknown.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -20,19 +22,19 @@ use basalt_runtime::{block_in_place, fs};
 use crate::context::Context;
 use crate::state::{Downtimes, Timeline};
 
-/// Length of each file in bytes: more than the largest numbers need.
+/// Length of each file in bytes. It is enough for the largest possible values.
 const FILE_LENGTH: usize = 128;
 
 impl Timeline {
-    /// Returns the parts of a downtime that ends `now`. `start` is when the start of the guest began; one that was only paused
-    /// has none.
-    fn to_downtime(self, start: Option<Instant>, now: Instant) -> Downtime {
-        let down = self.stopped_at.unwrap_or(self.started_at);
-        let copied = self.copied_at.unwrap_or(now);
+    /// Returns the phases of a downtime that ends `now`. `boot_started_at` is when the guest began to start, and `None`
+    /// for a guest that was only paused.
+    fn to_downtime(self, boot_started_at: Option<Instant>, now: Instant) -> Downtime {
+        let stopped_at = self.stopped_at.unwrap_or(self.started_at);
+        let copied_at = self.copied_at.unwrap_or(now);
         Downtime {
-            stop_ms: Some(millis(down.duration_since(self.started_at))),
-            changes_ms: Some(millis(copied.duration_since(down))),
-            start_ms: Some(start.map_or(0, |start| millis(now.duration_since(start)))),
+            stop_ms: Some(millis(stopped_at.duration_since(self.started_at))),
+            changes_ms: Some(millis(copied_at.duration_since(stopped_at))),
+            start_ms: Some(boot_started_at.map_or(0, |boot_started_at| millis(now.duration_since(boot_started_at)))),
         }
     }
 }
@@ -67,22 +69,23 @@ impl Downtimes {
         self.0.lock().contains_key(&id)
     }
 
-    /// Records that the guest is running, either after a start that began at `start` or because it has resumed.
-    pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
-        let moved = self.0.lock().remove(&instance.id);
+    /// Records that the guest is running: after a start that began at `boot_started_at`, or because it has resumed.
+    pub fn end(&self, ctx: &Context, instance: &Instance, boot_started_at: Option<Instant>) {
+        let timeline = self.0.lock().remove(&instance.id);
         let id = instance.id;
         let pools = &ctx.pools;
-        if let Some(moved) = moved {
-            ctx.metrics.move_downtime.observe(moved.started_at.elapsed().as_secs_f64());
+        if let Some(timeline) = timeline {
+            ctx.metrics.move_downtime.observe(timeline.started_at.elapsed().as_secs_f64());
         }
         let is_container = instance.spec.kind == Kind::Container;
-        match (moved, start) {
-            // The next move of a VM does not restart it, even if this one has.
-            (Some(moved), _) if is_container || moved.stopped_at.is_none() => {
-                save(pools, id, moved.to_downtime(start, Instant::now()));
+        match (timeline, boot_started_at) {
+            // If this move has restarted a VM, its downtime is not stored, because the next move will not restart the
+            // VM.
+            (Some(timeline), _) if is_container || timeline.stopped_at.is_none() => {
+                save(pools, id, timeline.to_downtime(boot_started_at, Instant::now()));
             }
-            (None, Some(start)) if is_container => {
-                save(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..load(pools, id) });
+            (None, Some(boot_started_at)) if is_container => {
+                save(pools, id, Downtime { start_ms: Some(millis(boot_started_at.elapsed())), ..load(pools, id) });
             }
             (Some(_) | None, _) => {}
         }
@@ -90,9 +93,9 @@ impl Downtimes {
 }
 
 /// Records how long a container took to shut down on this member.
-pub fn record_stop_time(pools: &Pools, instance: &Instance, took: Duration) {
+pub fn record_stop_time(pools: &Pools, instance: &Instance, duration: Duration) {
     if instance.spec.kind == Kind::Container {
-        save(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..load(pools, instance.id) });
+        save(pools, instance.id, Downtime { stop_ms: Some(millis(duration)), ..load(pools, instance.id) });
     }
 }
 
@@ -111,8 +114,8 @@ pub fn remove(pools: &Pools, id: InstanceId) {
 fn save(pools: &Pools, id: InstanceId, downtime: Downtime) {
     let directory = directory(pools);
     let text = serde_json::to_vec(&downtime).unwrap_or_default();
-    let written = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
-    if let Err(error) = written {
+    let result = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
+    if let Err(error) = result {
         tracing::debug!(instance = %id, %error, "cannot record its stop and start times");
     }
 }

@@ -1,8 +1,8 @@
-//! Failover, as members perform it. The leader decides on it in `basalt_controller::failover`.
+//! The members' part of failover. The leader decides on a failover in `basalt_controller::failover`.
 //!
 //! ```text
 //!   owner    fencing: stops its guests before its lease expires
-//!   standby  takeover: commits its copies as the volumes of the group
+//!   standby  takeover: makes its standby copies the volumes of the instance group
 //!   owner    preserve: on its return, keeps each old volume under a new name
 //! ```
 

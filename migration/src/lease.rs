@@ -1,5 +1,5 @@
-//! This member's lease on the guests that others may take over, and the leases that it grants while it leads. The rules are
-//! those of [`crate::lease::rules`].
+//! This member's lease on the guests that other members may take over, and the leases that it grants while it is the
+//! leader. The protocol is in [`crate::lease::rules`].
 //!
 //! ```text
 //!  peer::heartbeat --grant, renew--> Leases <--permission-- failover::fencing --orders--> guard, a process of its own
@@ -18,16 +18,16 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::lease::rules::{Grant, Grants, Lease, Permission};
 
-/// The lease of this member, and those of the others.
+/// The lease of this member, and the leases that it has granted to others.
 #[derive(Debug)]
 pub struct Leases {
     grants: Mutex<Grants>,
-    own: Mutex<Lease>,
+    local_lease: Mutex<Lease>,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        Leases { grants: Mutex::new(Grants::new(Instant::now())), own: Mutex::default() }
+        Leases { grants: Mutex::new(Grants::new(Instant::now())), local_lease: Mutex::default() }
     }
 }
 
@@ -41,33 +41,36 @@ impl Leases {
         matches!(self.permission(), Permission::Run(_))
     }
 
-    /// Grants a lease to a member, if this one leads.
-    pub fn grant(&self, node: NodeId, standing: &RaftStatus) -> Option<Grant> {
-        if standing.leader != Some(standing.me) {
+    /// Grants a lease to a member, if this member is the leader.
+    pub fn grant(&self, node: NodeId, raft_status: &RaftStatus) -> Option<Grant> {
+        if raft_status.leader != Some(raft_status.me) {
             return None;
         }
-        let age = standing.last_contact?;
-        self.grants().grant(node, standing.term, age, Instant::now())
+        let quorum_age = raft_status.last_contact?;
+        self.grants().grant(node, raft_status.term, quorum_age, Instant::now())
     }
 
-    /// Renews this member's lease. `asked` is the host's uptime when the lease was requested.
-    pub fn renew(&self, grant: Grant, asked: Duration) {
-        self.own.lock().renew(grant, asked);
+    /// Renews this member's lease. `requested_at` is the host's uptime when the lease was requested.
+    pub fn renew(&self, grant: Grant, requested_at: Duration) {
+        self.local_lease.lock().renew(grant, requested_at);
     }
 
-    /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest starts under it.
-    pub(crate) fn assume_short_lease(&self, limit: Duration) {
-        let lease_ms = u64::try_from(limit.as_millis()).unwrap_or(0);
-        self.own.lock().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
+    /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest can start under
+    /// this lease.
+    pub(crate) fn assume_short_lease(&self, length: Duration) {
+        let lease_ms = u64::try_from(length.as_millis()).unwrap_or(0);
+        self.local_lease
+            .lock()
+            .renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
     }
 
     /// What this member may do now with guests that others may take over.
     pub(crate) fn permission(&self) -> Permission {
-        self.own.lock().permission(host_info::uptime())
+        self.local_lease.lock().permission(host_info::uptime())
     }
 
     /// Returns the host uptime at which the guarded guests must be dead.
     pub(crate) fn kill_deadline(&self) -> Option<Duration> {
-        self.own.lock().kill_deadline()
+        self.local_lease.lock().kill_deadline()
     }
 }

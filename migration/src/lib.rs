@@ -1,5 +1,5 @@
-//! Live migration, standby copies and failover: everything that gives an instance another member. `migration/README.md`
-//! explains the sequence.
+//! Live migration, standby copies and failover: all the ways in which an instance moves to another member.
+//! `migration/README.md` explains the sequence.
 //!
 //! ```text
 //!   source --precopy rounds, then the cutover--> target      downtime: measures the cutover

@@ -7,9 +7,10 @@ use basalt_model::{ClusterState, InstanceId};
 use basalt_runtime::metrics::histogram_with_buckets;
 use prometheus::{Histogram, IntCounter, IntGaugeVec, Opts, Registry};
 
-/// Histogram buckets for the downtime in seconds, and for the number of precopy rounds.
+/// Histogram buckets for the downtime in seconds.
 const DOWNTIME_BUCKETS: [f64; 10] = [0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
+/// Histogram buckets for the number of precopy rounds.
 const ROUND_BUCKETS: [f64; 6] = [1.0, 2.0, 3.0, 4.0, 8.0, 16.0];
 
 /// Metrics of this member.

@@ -1,10 +1,10 @@
-//! Guests that are paused while snapshots are taken: a copy of a changing disk contains a corrupt file system, and
-//! snapshots of several volumes only match if nothing is written between them. Containers are frozen. A pool that
-//! copies file by file does most of that beforehand, into a [`Draft`].
+//! Pauses guests while snapshots are taken. A copy of a changing disk would contain a corrupt file system, and
+//! snapshots of several volumes are only consistent if nothing is written between them. Containers are frozen. A pool
+//! that copies file by file copies most data beforehand, while the guests run, into a [`Draft`].
 //!
-//! A guest is paused for one caller at a time. Otherwise the first caller to finish would resume it during the work of
-//! the next. The instance's own task skips it meanwhile, so that the pause is not reported. Each paused guest has a
-//! marker file, so that the next agent resumes it if this one is killed.
+//! A guest is paused for one caller at a time. Otherwise the first caller to finish would resume the guest while the
+//! second still needs the pause. The instance's own task does nothing meanwhile, so that the pause is not reported.
+//! Each paused guest has a marker file, so that the next agent resumes it if this agent is killed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,11 +21,12 @@ use basalt_storage::{Draft, Progress, Recurrence, Store};
 
 use crate::context::{Agent, Context};
 
-/// Volumes of this member, each with the snapshot to take. No guest starts with them until this is dropped.
+/// Locked volumes of this member, each with its pool and the snapshot to take. No guest that uses them can start until
+/// this value is dropped.
 #[derive(Debug)]
 pub struct LockedVolumes {
     snapshots: Vec<(Store, VolumeId, SnapshotId)>,
-    _held: Vec<VolumeGuard>,
+    _locks: Vec<VolumeGuard>,
 }
 
 impl LockedVolumes {
@@ -38,13 +39,13 @@ impl LockedVolumes {
         // One order for all callers prevents deadlocks.
         let requested_snapshots: BTreeMap<VolumeId, SnapshotId> = requested_snapshots.iter().copied().collect();
         let mut snapshots = Vec::new();
-        let mut held = Vec::new();
+        let mut locks = Vec::new();
         for (volume, snapshot) in requested_snapshots {
             let pool = view.pool_of(volume).ok_or("one of its storage volumes no longer exists")?;
             snapshots.push((ctx.pools.get(&pool)?, volume, snapshot));
-            held.push(ctx.pools.lock(volume).lock_for_snapshot().await);
+            locks.push(ctx.pools.lock(volume).lock_for_snapshot().await);
         }
-        Ok(LockedVolumes { snapshots, _held: held })
+        Ok(LockedVolumes { snapshots, _locks: locks })
     }
 
     /// Takes all snapshots while every guest that writes to one of the volumes is paused. Can be repeated after a crash.
@@ -66,18 +67,18 @@ impl LockedVolumes {
         let volumes: Vec<VolumeId> = self.snapshots.iter().map(|(_, volume, _)| *volume).collect();
         let view = ctx.cluster.view();
         let guests = writing_instances(ctx, &view, &volumes).await?;
-        let prepared = PreparedSnapshots::new(ctx, &guests, self.snapshots.clone(), Recurrence::Once).await?;
+        let prepared_snapshots = PreparedSnapshots::new(ctx, &guests, self.snapshots.clone(), Recurrence::Once).await?;
         // A volume may have been attached to another guest meanwhile.
         let view = ctx.cluster.view();
-        let taken = prepared.take(agent, &writing_instances(ctx, &view, &volumes).await?).await;
-        if taken.is_err() {
+        let result = prepared_snapshots.take(agent, &writing_instances(ctx, &view, &volumes).await?).await;
+        if result.is_err() {
             for (store, volume, snapshot) in &self.snapshots {
                 if let Err(error) = store.snapshots.remove(*volume, *snapshot).await {
                     tracing::warn!(%volume, %error, "cannot remove a part of a failed snapshot");
                 }
             }
         }
-        taken
+        result
     }
 }
 
@@ -85,7 +86,7 @@ impl LockedVolumes {
 #[derive(Debug)]
 pub(crate) struct PreparedSnapshots {
     /// Snapshots that their pools take entirely while the guests are paused.
-    direct: Vec<(Store, VolumeId, SnapshotId)>,
+    direct_snapshots: Vec<(Store, VolumeId, SnapshotId)>,
     drafts: Vec<(Box<dyn Draft>, SnapshotId)>,
 }
 
@@ -97,16 +98,16 @@ impl PreparedSnapshots {
         snapshots: Vec<(Store, VolumeId, SnapshotId)>,
         recurrence: Recurrence,
     ) -> Result<Self, StepError> {
-        let mut prepared = PreparedSnapshots { direct: Vec::new(), drafts: Vec::new() };
+        let mut prepared = PreparedSnapshots { direct_snapshots: Vec::new(), drafts: Vec::new() };
         let is_idle =
-            guest_states(ctx, guests).await.is_some_and(|all| all.iter().all(|state| *state == State::Stopped));
+            guest_states(ctx, guests).await.is_some_and(|states| states.iter().all(|state| *state == State::Stopped));
         if is_idle && recurrence == Recurrence::Once {
-            return Ok(PreparedSnapshots { direct: snapshots, ..prepared });
+            return Ok(PreparedSnapshots { direct_snapshots: snapshots, ..prepared });
         }
         for (store, volume, snapshot) in snapshots {
             match store.snapshots.begin_draft_copy(volume, recurrence, &Progress::new()).await? {
                 Some(draft) => prepared.drafts.push((draft, snapshot)),
-                None => prepared.direct.push((store, volume, snapshot)),
+                None => prepared.direct_snapshots.push((store, volume, snapshot)),
             }
         }
         Ok(prepared)
@@ -114,19 +115,19 @@ impl PreparedSnapshots {
 
     /// Takes the snapshots in one pause of the guests. Must not be cancelled. After an error, some snapshots may exist.
     pub(crate) async fn take(self, agent: &Arc<dyn Agent>, guests: &[&Instance]) -> Result<(), StepError> {
-        let PreparedSnapshots { direct, drafts } = self;
+        let PreparedSnapshots { direct_snapshots, drafts } = self;
         let capture = async {
-            for (store, volume, snapshot) in &direct {
+            for (store, volume, snapshot) in &direct_snapshots {
                 store.snapshots.take(*volume, *snapshot).await?;
             }
-            let mut exact = Vec::new();
+            let mut complete_drafts = Vec::new();
             for (draft, snapshot) in drafts {
-                exact.push((draft.catch_up().await?, snapshot));
+                complete_drafts.push((draft.catch_up().await?, snapshot));
             }
-            Ok(exact)
+            Ok(complete_drafts)
         };
         // Syncing the drafts to disk is slow, and needs no pause.
-        for (draft, snapshot) in in_one_pause(agent, guests, capture).await? {
+        for (draft, snapshot) in while_paused_verified(agent, guests, capture).await? {
             draft.into_snapshot(snapshot).await?;
         }
         Ok(())
@@ -139,38 +140,39 @@ pub async fn catch_up(
     volume: VolumeId,
     draft: Box<dyn Draft>,
 ) -> Result<Box<dyn Draft>, StepError> {
-    let (sender, caught_up) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     let supervisor = agent.migration_context().supervisor.clone();
-    // In a task of its own, which resumes the guests if the transfer is cancelled.
+    // Run in a separate task, so that the guests are resumed even if the transfer is cancelled.
     supervisor.spawn("last pass of a copy", OnPanic::Log, async move {
         let last_pass = async {
             let view = agent.migration_context().cluster.view();
             let guests = writing_instances(agent.migration_context(), &view, &[volume]).await?;
-            in_one_pause(&agent, &guests, async { Ok(draft.catch_up().await?) }).await
+            while_paused_verified(&agent, &guests, async { Ok(draft.catch_up().await?) }).await
         };
         // Without a receiver, the draft is dropped.
         let _ = sender.send(last_pass.await);
     });
-    caught_up.await.unwrap_or_else(|_| Err(StepError::Busy("the copy was interrupted: try again".into())))
+    receiver.await.unwrap_or_else(|_| Err(StepError::Busy("the copy was interrupted: try again".into())))
 }
 
-/// Like [`while_paused`], but fails if one of the guests has run nevertheless, as in a shutdown or reboot that had begun.
-async fn in_one_pause<T>(
+/// Like [`while_paused`], but fails if one of the guests has run despite the pause, for example because a shutdown or
+/// reboot had already begun.
+async fn while_paused_verified<T>(
     agent: &Arc<dyn Agent>,
     guests: &[&Instance],
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
     let ctx = agent.migration_context();
-    let watched = async {
-        let before = guest_states(ctx, guests).await.filter(|all| !all.contains(&State::Running));
-        let done = work.await?;
-        if before.is_none() || before != guest_states(ctx, guests).await {
-            let why = "a guest did not stay paused while its volumes were captured: try again";
-            return Err(StepError::Busy(why.into()));
+    let checked_work = async {
+        let states_before = guest_states(ctx, guests).await.filter(|states| !states.contains(&State::Running));
+        let output = work.await?;
+        if states_before.is_none() || states_before != guest_states(ctx, guests).await {
+            let reason = "a guest did not stay paused while its volumes were captured: try again";
+            return Err(StepError::Busy(reason.into()));
         }
-        Ok(done)
+        Ok(output)
     };
-    while_paused(agent, guests, watched).await
+    while_paused(agent, guests, checked_work).await
 }
 
 /// Returns the instances that can write to the volumes, in the order of their ids.
@@ -179,17 +181,17 @@ async fn writing_instances<'a>(
     view: &'a ClusterState,
     volumes: &[VolumeId],
 ) -> Result<Vec<&'a Instance>, StepError> {
-    let mut all = Vec::new();
+    let mut writers = Vec::new();
     for id in volumes {
-        all.extend(view.instances.get(&InstanceId(id.0)));
+        writers.extend(view.instances.get(&InstanceId(id.0)));
         if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
-            all.extend(view.instances_using(volume).filter(|user| can_write_to(view, user, volume)));
-            all.extend(ctx.transfers.volume_sender.writing_vms(view, *id).await?);
+            writers.extend(view.instances_using(volume).filter(|user| can_write_to(view, user, volume)));
+            writers.extend(ctx.transfers.volume_sender.writing_vms(view, *id).await?);
         }
     }
-    all.sort_by_key(|instance| instance.id);
-    all.dedup_by_key(|instance| instance.id);
-    Ok(all)
+    writers.sort_by_key(|writer| writer.id);
+    writers.dedup_by_key(|writer| writer.id);
+    Ok(writers)
 }
 
 /// Returns the state of each guest; `None` if one is unknown.
@@ -197,14 +199,14 @@ pub(crate) async fn guest_states(ctx: &Context, guests: &[&Instance]) -> Option<
     let mut states = Vec::new();
     for guest in guests {
         let Some(driver) = ctx.drivers.for_instance(guest) else { continue };
-        states.push(driver.inspect(guest.id).await.ok()?.map_or(State::Stopped, |found| found.state));
+        states.push(driver.inspect(guest.id).await.ok()?.map_or(State::Stopped, |status| status.state));
     }
     Some(states)
 }
 
-fn can_write_to(view: &ClusterState, user: &Instance, volume: &CustomVolume) -> bool {
-    let attached = layout::attached_volumes(view, volume.owner, user);
-    attached.iter().any(|(_, disk, found)| found.id == volume.id && !disk.readonly)
+fn can_write_to(view: &ClusterState, instance: &Instance, volume: &CustomVolume) -> bool {
+    let attached_volumes = layout::attached_volumes(view, volume.owner, instance);
+    attached_volumes.iter().any(|(_, disk, attached_volume)| attached_volume.id == volume.id && !disk.readonly)
 }
 
 /// Runs `work` while these guests are paused, if they are running. The caller holds the locks of the volumes, so no other
@@ -220,24 +222,24 @@ pub async fn while_paused<T>(
     for guest in guests {
         locks.push(ctx.paused.lock(guest.id).await);
     }
-    let mut running = Vec::new();
-    let mut failed = None;
+    let mut guests_to_resume = Vec::new();
+    let mut first_error = None;
     for guest in guests {
         let was_running = pause(ctx, guest).await;
         // A guest may be paused even though the call failed, so it is resumed, too.
-        running.extend((!matches!(was_running, Ok(false))).then_some(guest.id));
-        failed = failed.or(was_running.err());
+        guests_to_resume.extend((!matches!(was_running, Ok(false))).then_some(guest.id));
+        first_error = first_error.or(was_running.err());
     }
-    let done = match failed {
+    let result = match first_error {
         None => work.await,
-        Some(why) => Err(why),
+        Some(error) => Err(error),
     };
-    for id in running {
+    for id in guests_to_resume {
         resume(ctx, id).await;
     }
     drop(locks);
     guests.iter().for_each(|guest| Arc::clone(agent).wake(guest.id));
-    done
+    result
 }
 
 /// Resumes the guests that a killed agent left paused.
@@ -269,7 +271,7 @@ pub async fn thaw_containers(ctx: &Context) {
 
 fn marked_guests(ctx: &Context) -> Vec<InstanceId> {
     let markers = fs::read_dir(marker_directory(ctx)).into_iter().flatten().flatten();
-    markers.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
+    markers.filter_map(|marker| marker.file_name().to_string_lossy().parse().ok()).collect()
 }
 
 fn marker_directory(ctx: &Context) -> PathBuf {
@@ -279,13 +281,14 @@ fn marker_directory(ctx: &Context) -> PathBuf {
 /// Pauses a guest. Returns whether it must be resumed.
 async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
     let Some(driver) = ctx.drivers.for_instance(guest) else { return Ok(false) };
-    if driver.inspect(guest.id).await?.is_none_or(|found| found.state != State::Running) {
+    if driver.inspect(guest.id).await?.is_none_or(|status| status.state != State::Running) {
         return Ok(false);
     }
     let directory = marker_directory(ctx);
     let name = guest.id.to_string();
-    let marked = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
-    marked.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
+    let marker_result = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
+    marker_result
+        .map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
     match driver.pause(guest.id).await {
         // The guest may have stopped meanwhile.
         Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
@@ -296,12 +299,12 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
 /// Resumes a guest, unless its user wants it paused, or another owner may be running it by now.
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
-    let is_ours = |guest: &&Instance| {
+    let may_resume_here = |guest: &&Instance| {
         // A container that is being moved has to run in order to shut down.
         let may_run = guest.placement.is_supervised() || guest.spec.kind == Kind::Container;
         may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
     };
-    let guest = view.instances.get(&id).filter(is_ours).filter(|guest| guest.run.intent != Intent::Frozen);
+    let guest = view.instances.get(&id).filter(may_resume_here).filter(|guest| guest.run.intent != Intent::Frozen);
     if let Some(driver) = guest.and_then(|guest| ctx.drivers.for_instance(guest))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })

@@ -1,4 +1,4 @@
-//! Locks that let one task at a time pause and resume a VM: a disk copy, or a live migration.
+//! Locks that let one task at a time pause and resume a guest, for a snapshot, a disk copy or a live migration.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 /// Limits the wait for a guest, so that a command does not run long after its user has given up.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
-/// VMs with a disk copy in progress.
+/// The set of guests whose pause lock is held.
 #[derive(Debug, Default)]
 pub struct PauseLocks(watch::Sender<BTreeSet<InstanceId>>);
 
@@ -21,32 +21,33 @@ impl PauseLocks {
     }
 
     pub async fn lock(&self, id: InstanceId) -> PauseGuard<'_> {
-        let mut all = self.0.subscribe();
-        while !self.0.send_if_modified(|all| all.insert(id)) {
+        let mut receiver = self.0.subscribe();
+        while !self.0.send_if_modified(|locked_ids| locked_ids.insert(id)) {
             // The sender lives as long as this value, so this cannot fail.
-            let _ = all.wait_for(|all| !all.contains(&id)).await;
+            let _ = receiver.wait_for(|locked_ids| !locked_ids.contains(&id)).await;
         }
         PauseGuard(self, id)
     }
 
-    /// Runs `attempt`, which enters a guest, and repeats it after a pause that this member has caused. It does not wait
-    /// beforehand: a migration holds the lock while its guest runs.
+    /// Runs `attempt`, which enters a guest (for example to run a command), and repeats it after a pause that this
+    /// member has caused. Does not wait for the lock before the first attempt, because a migration holds the lock while
+    /// its guest runs.
     pub async fn retry_after_pause<T, F>(&self, id: InstanceId, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut all = self.0.subscribe();
+        let mut receiver = self.0.subscribe();
         let deadline = Instant::now() + MAX_WAIT;
         loop {
-            all.mark_unchanged();
-            let entered = attempt().await;
-            let is_frozen = matches!(entered, Err(Error::Frozen { .. }));
+            receiver.mark_unchanged();
+            let result = attempt().await;
+            let is_frozen = matches!(result, Err(Error::Frozen { .. }));
             // A pause may also have ended during the attempt.
-            if !is_frozen || !(self.is_locked(id) || all.has_changed().unwrap_or(false)) {
-                return entered;
+            if !is_frozen || !(self.is_locked(id) || receiver.has_changed().unwrap_or(false)) {
+                return result;
             }
-            let resumed = async { all.wait_for(|all| !all.contains(&id)).await.is_ok() };
-            if Instant::now() >= deadline || timeout_at(deadline, resumed).await.is_err() {
+            let wait_until_unlocked = async { receiver.wait_for(|locked_ids| !locked_ids.contains(&id)).await.is_ok() };
+            if Instant::now() >= deadline || timeout_at(deadline, wait_until_unlocked).await.is_err() {
                 let detail = "it is still paused for a snapshot, backup or migration; try again later".into();
                 return Err(Error::Step { id, doing: "enter", detail, source: None });
             }
@@ -60,7 +61,7 @@ pub struct PauseGuard<'a>(&'a PauseLocks, InstanceId);
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.send_if_modified(|all| all.remove(&self.1));
+        self.0.0.send_if_modified(|locked_ids| locked_ids.remove(&self.1));
     }
 }
 

@@ -1,4 +1,5 @@
-//! Rounds in which the disk of a running guest is copied: by the target, and by the source if it sends a VM.
+//! Tracks the precopy of a move. The volume of a running guest is copied in rounds, and each round sends the changes
+//! since the previous one. The target counts the rounds, and so does the source if it sends a VM.
 
 mod convergence;
 
@@ -15,7 +16,7 @@ use crate::precopy::convergence::{NextStep, Rounds};
 pub(super) struct Precopy<'a> {
     ctx: &'a Context,
     volume: VolumeId,
-    /// How long the last changes may take.
+    /// The downtime budget: how long copying the last changes may take.
     budget: Option<Duration>,
     rounds: Rounds,
     count: u64,
@@ -34,20 +35,20 @@ impl<'a> Precopy<'a> {
     }
 
     /// Records a finished round and its duration.
-    pub(super) fn record_round(&mut self, took: Duration) {
+    pub(super) fn record_round(&mut self, duration: Duration) {
         self.count += 1;
-        tracing::debug!(volume = %self.volume, round = self.count, ?took, "precopy round finished");
+        tracing::debug!(volume = %self.volume, round = self.count, took = ?duration, "precopy round finished");
         self.ctx
             .pools
             .transfers
-            .record_rounds(self.volume, transfer::Rounds { count: self.count, last_duration: took });
+            .record_rounds(self.volume, transfer::Rounds { count: self.count, last_duration: duration });
     }
 
     /// Records a round, and returns whether the guest can be stopped or paused now. Fails if the guest writes too fast
     /// for the downtime budget.
-    pub(super) fn is_ready_for_cutover(&mut self, took: Duration) -> Result<bool, StepError> {
-        self.record_round(took);
-        match self.rounds.next(took) {
+    pub(super) fn is_ready_for_cutover(&mut self, duration: Duration) -> Result<bool, StepError> {
+        self.record_round(duration);
+        match self.rounds.next(duration) {
             NextStep::Round => Ok(false),
             NextStep::Stop => Ok(true),
             NextStep::Refuse(expected) => Err(StepError::Refused(format!(

@@ -1,4 +1,4 @@
-//! Source side of the move of a running instance: stops the guest once the target has nearly everything.
+//! The source side of the move of a running instance. Stops the guest once the target has nearly all data.
 //!
 //! **Failure.** If the agent is killed, the next agent stops the guest if it still runs. If the move is aborted, for
 //! example because the guest cannot be stopped, the next pass starts the guest again, or finds that it still runs.
@@ -15,27 +15,28 @@ use crate::context::Context;
 use crate::source::vm::abort;
 use crate::vm_transport::OutgoingId;
 
-/// Runs one pass for an instance that is being moved away, and is not to run here any more.
-pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, moving: &Move) -> Pass {
+/// Runs one pass for an instance that is being moved away and must stop running on this member.
+pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, current_move: &Move) -> Pass {
     let id = instance.id;
-    let target_epoch = moving.target_epoch;
-    match moving.stage() {
+    let target_epoch = current_move.target_epoch;
+    match current_move.stage() {
         Some(LiveStage::Stopping) => {}
         // The instance's task is skipped while a VM is sent (see `vm`), so an earlier agent process set this stage.
         Some(LiveStage::Paused) => {
             abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
         }
-        // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.
+        // The cluster has declared this member lost. The guest was killed when the lease ended, or the operator has
+        // powered the host off.
         Some(LiveStage::Lost) => return kill(ctx, instance).await,
         Some(LiveStage::Copying | LiveStage::Stopped | LiveStage::Sent) | None => return Pass::Done,
     }
     let command = match stop(ctx, view, instance).await {
         Ok(()) => InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopped },
-        Err(why) => {
-            tracing::warn!(instance = %instance.name, %why, "cannot stop the guest; aborting the move");
+        Err(stop_error) => {
+            tracing::warn!(instance = %instance.name, why = %stop_error, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
-            let reason = redact_for_record(view, id, ctx.me, &why.to_string()).into();
+            let reason = redact_for_record(view, id, ctx.me, &stop_error.to_string()).into();
             InstanceCommand::AbortMove { id, target_epoch, reason }
         }
     };
@@ -58,14 +59,16 @@ async fn kill(ctx: &Context, instance: &Instance) -> Pass {
 async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let driver = ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
-    let secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
-    let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };
-    match driver.stop(instance.id, asked).await {
+    let timeout_secs_value = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
+    let clean_shutdown =
+        StopMode { force: false, timeout_secs: Some(u32::try_from(timeout_secs_value.max(1)).unwrap_or(u32::MAX)) };
+    match driver.stop(instance.id, clean_shutdown).await {
         Err(basalt_driver::Error::Timeout { .. }) => {
             driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await?;
         }
-        stopped => stopped?,
+        result => result?,
     }
-    // If this member is lost later, the target starts without waiting for it.
+    // Flush the volumes now: if this member is lost later, the target starts the instance without waiting for this
+    // member.
     Ok(ctx.pools.flush(view, instance).await?)
 }

@@ -1,8 +1,8 @@
 //! Self-fencing: guests that other members may take over run only while this member holds a lease.
 //!
 //! ```text
-//!  every second   order to the guard (see `lease::guard`), which kills them in time if this program cannot
-//!                 FailoverCommand::Guard: records that other members may take over
+//!  every second   an order (the guests and their deadline) goes to the lease guard, which kills them if the agent cannot
+//!                 FailoverCommand::Guard records that other members may take over an instance ("guarded")
 //!  lease is over  each instance's task stops its guest, and restarts it later if it is still placed here
 //! ```
 //! Paused guests are stopped as well, and lose their memory like the others.
@@ -24,12 +24,13 @@ use crate::lease::guard::{LockedSharedVolumes, Presence};
 use crate::lease::rules::Permission;
 use crate::state::GuardedGuests;
 
-/// Interval between two orders to the guard.
+/// Interval between two orders to the lease guard.
 const TICK: Duration = Duration::from_secs(1);
-/// How long the agent has to obtain a lease if the previous agent's guard is gone.
+/// How long the agent has to obtain a lease if the previous agent's lease guard is gone.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl GuardedGuests {
+    /// Records that the agent has a quorum and has begun to manage its instances.
     pub fn begin(&self) {
         self.has_begun.store(true, Ordering::SeqCst);
     }
@@ -43,12 +44,16 @@ impl GuardedGuests {
     }
 }
 
-/// Whether another member should and could take over the instance: otherwise, killing its guest would only do harm.
+/// Whether the instance is configured for failover and another member could take it over. Otherwise, killing its guest
+/// would only do harm.
 fn is_failover_candidate(view: &ClusterState, instance: &Instance) -> bool {
     let is_deleted = instance.run.intent == Intent::Deleted;
     // Checked first: this runs for every instance, and is much cheaper than reading the configuration.
-    let has_data = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
-    has_data && !is_deleted && view.wants_failover(instance) && view.automatic_failover_obstacle(instance).is_none()
+    let has_data_elsewhere = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
+    has_data_elsewhere
+        && !is_deleted
+        && view.wants_failover(instance)
+        && view.automatic_failover_obstacle(instance).is_none()
 }
 
 /// Whether the guest may run only under a lease. On a member that was declared powered off, this holds for all guests.
@@ -61,8 +66,8 @@ fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
     instance.is_guarded() || view.is_owner_fenced(instance)
 }
 
-/// Whether the cluster may rely on a guard that no longer exists. After a clean stop it does not, and the guests run on
-/// for as long as it takes to get a lease.
+/// Whether the cluster may rely on a lease guard that does not exist any more. After a clean stop of the agent it does
+/// not, and the guests keep running for as long as it takes to get a lease.
 async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     match ctx.guard.presence().await {
         Presence::Alive => false,
@@ -71,6 +76,7 @@ async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     }
 }
 
+/// The volumes of `guests` that are in shared pools which use file locks.
 fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> LockedSharedVolumes {
     let instances = guests.iter().filter(|id| view.is_shared_volume(**id)).filter_map(|id| view.instances.get(id));
     let volumes = instances.flat_map(|instance| view.group_of(instance).volume_ids().collect::<Vec<_>>());
@@ -78,7 +84,8 @@ fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> LockedS
     volumes.filter(|(pool, _)| pool.kind.holds_file_locks()).map(|(pool, id)| (pool.name.clone(), id)).collect()
 }
 
-/// Gives orders to the guard, and wakes the guests' tasks whenever this member gets or loses its lease. Ends at shutdown.
+/// Sends orders to the lease guard, and wakes the guests' tasks whenever this member gets or loses its lease. Returns
+/// at shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
     let ctx = agent.migration_context();
     let mut tick = tokio::time::interval(TICK);
@@ -86,28 +93,28 @@ pub async fn run(agent: Arc<dyn Agent>) {
     let mut may_run = false;
     let mut last_error = None;
     let mut leased_guests = BTreeSet::<InstanceId>::new();
-    let mut locked = LockedSharedVolumes::new();
-    let mut seen_version = None;
+    let mut locked_shared_volumes = LockedSharedVolumes::new();
+    let mut last_version = None;
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
             _ = tick.tick() => {}
         }
         let view = ctx.cluster.view();
-        if seen_version != Some(view.version) {
-            seen_version = Some(view.version);
+        if last_version != Some(view.version) {
+            last_version = Some(view.version);
             leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
-            locked = locked_volumes(&view, &leased_guests);
+            locked_shared_volumes = locked_volumes(&view, &leased_guests);
         }
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
         if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume_short_lease(GRACE_PERIOD);
         }
         // Until the agent has begun its work, a stale view may lack the guests, so no empty order is sent.
-        if let Some(killed_at) = ctx.leases.kill_deadline()
+        if let Some(kill_deadline) = ctx.leases.kill_deadline()
             && (has_begun || !leased_guests.is_empty())
         {
-            match ctx.guard.send_order(killed_at, &leased_guests, &locked).await {
+            match ctx.guard.send_order(kill_deadline, &leased_guests, &locked_shared_volumes).await {
                 Ok(()) => {
                     ctx.guarded.set(leased_guests.clone());
                     last_error = None;
@@ -138,7 +145,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
 /// Reports to the cluster which guests are killed when the lease expires. Ends at shutdown.
 pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
     let ctx = agent.migration_context();
-    let mut reported = None;
+    let mut reported_version = None;
     let mut had_lease = false;
     loop {
         tokio::select! {
@@ -151,23 +158,25 @@ pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
             continue;
         }
         let view = ctx.cluster.view();
-        if reported == Some(view.version) {
+        if reported_version == Some(view.version) {
             continue;
         }
         let changes = view.assigned_to(ctx.me).filter_map(|instance| {
-            let on = is_failover_candidate(&view, instance);
+            let should_be_guarded = is_failover_candidate(&view, instance);
             let (_, epoch) = instance.placement.owner()?;
-            (on != instance.is_guarded()).then_some((instance.id, epoch, on))
+            (should_be_guarded != instance.is_guarded()).then_some((instance.id, epoch, should_be_guarded))
         });
         let changes: Vec<_> = changes.collect();
-        reported = changes.is_empty().then_some(view.version);
-        // A guest is recorded as guarded only after the guard has received it.
-        for (id, epoch, on) in changes.into_iter().filter(|(id, _, on)| !on || ctx.guarded.contains(*id)) {
+        reported_version = changes.is_empty().then_some(view.version);
+        // A guest is recorded as guarded only after the lease guard has received an order that names it.
+        for (id, epoch, should_be_guarded) in
+            changes.into_iter().filter(|(id, _, should_be_guarded)| !should_be_guarded || ctx.guarded.contains(*id))
+        {
             if ctx.supervisor.shutdown().is_cancelled() {
-                // The guard is about to end.
+                // The lease guard is about to exit.
                 return;
             }
-            let change = FailoverCommand::Guard { id, epoch, on };
+            let change = FailoverCommand::Guard { id, epoch, on: should_be_guarded };
             if let Err(error) = ctx.cluster.propose(Command::Failover(change)).await {
                 tracing::debug!(%error, "cannot record whether other members may take over an instance; trying again");
             }
@@ -179,14 +188,15 @@ pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
 pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
     match ctx.leases.permission() {
         _ if !needs_lease(view, instance) => true,
-        // After a boot, the lease arrives before there is a guard. If the agent hung then, nothing would end the guest.
+        // After a boot, the lease arrives before the lease guard runs. If the agent hung at that point, nothing would
+        // stop the guest.
         Permission::Run(_) if instance.is_guarded() && !ctx.guarded.contains(instance.id) => false,
         Permission::Run(version) => view.version >= version,
         Permission::Unknown | Permission::Stop | Permission::Kill => false,
     }
 }
 
-/// What the lease means for the task of a guest.
+/// The result of checking this member's lease in the task of an instance.
 #[derive(Debug)]
 pub enum LeaseVerdict {
     /// The guest needs no lease.
@@ -205,7 +215,7 @@ pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance)
     let permission = ctx.leases.permission();
     let Some(driver) = ctx.drivers.for_instance(instance) else { return LeaseVerdict::NoLeaseNeeded };
     let force_stop = StopMode { force: true, timeout_secs: None };
-    let stopped = match permission {
+    let stop_result = match permission {
         Permission::Run(version) if view.version >= version => return LeaseVerdict::Leased,
         Permission::Run(_) => {
             return LeaseVerdict::MustNotRun(Pass::Later(StepError::Busy("this member is still catching up".into())));
@@ -217,12 +227,12 @@ pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance)
             let timeout_secs = u32::try_from(time_left.as_secs()).ok().filter(|secs| *secs > 0);
             match driver.stop(instance.id, StopMode { force: timeout_secs.is_none(), timeout_secs }).await {
                 Err(Error::Timeout { .. }) => driver.stop(instance.id, force_stop).await,
-                stopped => stopped,
+                stop_result => stop_result,
             }
         }
         Permission::Kill => driver.stop(instance.id, force_stop).await,
     };
-    LeaseVerdict::MustNotRun(match stopped {
+    LeaseVerdict::MustNotRun(match stop_result {
         Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
         Err(error) => Pass::Later(error.into()),
     })

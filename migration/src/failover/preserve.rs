@@ -1,8 +1,8 @@
-//! Volumes that this member had when it was lost. Another member continued from a standby copy, which may be
-//! missing the latest changes, so they become storage volumes in which users can look for those changes.
+//! Preserves the volumes that this member had when it was lost. Another member has continued from a standby copy, which
+//! may lack the latest changes. So the old volumes become storage volumes, in which users can look for those changes.
 //!
-//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`register_unrecorded`] finds
-//! those that a crash has left without one.
+//! A volume is first renamed in its pool, with its snapshots, and then recorded in the cluster state.
+//! [`register_unrecorded`] finds the volumes that a crash has left unrecorded.
 
 mod snapshots;
 
@@ -25,11 +25,11 @@ pub async fn preserve_root(ctx: &Context, view: &ClusterState, instance: &Instan
     if instance.pending.abandoned.is_empty() {
         return Ok(());
     }
-    let _held = ctx.pools.lock(instance.id).write().await;
+    let _lock = ctx.pools.lock(instance.id).write().await;
     for (pool, store) in ctx.pools.ready_pools() {
         // A pool error must fail the call: otherwise the caller could remove a volume that was not preserved.
-        let Some(found) = store.volumes.find(instance.id.into()).await? else { continue };
-        preserve_volume(ctx, view, &store, &pool, &found).await?;
+        let Some(volume) = store.volumes.find(instance.id.into()).await? else { continue };
+        preserve_volume(ctx, view, &store, &pool, &volume).await?;
     }
     Ok(())
 }
@@ -40,16 +40,19 @@ pub async fn preserve_volume(
     view: &ClusterState,
     store: &Store,
     pool: &PoolName,
-    found: &FoundVolume,
+    volume: &FoundVolume,
 ) -> Result<(), StepError> {
-    if !found.complete || !view.was_abandoned(found.id, found.epoch) {
+    if !volume.complete || !view.was_abandoned(volume.id, volume.epoch) {
         return Ok(());
     }
-    let Some(lost) = LostVolume::new(view, found.id, found.epoch) else { return Ok(()) };
-    let _held = ctx.pools.lock(lost.id).write().await;
-    let snapshots = snapshots::select_to_keep(view, store, found.id, lost.id).await?;
-    store.streams.rename(found.id, snapshots, &NewVolume::custom(lost.id, Epoch(1), lost.content, None)).await?;
-    register(ctx, view, store, pool, &lost).await
+    let Some(lost_volume) = LostVolume::new(view, volume.id, volume.epoch) else { return Ok(()) };
+    let _lock = ctx.pools.lock(lost_volume.id).write().await;
+    let snapshots = snapshots::select_to_keep(view, store, volume.id, lost_volume.id).await?;
+    store
+        .streams
+        .rename(volume.id, snapshots, &NewVolume::custom(lost_volume.id, Epoch(1), lost_volume.content, None))
+        .await?;
+    register(ctx, view, store, pool, &lost_volume).await
 }
 
 /// Creates the missing records of preserved `volumes` on this member. The next call retries failures.
@@ -62,27 +65,29 @@ pub async fn register_unrecorded(ctx: &Context, volumes: &BTreeSet<(VolumeId, Po
         {
             continue;
         }
-        let Some(_held) = ctx.pools.lock(*id).try_write() else { continue };
-        let registered = async {
-            let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+        let Some(_lock) = ctx.pools.lock(*id).try_write() else { continue };
+        let register_volume = async {
+            let latest_view =
+                ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
             let store = ctx.pools.get(pool)?;
             let is_complete = store.volumes.open(*id).await?.is_some();
-            match LostVolume::find(&fresh, *id) {
-                Some(lost) if is_complete => register(ctx, &fresh, &store, pool, &lost).await,
+            match LostVolume::find(&latest_view, *id) {
+                Some(lost_volume) if is_complete => register(ctx, &latest_view, &store, pool, &lost_volume).await,
                 Some(_) | None => Ok(()),
             }
         };
-        if let Err(why) = registered.await {
-            tracing::warn!(volume = %id, %why, "cannot record the preserved volume yet");
+        if let Err(error) = register_volume.await {
+            tracing::warn!(volume = %id, why = %error, "cannot record the preserved volume yet");
         }
     }
 }
 
-/// A volume that was lost with this member, and has no record as a preserved one.
+/// A volume that was lost with this member, and is not yet recorded in the cluster state as a preserved volume.
 #[derive(Debug)]
 struct LostVolume<'a> {
-    /// Its id as a preserved volume.
+    /// The new id under which the volume is preserved.
     id: VolumeId,
+    /// The id that the volume had when this member was lost.
     original: VolumeId,
     epoch: Epoch,
     name: &'a str,
@@ -94,17 +99,17 @@ struct LostVolume<'a> {
 impl<'a> LostVolume<'a> {
     /// Returns `None` if there is nothing to preserve.
     fn new(view: &'a ClusterState, original: VolumeId, epoch: Epoch) -> Option<Self> {
-        let lost = match view.volumes.get(&original) {
+        let lost_volume = match view.volumes.get(&original) {
             // An ISO image never changes, so its standby copy is complete.
-            Some(old) if old.content == Content::Iso => return None,
-            Some(old) => LostVolume {
+            Some(old_volume) if old_volume.content == Content::Iso => return None,
+            Some(old_volume) => LostVolume {
                 id: VolumeId::abandoned(scrambled(original), epoch),
                 original,
                 epoch,
-                name: old.name.as_str(),
-                project: &old.project,
-                content: old.content,
-                size: old.size(),
+                name: old_volume.name.as_str(),
+                project: &old_volume.project,
+                content: old_volume.content,
+                size: old_volume.size(),
             },
             None => {
                 let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
@@ -113,16 +118,22 @@ impl<'a> LostVolume<'a> {
                 LostVolume { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
             }
         };
-        let is_known = view.volumes.contains_key(&lost.id) || view.volume_tombstones.contains_key(&lost.id);
-        (!is_known).then_some(lost)
+        let is_known =
+            view.volumes.contains_key(&lost_volume.id) || view.volume_tombstones.contains_key(&lost_volume.id);
+        (!is_known).then_some(lost_volume)
     }
 
     /// Finds the lost volume that is preserved under this id.
     fn find(view: &'a ClusterState, id: VolumeId) -> Option<Self> {
-        let roots = view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned));
-        let custom = view.abandoned_volumes.iter().map(|(volume, epochs)| (*volume, epochs));
-        let all = roots.chain(custom).flat_map(|(volume, epochs)| epochs.iter().map(move |epoch| (volume, *epoch)));
-        all.filter_map(|(volume, epoch)| LostVolume::new(view, volume, epoch)).find(|lost| lost.id == id)
+        let root_volumes =
+            view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned));
+        let storage_volumes = view.abandoned_volumes.iter().map(|(volume, epochs)| (*volume, epochs));
+        let abandoned_volumes = root_volumes
+            .chain(storage_volumes)
+            .flat_map(|(volume, epochs)| epochs.iter().map(move |epoch| (volume, *epoch)));
+        abandoned_volumes
+            .filter_map(|(volume, epoch)| LostVolume::new(view, volume, epoch))
+            .find(|candidate| candidate.id == id)
     }
 }
 
@@ -132,20 +143,20 @@ async fn register(
     view: &ClusterState,
     store: &Store,
     pool: &PoolName,
-    lost: &LostVolume<'_>,
+    lost_volume: &LostVolume<'_>,
 ) -> Result<(), StepError> {
-    let LostVolume { id, original, epoch, name: old, project, content, size } = *lost;
+    let LostVolume { id, original, epoch, name: old_name, project, content, size } = *lost_volume;
     let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
     let volume = CustomVolume {
         id,
         pool: pool.clone(),
         project: view.volume_project(project),
-        name: free_name(view, pool, ctx.me, project, old, epoch)?,
+        name: free_name(view, pool, ctx.me, project, old_name, epoch)?,
         owner: ctx.me,
         epoch: Epoch(1),
         content,
         origin: Origin::Abandoned,
-        description: format!("Disk of {old} when {member} was lost: delete it if no data is missing"),
+        description: format!("Disk of {old_name} when {member} was lost: delete it if no data is missing"),
         config: size.map(|size| ("size".to_owned(), size.to_string())).into_iter().collect::<BTreeMap<_, _>>(),
         created_at: ctx.clock.now(),
         generation: Generation(1),
@@ -159,33 +170,34 @@ async fn register(
     Ok(())
 }
 
-/// Changes the random bits of an id. [`VolumeId::abandoned`] is its own inverse, so a preserved volume that is lost in turn
-/// would otherwise get the id of its original.
+/// Changes the random bits of an id. [`VolumeId::abandoned`] is its own inverse, so without this step a preserved
+/// volume that is lost again would get the id of its original.
 fn scrambled(id: VolumeId) -> VolumeId {
     let (high, low) = id.0.as_u64_pair();
     VolumeId(uuid::Uuid::from_u64_pair(high, low ^ (((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1)))
 }
 
-/// Returns a name that no volume on this member has: an instance or volume of the same name may have been lost, too.
+/// Returns a name for the preserved volume that is unused on this member. A number is appended if necessary, because an
+/// instance or volume of the same name may have been lost, too.
 fn free_name(
     view: &ClusterState,
     pool: &PoolName,
-    me: NodeId,
+    local_member: NodeId,
     project: &ProjectName,
-    old: &str,
+    old_name: &str,
     epoch: Epoch,
 ) -> Result<VolumeName, StepError> {
     // Names have at most 128 characters.
-    let first = format!("{old:.100}-lost-{epoch}");
-    let mut name = first.clone();
+    let base_name = format!("{old_name:.100}-lost-{epoch}");
+    let mut name = base_name.clone();
     let mut number = 1;
     loop {
-        let found = VolumeName::new(name.as_str()).map_err(|why| StepError::Refused(why.to_string()))?;
-        if !view.volumes_named(pool, project, &found).any(|volume| volume.owner == me) {
-            return Ok(found);
+        let candidate = VolumeName::new(name.as_str()).map_err(|error| StepError::Refused(error.to_string()))?;
+        if !view.volumes_named(pool, project, &candidate).any(|volume| volume.owner == local_member) {
+            return Ok(candidate);
         }
         number += 1;
-        name = format!("{first}-{number}");
+        name = format!("{base_name}-{number}");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Instances that this member takes over from a lost one: their local volumes are made of its standby copies.
+//! Completes the takeover of an instance from a lost member. The instance's local volumes are made from this member's
+//! standby copies.
 
 use basalt_model::ClusterState;
 use basalt_model::command::FailoverCommand;
@@ -12,7 +13,7 @@ pub(crate) async fn completion_command(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
-    moving: &Move,
+    current_move: &Move,
 ) -> Result<FailoverCommand, StepError> {
     let group = view.moving_group(instance);
     let mut snapshots = Vec::new();
@@ -21,7 +22,7 @@ pub(crate) async fn completion_command(
         snapshots.extend(ctx.pools.get(&pool)?.snapshots.list(id).await?);
     }
     let id = instance.id;
-    let target_epoch = moving.target_epoch;
-    let at = ctx.clock.now();
-    Ok(FailoverCommand::Complete { id, target_epoch, snapshots: snapshots.into_iter().collect(), at })
+    let target_epoch = current_move.target_epoch;
+    let completed_at = ctx.clock.now();
+    Ok(FailoverCommand::Complete { id, target_epoch, snapshots: snapshots.into_iter().collect(), at: completed_at })
 }

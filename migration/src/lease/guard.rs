@@ -1,15 +1,16 @@
-//! A process that kills guests when this member's lease ends, even if the agent hangs or is gone.
+//! The lease guard: a process that kills guests when this member's lease ends, even if the agent hangs or is gone. The
+//! agent sends it orders, each of which lists the guests and the time at which they must be killed.
 //!
 //! ```text
-//!  agent --one order a second--> guard       until when which guests may run
-//!  next agent --starts--> its own guard      it ends the former one
+//!  agent --one order a second--> guard
+//!  next agent --starts--> a new guard, which kills the previous guard
 //! ```
-//! **Invariant.** The guard does not query any engine before it kills. An unresponsive engine would keep all guests
-//! alive, and queries would interfere with the agent's operations.
+//! **Invariant.** The guard does not query LXC or QEMU before it kills. An unresponsive hypervisor would keep all
+//! guests alive, and queries would interfere with the agent's operations.
 //!
-//! **Failure.** If the guard is killed, the agent starts another one within a second. If both are killed, the next agent gives
-//! the guests a few seconds in which it has to get a new lease. An agent that stops cleanly ends its guard, once the cluster
-//! knows that nobody may take over.
+//! **Failure.** If the guard is killed, the agent starts another one within a second. If both are killed, the next
+//! agent lets the guests run for a few seconds, in which it has to get a new lease. An agent that stops cleanly kills
+//! its guard, once the cluster has recorded that no member may take over its instances.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -29,7 +30,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::time::{Instant, sleep, timeout};
 
-/// First argument of the process.
+/// The first argument that makes `basaltd` run as the lease guard.
 pub const COMMAND: &str = "guard";
 
 /// Name of the file in the state directory that identifies the guard process.
@@ -42,8 +43,9 @@ const TICK: Duration = Duration::from_millis(200);
 const NEWER_ORDER_WAIT: Duration = Duration::from_millis(20);
 /// How long an order may take to arrive.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit of one attempt to kill a guest, and the initial interval between attempts, which then grows.
+/// Time limit of one attempt to kill a guest.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Initial interval between attempts to kill the guests. It then grows.
 const KILL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the guard keeps killing guests after the agent is gone: a guest that was starting may appear late.
 const ORPHAN_KILL_PERIOD: Duration = Duration::from_secs(60);
@@ -53,7 +55,7 @@ const ORPHAN_KILL_PERIOD: Duration = Duration::from_secs(60);
 pub struct Settings {
     pub state_dir: PathBuf,
     pub cgroup_prefix: String,
-    /// As in the configuration.
+    /// The `engine` setting of the agent's configuration.
     pub engine: String,
 }
 
@@ -91,15 +93,16 @@ impl Guard {
         presence(&self.settings.state_dir).await
     }
 
-    /// Sends the guard the deadline for these guests, and starts it if necessary. Without guests, the guard exits.
+    /// Sends the guard the deadline for these guests, and starts the guard if necessary. `kill_at` is a host uptime. If
+    /// `guests` is empty, the guard exits.
     pub(crate) async fn send_order(
         &self,
         kill_at: Duration,
         guests: &BTreeSet<InstanceId>,
-        locked: &LockedSharedVolumes,
+        locked_volumes: &LockedSharedVolumes,
     ) -> io::Result<()> {
         let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
-        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone(), locked: locked.clone() })?;
+        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone(), locked: locked_volumes.clone() })?;
         order.push(b'\n');
         let mut orders = self.orders.lock().await;
         if let Some(sender) = &mut *orders
@@ -125,8 +128,8 @@ impl Guard {
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
             .directory("/");
-        let started = self.runner.attach(invocation, [reader.into(), stdout_writer.into(), log.into()]).await;
-        started.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
+        let spawn_result = self.runner.attach(invocation, [reader.into(), stdout_writer.into(), log.into()]).await;
+        spawn_result.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
         let mut sender = pipe::Sender::from_owned_fd(writer.into())?;
         sender.write_all(order).await?;
         let mut stdout_reader = BufReader::new(pipe::Receiver::from_owned_fd(stdout_reader.into())?).lines();
@@ -143,50 +146,51 @@ impl Guard {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Alive,
-    /// It has ended unexpectedly, and the cluster may still rely on it.
+    /// The guard has exited unexpectedly, and the cluster may still rely on it.
     Dead,
-    /// There was none, or an agent has ended it.
+    /// No guard was started, or an agent has stopped it on purpose.
     Dismissed,
 }
 
 /// Returns the state of the guard process that belongs to this state directory.
 pub async fn presence(state_dir: &Path) -> Presence {
     let record = state_dir.join(PROCESS_RECORD_FILE);
-    let found = spawn_blocking("find the guard", move || match read(&record) {
+    let lookup = spawn_blocking("find the guard", move || match read_process_record(&record) {
         Some(process) if process.is_alive() => Presence::Alive,
         Some(_) => Presence::Dead,
         None => Presence::Dismissed,
     });
-    found.await.unwrap_or(Presence::Dead)
+    lookup.await.unwrap_or(Presence::Dead)
 }
 
 /// Kills the guard process, which would otherwise kill guests that no member takes over any more.
 pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
     let record = state_dir.join(PROCESS_RECORD_FILE);
-    let ended = spawn_blocking("end the guard", move || {
-        let Some(process) = read(&record) else { return Ok(()) };
+    let kill_task = spawn_blocking("end the guard", move || {
+        let Some(process) = read_process_record(&record) else { return Ok(()) };
         process.kill()?;
         std::fs::remove_file(record)
     });
-    ended.await.map_err(io::Error::other)?
+    kill_task.await.map_err(io::Error::other)?
 }
 
-fn read(record: &Path) -> Option<Process> {
-    serde_json::from_slice(&fs::read(record).ok()?).ok()
+fn read_process_record(record: &Path) -> Option<Process> {
+    serde_json::from_slice(&fs::read_process_record(record).ok()?).ok()
 }
 
 /// Main function of the guard process: executes the orders on stdin until there is nothing left to guard.
 pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     let stdin = io::stdin().as_fd().try_clone_to_owned()?;
     let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
-    let Some(first) = orders.next_line().await? else { return Ok(()) };
-    let order: Order = serde_json::from_str(&first)?;
+    let Some(first_line) = orders.next_line().await? else { return Ok(()) };
+    let order: Order = serde_json::from_str(&first_line)?;
     let record = state_dir.join(PROCESS_RECORD_FILE);
-    if let Some(former) = read(&record) {
-        former.kill()?;
+    if let Some(previous_guard) = read_process_record(&record) {
+        previous_guard.kill()?;
     }
-    let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))?;
-    if let Err(error) = fs::replace_file_without_sync(&record, &serde_json::to_vec(&me)?, 0o644) {
+    let this_process =
+        Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))?;
+    if let Err(error) = fs::replace_file_without_sync(&record, &serde_json::to_vec(&this_process)?, 0o644) {
         // The guard still works. The next agent cannot kill it, but it exits by itself.
         tracing::error!(%error, "cannot record this process");
     }
@@ -198,77 +202,80 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
 /// Kills the guests of the latest order once its deadline has passed. Returns when no guests are left to guard.
 async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_dir: &Path) -> io::Result<()> {
     let mut is_orphaned = false;
-    // When the killing of which guests began, and when the next attempt is due.
-    let mut expired: Option<(Instant, BTreeSet<InstanceId>)> = None;
+    // Once the deadline has passed: when the killing began, and which guests it covers.
+    let mut killing: Option<(Instant, BTreeSet<InstanceId>)> = None;
     let mut next_attempt = Instant::now();
     while !order.guests.is_empty() {
         tokio::select! {
             line = orders.next_line(), if !is_orphaned => match line?.map(|line| serde_json::from_str(&line)) {
-                Some(Ok(next)) => order = next,
-                // An agent that is killed may leave a part of an order.
+                Some(Ok(next_order)) => order = next_order,
+                // An agent that is killed may leave a truncated order.
                 Some(Err(_)) | None => is_orphaned = true,
             },
             () = sleep(TICK) => {}
         }
         if host_info::uptime().as_millis() < u128::from(order.kill_at) {
-            expired = None;
+            killing = None;
             continue;
         }
-        // This process may have been stopped for a while: there may be newer orders.
+        // This process may have been suspended for a while, so check for a newer order first.
         if !is_orphaned
             && let Ok(Ok(Some(line))) = timeout(NEWER_ORDER_WAIT, orders.next_line()).await
-            && let Ok(next) = serde_json::from_str(&line)
+            && let Ok(next_order) = serde_json::from_str(&line)
         {
-            order = next;
+            order = next_order;
             continue;
         }
-        let since = match &expired {
-            Some((since, guests)) if *guests == order.guests => *since,
+        let killing_started_at = match &killing {
+            Some((killing_started_at, guests)) if *guests == order.guests => *killing_started_at,
             Some(_) | None => {
                 tracing::warn!("this member's lease has ended: killing the guests that others may take over");
                 next_attempt = Instant::now();
-                expired = Some((next_attempt, order.guests.clone()));
+                killing = Some((next_attempt, order.guests.clone()));
                 next_attempt
             }
         };
-        if is_orphaned && since.elapsed() > ORPHAN_KILL_PERIOD {
+        if is_orphaned && killing_started_at.elapsed() > ORPHAN_KILL_PERIOD {
             break;
         }
         if next_attempt <= Instant::now() {
             kill(drivers, &order.guests, KILL_TIMEOUT).await;
             end_exports(state_dir, &order.locked).await;
-            next_attempt = Instant::now() + (since.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
+            next_attempt =
+                Instant::now() + (killing_started_at.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
         }
     }
     Ok(())
 }
 
-/// Kills the guests concurrently, whether they run or not, and waits for at most `limit`. Each guest gets its own
-/// thread, because an engine may block on a hung state disk.
-async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, limit: Duration) {
-    let all = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
-    let ends = all.map(|(driver, id)| async move {
+/// Kills the guests concurrently, whether they run or not, and waits for at most `time_limit`. Each guest gets its own
+/// thread, because a driver may block if the disk of the state directory hangs.
+async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, time_limit: Duration) {
+    let targets = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
+    let kill_attempts = targets.map(|(driver, id)| async move {
         let runtime = tokio::runtime::Handle::current();
-        let killed = spawn_blocking("kill a guest", move || {
-            runtime
-                .block_on(async { timeout(limit, driver.stop(id, StopMode { force: true, timeout_secs: None })).await })
+        let kill_task = spawn_blocking("kill a guest", move || {
+            runtime.block_on(async {
+                timeout(time_limit, driver.stop(id, StopMode { force: true, timeout_secs: None })).await
+            })
         });
-        match timeout(limit, killed).await {
+        match timeout(time_limit, kill_task).await {
             Ok(Ok(Ok(Ok(()) | Err(Error::NotFound { .. })))) => {}
             Ok(Ok(Ok(Err(error)))) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
             _ => tracing::error!(instance = %id, "killing the guest is taking too long; trying again"),
         }
     });
-    join_all(ends).await;
+    join_all(kill_attempts).await;
 }
 
-async fn end_exports(state_dir: &Path, locked: &LockedSharedVolumes) {
-    let ends = locked.iter().map(|(pool, id)| async move {
+/// Stops the processes that export the shared volumes, which releases their file locks.
+async fn end_exports(state_dir: &Path, locked_volumes: &LockedSharedVolumes) {
+    let attempts = locked_volumes.iter().map(|(pool, id)| async move {
         if let Err(error) = basalt_pools::end_export(&HostRunner, state_dir, pool, *id).await {
             tracing::error!(volume = %id, %error, "cannot end the export of a shared volume; trying again");
         }
     });
-    join_all(ends).await;
+    join_all(attempts).await;
 }
 
 #[cfg(test)]

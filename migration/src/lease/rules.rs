@@ -1,10 +1,11 @@
-//! Leases: until when a member may run the guests that others take over from it.
+//! The lease protocol, without I/O. A lease says until when a member may run the guests that other members can take
+//! over from it.
 //!
 //! ```text
 //!  member: Lease                              leader: Grants
-//!   asks with each heartbeat ---------------> a quorum has confirmed the leader a moment ago
-//!   counts from when it asked <---- Grant --- counts from now
-//!   ends its guests before that is over       takes over once that is over
+//!   requests with each heartbeat -----------> grants if a quorum has recently confirmed the leader
+//!   counts from its request <------ Grant --- counts from the time of the grant
+//!   stops its guests before the lease ends    starts a failover after the lease has ended
 //! ```
 //! **Invariant.** When [`Grants::close_if_ended`] reports that a lease has ended, the member has stopped its guests, and starts
 //! none until it has applied the decisions made meanwhile. Clocks are never compared: both sides measure a duration,
@@ -23,10 +24,11 @@ use serde::{Deserialize, Serialize};
 /// Longest lease.
 pub const MAX_LEASE_LENGTH: Duration = Duration::from_secs(20);
 
-/// Clocks of different hosts run at slightly different rates, and a guest does not terminate instantly.
+/// Extra time that the leader waits, because clocks of different hosts run at slightly different rates, and a guest
+/// does not terminate instantly.
 const SAFETY_MARGIN: Duration = Duration::from_millis(500);
 
-/// A program that has not run for this long was stalled: it could not have granted the leases that members asked for.
+/// An agent that has not run for this long was stalled, and could not have granted the leases that members requested.
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
@@ -45,35 +47,37 @@ pub struct Grant {
     pub version: Version,
 }
 
-/// The leader's side. Every member has it, and only the leader grants.
+/// The leader's side: the leases that it has granted. Every member has this value, but only the leader grants leases.
 #[derive(Debug)]
 pub struct Grants {
     /// The configured lease length, and when it last changed.
     length: Duration,
     length_changed_at: Instant,
-    /// When this program was last seen to run.
+    /// Time of the last call to `record_running`.
     last_running_at: Option<Instant>,
     term: Option<Term>,
 }
 
+/// The leases of one Raft term in which this member is the leader.
 #[derive(Debug)]
 struct Term {
     number: u64,
-    since: Instant,
+    started_at: Instant,
     /// Since when this leader has run without a stall.
     resumed_at: Instant,
     /// Longest lease that a former leader may have granted.
     former_leader_length: Duration,
-    /// Longest lease that this leader may grant. The next leader waits that long.
+    /// Longest lease that this leader may grant, as recorded in the cluster state. The next leader waits that long.
     recorded_length: Duration,
+    /// The state version that members must apply before they start guests under a new lease.
     version: Version,
     members: BTreeMap<NodeId, GrantedLease>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct GrantedLease {
-    until: Instant,
-    /// Whether instances are being taken over from the member.
+    expires_at: Instant,
+    /// Whether instances are being taken over from the member, so that it gets no new lease.
     is_closed: bool,
 }
 
@@ -102,20 +106,20 @@ impl Grants {
     }
 
     fn was_stalled(&self, now: Instant) -> bool {
-        self.last_running_at.is_some_and(|running| now > running + STALL_THRESHOLD)
+        self.last_running_at.is_some_and(|last_running_at| now > last_running_at + STALL_THRESHOLD)
     }
 
-    /// Returns the maximum lease that the leader of `term` must record before it continues, if that has changed. A
-    /// shorter one is due once all longer ones have expired.
+    /// Returns the maximum lease length that the leader of `term` must record in the cluster state before it continues,
+    /// if that length has changed. A shorter length is recorded only once all longer leases have expired.
     pub fn length_to_record(&mut self, term: u64, now: Instant) -> Option<Duration> {
         let Some(current_term) = self.term.as_mut().filter(|current_term| current_term.number == term) else {
             return Some(self.length);
         };
-        let ended = (current_term.since + current_term.former_leader_length)
+        let longer_leases_end_at = (current_term.started_at + current_term.former_leader_length)
             .max(self.length_changed_at + current_term.recorded_length)
             + SAFETY_MARGIN;
-        let is_due =
-            self.length > current_term.recorded_length || self.length < current_term.recorded_length && now > ended;
+        let is_due = self.length > current_term.recorded_length
+            || self.length < current_term.recorded_length && now > longer_leases_end_at;
         if is_due {
             // The shorter length may be committed even if the leader never learns of it.
             current_term.recorded_length = current_term.recorded_length.min(self.length);
@@ -123,23 +127,23 @@ impl Grants {
         is_due.then_some(self.length)
     }
 
-    /// Starts or continues granting leases of at most `recorded`: all decisions of earlier rounds are known or refused.
-    pub fn begin(&mut self, term: u64, recorded: Duration, version: Version, now: Instant) {
+    /// Starts or continues granting leases of at most `recorded_length`. The caller ensures that each earlier failover
+    /// decision is either included in `version` or refused.
+    pub fn begin(&mut self, term: u64, recorded_length: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|current_term| current_term.number == term) {
             Some(current_term) => {
-                current_term.recorded_length = recorded;
+                current_term.recorded_length = recorded_length;
                 current_term.version = current_term.version.max(version);
                 current_term.members.values_mut().for_each(|member| member.is_closed = false);
             }
             None => {
-                let former = recorded;
                 let members = BTreeMap::new();
                 self.term = Some(Term {
                     number: term,
-                    since: now,
+                    started_at: now,
                     resumed_at: now,
-                    former_leader_length: former,
-                    recorded_length: recorded,
+                    former_leader_length: recorded_length,
+                    recorded_length,
                     version,
                     members,
                 });
@@ -152,30 +156,32 @@ impl Grants {
         self.term = None;
     }
 
-    /// Grants a lease, as the leader of `term` that a quorum has confirmed `age` ago.
-    pub fn grant(&mut self, node: NodeId, term: u64, age: Duration, now: Instant) -> Option<Grant> {
+    /// Grants a lease to `node`. `quorum_age` is the time since a quorum last confirmed this member as the leader of
+    /// `term`.
+    pub fn grant(&mut self, node: NodeId, term: u64, quorum_age: Duration, now: Instant) -> Option<Grant> {
         let current_term = self.term.as_mut().filter(|current_term| current_term.number == term)?;
         let length = self.length.min(current_term.recorded_length);
-        let left = length.checked_sub(age)?;
-        let member = current_term.members.entry(node).or_insert(GrantedLease { until: now, is_closed: false });
+        let remaining = length.checked_sub(quorum_age)?;
+        let member = current_term.members.entry(node).or_insert(GrantedLease { expires_at: now, is_closed: false });
         if member.is_closed {
             return None;
         }
-        member.until = member.until.max(now + left);
-        let [lease_ms, length_ms] = [left, length].map(millis);
+        member.expires_at = member.expires_at.max(now + remaining);
+        let [lease_ms, length_ms] = [remaining, length].map(millis);
         Some(Grant { lease_ms, length_ms, version: current_term.version })
     }
 
-    /// Whether the member's last lease has ended. It may get another one at any time: decisions need
-    /// [`Grants::close_if_ended`].
+    /// Whether the member's last lease has ended. The member may get another lease at any time, so a failover decision
+    /// must use [`Grants::close_if_ended`].
     pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
         if self.was_stalled(now) {
             return false;
         }
         self.term.as_ref().is_some_and(|current_term| {
-            let former = (current_term.since + current_term.former_leader_length)
+            let earliest_end = (current_term.started_at + current_term.former_leader_length)
                 .max(current_term.resumed_at + self.length.min(current_term.recorded_length));
-            now > current_term.members.get(&node).map_or(former, |member| member.until.max(former)) + SAFETY_MARGIN
+            now > current_term.members.get(&node).map_or(earliest_end, |member| member.expires_at.max(earliest_end))
+                + SAFETY_MARGIN
         })
     }
 
@@ -186,7 +192,7 @@ impl Grants {
             current_term
                 .members
                 .entry(node)
-                .or_insert(GrantedLease { until: current_term.since, is_closed: true })
+                .or_insert(GrantedLease { expires_at: current_term.started_at, is_closed: true })
                 .is_closed = true;
         }
         has_ended
@@ -210,7 +216,7 @@ fn millis(time: Duration) -> u64 {
 /// What a member may do with the guests that others can take over from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
-    /// Unknown: this program has just started. Running guests keep running, and none is started.
+    /// The agent has just started and has no lease yet. Running guests keep running, and none is started.
     Unknown,
     /// Guests may run, and may be started once the member has applied this state version.
     Run(Version),
@@ -220,32 +226,34 @@ pub enum Permission {
     Kill,
 }
 
-/// The member's side. Times are counted since the host's boot, and include those during which it was suspended.
+/// The member's side. Times are host uptimes, which include the time during which the host was suspended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lease {
-    until: Option<Duration>,
+    expires_at: Option<Duration>,
     length: Duration,
     version: Version,
 }
 
 impl Lease {
-    /// Applies a grant that the member requested at uptime `asked`.
-    pub fn renew(&mut self, grant: Grant, asked: Duration) {
-        let until = asked + Duration::from_millis(grant.lease_ms);
+    /// Applies a grant that the member requested at uptime `requested_at`.
+    pub fn renew(&mut self, grant: Grant, requested_at: Duration) {
+        let expires_at = requested_at + Duration::from_millis(grant.lease_ms);
         let length = Duration::from_millis(grant.length_ms);
-        *self = Lease { until: self.until.max(Some(until)), length, version: grant.version };
+        *self = Lease { expires_at: self.expires_at.max(Some(expires_at)), length, version: grant.version };
     }
 
     /// Returns the uptime at which guests must be dead, if it is known.
     pub fn kill_deadline(&self) -> Option<Duration> {
-        self.until.map(|until| until.saturating_sub(self.length / 10))
+        self.expires_at.map(|expires_at| expires_at.saturating_sub(self.length / 10))
     }
 
     pub fn permission(&self, now: Duration) -> Permission {
-        let (Some(until), Some(killed_at)) = (self.until, self.kill_deadline()) else { return Permission::Unknown };
+        let (Some(expires_at), Some(kill_deadline)) = (self.expires_at, self.kill_deadline()) else {
+            return Permission::Unknown;
+        };
         match now {
-            now if now >= killed_at => Permission::Kill,
-            now if now + self.length / 3 >= until => Permission::Stop,
+            now if now >= kill_deadline => Permission::Kill,
+            now if now + self.length / 3 >= expires_at => Permission::Stop,
             _ => Permission::Run(self.version),
         }
     }

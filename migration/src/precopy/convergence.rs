@@ -1,4 +1,4 @@
-//! Decides how often a volume is copied while its guest runs.
+//! Decides when the precopy of a move has converged, so that the guest can be stopped for the last changes.
 //!
 //! ```text
 //!  everything --> changes since then --> changes since then ... --> the guest stops --> the last changes
@@ -18,6 +18,7 @@ const MAX_STUCK_ROUNDS: usize = 4;
 /// The rounds of one move.
 #[derive(Debug, Clone)]
 pub(crate) struct Rounds {
+    /// The downtime budget: how long copying the last changes may take.
     budget: Option<Duration>,
     durations: Vec<Duration>,
     /// Rounds in a row that did not become shorter.
@@ -36,25 +37,26 @@ pub(crate) enum NextStep {
 }
 
 impl Rounds {
-    /// Without a `budget`, the last changes take as little time as they can.
+    /// Without a `budget`, rounds continue until they stop getting shorter.
     pub(crate) fn new(budget: Option<Duration>) -> Self {
         Rounds { budget, durations: Vec::new(), stuck_count: 0 }
     }
 
     /// Decides what follows a round of this duration.
-    pub(crate) fn next(&mut self, took: Duration) -> NextStep {
+    pub(crate) fn next(&mut self, duration: Duration) -> NextStep {
         // The first round copies everything, so it gives no information about the changes.
-        let before = self.durations.get(1..).and_then(<[Duration]>::last).copied();
-        self.durations.push(took);
+        let previous_duration = self.durations.get(1..).and_then(<[Duration]>::last).copied();
+        self.durations.push(duration);
         if self.durations.len() == 1 {
             return NextStep::Round;
         }
-        let shrinks = before.is_none_or(|before| took < before.mul_f64(SHRINK_RATIO));
-        self.stuck_count = if shrinks { 0 } else { self.stuck_count + 1 };
+        let is_shorter =
+            previous_duration.is_none_or(|previous_duration| duration < previous_duration.mul_f64(SHRINK_RATIO));
+        self.stuck_count = if is_shorter { 0 } else { self.stuck_count + 1 };
         match self.budget {
-            Some(budget) if took <= budget => NextStep::Stop,
+            Some(budget) if duration <= budget => NextStep::Stop,
             Some(_) if self.stuck_count >= MAX_STUCK_ROUNDS || self.durations.len() >= 2 * MAX_ROUNDS => {
-                NextStep::Refuse(took)
+                NextStep::Refuse(duration)
             }
             Some(_) => NextStep::Round,
             None if self.stuck_count > 0 || self.durations.len() >= MAX_ROUNDS => NextStep::Stop,

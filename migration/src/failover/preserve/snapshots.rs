@@ -1,4 +1,5 @@
-//! The snapshots of a volume that was lost with this member.
+//! Preserves the snapshots of a volume that this member had when it was lost and another member took over. The volume
+//! is kept as a storage volume under a new id, so its snapshots need new ids and new records in the cluster state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use uuid::{Uuid, Version};
 /// standby copy lacked, so only this record has their names.
 #[derive(Debug, Deserialize)]
 struct RecoveryRecord {
-    /// Keyed by the kind of the volume.
+    /// A single entry, whose key is the kind of the volume.
     of: BTreeMap<String, RecordedVolume>,
 }
 
@@ -32,45 +33,47 @@ struct RecordedSnapshot {
 
 /// Maps a snapshot id of the original volume to its id in the preserved volume, or back. The leading timestamp of the
 /// id is unchanged.
-fn translate_id(snapshot: SnapshotId, preserved: VolumeId) -> SnapshotId {
+fn translate_id(snapshot: SnapshotId, preserved_id: VolumeId) -> SnapshotId {
     let (high, low) = snapshot.0.as_u64_pair();
-    SnapshotId(Uuid::from_u64_pair(high, low ^ ((preserved.0.as_u64_pair().1 >> 8) | 1)))
+    SnapshotId(Uuid::from_u64_pair(high, low ^ ((preserved_id.0.as_u64_pair().1 >> 8) | 1)))
 }
 
-/// Returns the snapshots to keep, each with its new id: all except the temporary snapshots of transfers.
+/// Returns the old and the new id of each snapshot to keep: all except the temporary snapshots of transfers.
 pub(super) async fn select_to_keep(
     view: &ClusterState,
     store: &Store,
-    original: VolumeId,
-    preserved: VolumeId,
+    original_id: VolumeId,
+    preserved_id: VolumeId,
 ) -> Result<Vec<(SnapshotId, SnapshotId)>, StepError> {
-    let recorded = read_recorded_snapshots(store, original).await?;
-    let mut all = store.snapshots.list(original).await?;
-    all.retain(|id| {
-        let is_named = recorded.contains_key(id) || view.snapshot((original, *id)).is_some();
+    let recorded_snapshots = read_recorded_snapshots(store, original_id).await?;
+    let mut snapshot_ids = store.snapshots.list(original_id).await?;
+    snapshot_ids.retain(|id| {
+        let is_named = recorded_snapshots.contains_key(id) || view.snapshot((original_id, *id)).is_some();
         is_named || id.0.get_version() == Some(Version::SortRand)
     });
-    Ok(all.into_iter().map(|id| (id, translate_id(id, preserved))).collect())
+    Ok(snapshot_ids.into_iter().map(|id| (id, translate_id(id, preserved_id))).collect())
 }
 
 /// Returns the records for the snapshots that a preserved volume has. They never expire.
 pub(super) async fn records(
     view: &ClusterState,
     store: &Store,
-    original: VolumeId,
+    original_id: VolumeId,
     volume: &CustomVolume,
 ) -> Result<Vec<Snapshot<VolumeSpec>>, StepError> {
-    let recorded = read_recorded_snapshots(store, volume.id).await?;
+    let recorded_snapshots = read_recorded_snapshots(store, volume.id).await?;
     let mut names = BTreeSet::new();
     let mut records = Vec::new();
     for id in store.snapshots.list(volume.id).await? {
-        let old = translate_id(id, volume.id);
-        let known = view.snapshot((original, old)).map(|found| (found.name.clone(), found.created_at));
-        let known = known.or_else(|| recorded.get(&old).map(|found| (found.name.clone(), found.created_at)));
-        let begun = old.0.get_timestamp().map(|time| Timestamp(time.to_unix().0 * 1_000_000));
-        let created_at = known.as_ref().map(|(_, at)| *at).or(begun).unwrap_or(volume.created_at);
-        let numbered = (1..).filter_map(|number: u32| SnapshotName::new(format!("lost-{number}")).ok());
-        let mut candidates = known.map(|(name, _)| name).into_iter().chain(numbered);
+        let old_id = translate_id(id, volume.id);
+        let name_and_time =
+            view.snapshot((original_id, old_id)).map(|snapshot| (snapshot.name.clone(), snapshot.created_at));
+        let name_and_time = name_and_time
+            .or_else(|| recorded_snapshots.get(&old_id).map(|snapshot| (snapshot.name.clone(), snapshot.created_at)));
+        let time_from_id = old_id.0.get_timestamp().map(|time| Timestamp(time.to_unix().0 * 1_000_000));
+        let created_at = name_and_time.as_ref().map(|(_, time)| *time).or(time_from_id).unwrap_or(volume.created_at);
+        let numbered_names = (1..).filter_map(|number: u32| SnapshotName::new(format!("lost-{number}")).ok());
+        let mut candidates = name_and_time.map(|(name, _)| name).into_iter().chain(numbered_names);
         let name = candidates.find(|name| names.insert(name.clone())).ok_or("no name is free for a snapshot")?;
         records.push(Snapshot {
             id,
@@ -93,6 +96,10 @@ async fn read_recorded_snapshots(
 ) -> Result<BTreeMap<SnapshotId, RecordedSnapshot>, StepError> {
     let Some(attached) = store.volumes.open(id).await? else { return Ok(BTreeMap::new()) };
     let text = tokio::fs::read(attached.volume().join(RECORD_FILE)).await.unwrap_or_default();
-    let Ok(RecoveryRecord { of }) = serde_json::from_slice(&text) else { return Ok(BTreeMap::new()) };
-    Ok(of.into_values().flat_map(|recorded| recorded.snapshots).map(|named| (named.id, named)).collect())
+    let Ok(RecoveryRecord { of: volumes_by_kind }) = serde_json::from_slice(&text) else { return Ok(BTreeMap::new()) };
+    Ok(volumes_by_kind
+        .into_values()
+        .flat_map(|volume| volume.snapshots)
+        .map(|snapshot| (snapshot.id, snapshot))
+        .collect())
 }
