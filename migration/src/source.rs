@@ -59,9 +59,9 @@ async fn kill(ctx: &Context, instance: &Instance) -> Pass {
 async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let driver = ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
-    let timeout_secs_value = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
+    let shutdown_secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
     let clean_shutdown =
-        StopMode { force: false, timeout_secs: Some(u32::try_from(timeout_secs_value.max(1)).unwrap_or(u32::MAX)) };
+        StopMode { force: false, timeout_secs: Some(u32::try_from(shutdown_secs.max(1)).unwrap_or(u32::MAX)) };
     match driver.stop(instance.id, clean_shutdown).await {
         Err(basalt_driver::Error::Timeout { .. }) => {
             driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await?;
