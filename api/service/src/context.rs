@@ -1,4 +1,5 @@
-//! Ports and registries of long-running work.
+//! The context that operations and other long-running work share: the ports that they call, and the member's running
+//! operations, downloads and event listeners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::operation::Operations;
 use crate::spawner::Spawner;
 
 /// Time after which the outcome of a command counts as unknown.
-const PROPOSE_DEADLINE: Duration = Duration::from_secs(20);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Ports and registries that all long-running work of a member shares.
 pub struct TaskContext {
@@ -37,7 +38,7 @@ impl std::fmt::Debug for TaskContext {
 }
 
 impl TaskContext {
-    /// Creates the registries. `shutdown` ends all operations.
+    /// Creates the context. `shutdown` ends all operations.
     pub fn new(
         cluster: Arc<dyn Cluster>,
         images: Arc<dyn Images>,
@@ -62,7 +63,7 @@ impl TaskContext {
     /// # Errors
     /// The command was refused, did not reach a quorum, or its outcome is unknown.
     pub async fn propose(&self, command: Command) -> Result<Applied, Error> {
-        match tokio::time::timeout(PROPOSE_DEADLINE, self.cluster.propose(command)).await {
+        match tokio::time::timeout(PROPOSE_TIMEOUT, self.cluster.propose(command)).await {
             Ok(outcome) => Ok(outcome?),
             Err(_) => Err(ProposeError::Unknown("no answer from the leader in time".into()).into()),
         }

@@ -6,7 +6,7 @@
 //!                        '---> bundle: configuration without secrets
 //! ```
 //!
-//! **Invariants.** Pure functions of the state, the answers and the time. They need no quorum.
+//! **Invariants.** The checks are pure functions of the state, the members' answers and the time. They need no quorum.
 //!
 //! **Failure.** A member that has not answered is a finding. Its recorded warnings are reported instead of its checks.
 
@@ -32,7 +32,7 @@ const MAX_LISTED_FINDINGS: usize = 20;
 /// only findings about it are reported.
 pub fn build_checkup(
     state: &ClusterState,
-    standing: &RaftStatus,
+    raft_status: &RaftStatus,
     answers: &HostCheckResponses,
     target: Option<&str>,
     now: Timestamp,
@@ -41,12 +41,12 @@ pub fn build_checkup(
     members::merge_host_checkups(state, answers, &mut checkup);
     if state.is_initialised() {
         members::compare(state, answers, &mut checkup);
-        checkup.add("quorum", members::check_quorum(state, standing, answers));
+        checkup.add("quorum", members::check_quorum(state, raft_status, answers));
         let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
         checkup.add("pools", []);
         checkup.add(
             "warnings",
-            warnings::findings_from_open_warnings(state, standing, answers, now).into_iter().filter(is_about_target),
+            warnings::findings_from_open_warnings(state, raft_status, answers, now).into_iter().filter(is_about_target),
         );
         checkup.add("certificates", certificates::find_expiring(state, now).into_iter().filter(is_about_target));
         if target.is_none() {
@@ -62,17 +62,19 @@ pub fn build_checkup(
     checkup
 }
 
-/// Replaces the findings past [`MAX_LISTED_FINDINGS`] by their number.
+/// Replaces the findings beyond [`MAX_LISTED_FINDINGS`] by one finding with their count. The field `station` holds the
+/// name of a finding's check.
 fn truncate_findings(findings: &mut Vec<Finding>) {
     let mut counts: BTreeMap<[String; 3], usize> = BTreeMap::new();
-    findings.retain(|one| {
-        let count = counts.entry([&one.severity, &one.station, &one.location].map(String::clone)).or_default();
+    findings.retain(|finding| {
+        let count =
+            counts.entry([&finding.severity, &finding.station, &finding.location].map(String::clone)).or_default();
         *count += 1;
         *count <= MAX_LISTED_FINDINGS
     });
     for ([severity, check, location], count) in counts.into_iter().filter(|(_, count)| *count > MAX_LISTED_FINDINGS) {
-        let what = format!("{} more findings of this check are not listed", count - MAX_LISTED_FINDINGS);
-        findings.push(Finding::new(&severity, &check, what, "fix the others first").with_location(&location));
+        let message = format!("{} more findings of this check are not listed", count - MAX_LISTED_FINDINGS);
+        findings.push(Finding::new(&severity, &check, message, "fix the others first").with_location(&location));
     }
 }
 

@@ -1,5 +1,5 @@
-//! Image downloads, shared by all requests for the same image of the same server. A download is cancelled when no
-//! request waits for it any more.
+//! Image downloads, shared by all requests for the same image of the same server. A download is cancelled when its last
+//! waiting request is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -68,25 +68,25 @@ impl Downloads {
             fingerprint: offer.fingerprint.clone(),
             policy: remote_image.policy.clone(),
         };
-        let mut running = self.0.lock();
-        running.retain(|_, download| download.strong_count() > 0);
-        if let Some(download) = running.get(&key).and_then(Weak::upgrade) {
+        let mut downloads = self.0.lock();
+        downloads.retain(|_, download| download.strong_count() > 0);
+        if let Some(download) = downloads.get(&key).and_then(Weak::upgrade) {
             return download;
         }
         let (sender, stage) = watch::channel(Stage::Running(String::new()));
         let download = Arc::new(Download { stage, cancel: CancellationToken::new() });
-        running.insert(key, Arc::downgrade(&download));
+        downloads.insert(key, Arc::downgrade(&download));
         let cancel = download.cancel.clone();
         let remotes = remotes.clone();
         let remote_image = remote_image.clone();
         let offer = offer.clone();
         spawner.spawn("image download", async move {
             let notify = |text: String| drop(sender.send_replace(Stage::Running(text)));
-            let done = tokio::select! {
+            let result = tokio::select! {
                 () = cancel.cancelled() => return,
-                done = remotes.pull(&remote_image, &offer, &notify) => done,
+                result = remotes.pull(&remote_image, &offer, &notify) => result,
             };
-            sender.send_replace(Stage::Done(done.map_err(Error::from)));
+            sender.send_replace(Stage::Done(result.map_err(Error::from)));
         });
         download
     }
@@ -95,14 +95,14 @@ impl Downloads {
 impl Download {
     /// Waits for the result and reports progress. Dropping the future cancels the download only if nothing else waits
     /// for it.
-    pub(crate) async fn wait_for_result(&self, progress: impl Fn(String)) -> Result<ImageFacts, Error> {
+    pub(crate) async fn wait_for_result(&self, report_progress: impl Fn(String)) -> Result<ImageFacts, Error> {
         let mut stage = self.stage.clone();
         loop {
-            let now = stage.borrow_and_update().clone();
-            match now {
+            let current_stage = stage.borrow_and_update().clone();
+            match current_stage {
                 Stage::Done(result) => return result,
                 Stage::Running(text) if text.is_empty() => {}
-                Stage::Running(text) => progress(text),
+                Stage::Running(text) => report_progress(text),
             }
             if stage.changed().await.is_err() {
                 return Err(Error::Unavailable("the download was aborted: this member is shutting down".into()));

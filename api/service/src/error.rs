@@ -53,7 +53,8 @@ impl Error {
         Error::Invalid { field: field.into(), why: why.to_string() }
     }
 
-    /// Creates the refusal by the project restriction with this key, and says who can lift it.
+    /// Creates the error for a request that the project restriction `key` forbids. The message says who can lift the
+    /// restriction.
     pub(crate) fn restricted(key: &str, why: &str) -> Self {
         Error::Forbidden(format!("{key}: {why}; {}", restriction::remedy(key)))
     }
@@ -73,16 +74,16 @@ pub(crate) fn fail_if_some(reason: Option<Error>) -> Result<(), Error> {
 impl From<Rejected> for Error {
     fn from(rejected: Rejected) -> Self {
         match rejected {
-            Rejected::NotFound { what, name } => Error::NotFound(format!("{} {name:?}", capitalize(&what))),
+            Rejected::NotFound { what: kind, name } => Error::NotFound(format!("{} {name:?}", capitalize(&kind))),
             // An Ansible module compares this exact text.
-            Rejected::AlreadyExists { what, .. } if what == "certificate" => {
+            Rejected::AlreadyExists { what: kind, .. } if kind == "certificate" => {
                 Error::Conflict("Certificate already in trust store".into())
             }
-            Rejected::AlreadyExists { what, name } => {
-                Error::Conflict(format!("{} {name:?} already exists", capitalize(&what)))
+            Rejected::AlreadyExists { what: kind, name } => {
+                Error::Conflict(format!("{} {name:?} already exists", capitalize(&kind)))
             }
-            Rejected::Changed { what, generation } => {
-                Error::Changed(format!("the {what} was changed by another request (now at generation {generation})"))
+            Rejected::Changed { what: kind, generation } => {
+                Error::Changed(format!("the {kind} was changed by another request (now at generation {generation})"))
             }
             Rejected::Busy(why) => Error::Refused(why),
             Rejected::Taken(why) => Error::Conflict(why),
@@ -120,7 +121,7 @@ impl From<ReadError> for Error {
 impl From<PortError> for Error {
     fn from(error: PortError) -> Self {
         match error {
-            PortError::NotFound(what) => Error::NotFound(what),
+            PortError::NotFound(object) => Error::NotFound(object),
             PortError::Invalid(why) => Error::Refused(why),
             PortError::Conflict(why) => Error::Conflict(why),
             PortError::NotRunning => Error::Refused("Instance is not running".into()),
@@ -132,8 +133,8 @@ impl From<PortError> for Error {
 }
 
 /// Capitalises the first letter, as error texts start: `instance` becomes `Instance`.
-fn capitalize(what: &str) -> String {
-    let mut chars = what.chars();
+fn capitalize(text: &str) -> String {
+    let mut chars = text.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 

@@ -7,27 +7,27 @@ use serde::Serialize;
 use crate::error::Error;
 
 /// Returns the ETag for the editable part of an object.
-pub fn of(editable: &impl Serialize) -> String {
-    let text = serde_json::to_vec(editable).unwrap_or_default();
+pub fn of(editable_part: &impl Serialize) -> String {
+    let text = serde_json::to_vec(editable_part).unwrap_or_default();
     sha256(&text).as_str()[..32].to_owned()
 }
 
 /// Returns the part of an ETag that stands for the user-editable part of the object.
 fn without_suffix(tag: &str) -> &str {
-    tag.split_once('-').map_or(tag, |(edited, _)| edited)
+    tag.split_once('-').map_or(tag, |(hash, _)| hash)
 }
 
 /// Checks the ETag that a request is based on, if any, against the object's current ETag.
 ///
 /// # Errors
 /// [`Error::Changed`] when the object has changed.
-pub(crate) fn check(given: Option<&str>, current: impl FnOnce() -> String) -> Result<(), Error> {
-    let Some(given) = given.filter(|given| !given.is_empty() && *given != "*") else { return Ok(()) };
-    let current = current();
-    if without_suffix(given) == without_suffix(&current) {
+pub(crate) fn check(request_etag: Option<&str>, compute_etag: impl FnOnce() -> String) -> Result<(), Error> {
+    let Some(request_etag) = request_etag.filter(|etag| !etag.is_empty() && *etag != "*") else { return Ok(()) };
+    let current_etag = compute_etag();
+    if without_suffix(request_etag) == without_suffix(&current_etag) {
         Ok(())
     } else {
-        Err(Error::Changed(format!("{given:?} is not {current:?}")))
+        Err(Error::Changed(format!("{request_etag:?} is not {current_etag:?}")))
     }
 }
 

@@ -1,9 +1,10 @@
-//! Events of this member, and events that a relay receives from other members.
+//! Distributes the events of this member, and the events that its relay (a task that listens to the other members)
+//! receives.
 //!
 //! ```text
-//!  operations, handlers --> local --+---------------------> listeners that are members (their relays)
-//!                                   '--> everywhere <------ relay: events of each other member
-//!                                            '------------> listeners that are clients
+//!  operations, handlers --> local_events --+-----------------------> the relays of other members
+//!                                          '--> cluster_events <---- this member's relay: events of each other member
+//!                                                   '--------------> listeners that are clients
 //! ```
 //! Every listener receives the events of one member in the order in which that member published them. A listener that
 //! is more than [`MAX_LISTENER_BACKLOG`] events behind is disconnected rather than served with a gap.
@@ -34,8 +35,8 @@ pub struct LifecycleEvent {
     pub context: serde_json::Map<String, serde_json::Value>,
 }
 
-/// An audit record of what a request has done to an object other than the one at its path. Only the audit log receives
-/// it.
+/// An audit record of what a request has done to an object other than the object in its URL. Only the audit log
+/// receives it.
 #[derive(Debug)]
 pub struct AuditTrace {
     pub caller: Identity,
@@ -65,11 +66,11 @@ impl SerializedEvent {
             Kind::Lifecycle => event.metadata.get("source").and_then(|source| source.as_str()).unwrap_or_default(),
             Kind::Operation | Kind::Logging | Kind::NetworkAcl => "",
         };
-        let is_requested = event.kind == Kind::Lifecycle && !event.metadata["requestor"].is_null();
+        let has_requestor = event.kind == Kind::Lifecycle && !event.metadata["requestor"].is_null();
         SerializedEvent {
             kind: event.kind,
             source: source.to_owned(),
-            has_requestor: is_requested,
+            has_requestor,
             project: event.project,
             json: text.into(),
         }
@@ -101,7 +102,7 @@ impl EventHub {
         let _ = self.traces.send(Arc::new(trace));
     }
 
-    /// Subscribes to the traces of this member.
+    /// Subscribes to the audit records of this member.
     pub fn subscribe_to_traces(&self) -> broadcast::Receiver<Arc<AuditTrace>> {
         self.traces.subscribe()
     }
@@ -145,8 +146,8 @@ impl EventHub {
     /// Returns the name of this member, or `none` if it is the only one.
     pub fn location(&self) -> String {
         let view = self.cluster.view();
-        let me = view.members.get(&self.cluster.raft_status().me);
-        match me {
+        let local_member = view.members.get(&self.cluster.raft_status().me);
+        match local_member {
             Some(member) if view.members.len() > 1 => member.name.to_string(),
             Some(_) | None => "none".to_owned(),
         }

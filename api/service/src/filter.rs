@@ -34,7 +34,7 @@ impl Filter {
         let mut words = split_words(text).map_err(filter_error)?.into_iter().peekable();
         let mut clauses = Vec::new();
         while words.peek().is_some() {
-            let or = match clauses.is_empty() {
+            let is_or = match clauses.is_empty() {
                 true => false,
                 false => match words.next().as_deref() {
                     Some("and") => false,
@@ -43,7 +43,7 @@ impl Filter {
                     None => break,
                 },
             };
-            clauses.push(parse_clause(&mut words, or).map_err(filter_error)?);
+            clauses.push(parse_clause(&mut words, is_or).map_err(filter_error)?);
         }
         Ok(Filter(clauses))
     }
@@ -54,8 +54,8 @@ impl Filter {
     }
 
     /// Keeps the objects that match, each with its URL.
-    pub(crate) fn select<T: Serialize>(&self, all: impl Iterator<Item = (String, T)>) -> ListResult<T> {
-        Ok(all.filter(|(_, object)| self.matches(object)).collect())
+    pub(crate) fn select<T: Serialize>(&self, objects: impl Iterator<Item = (String, T)>) -> ListResult<T> {
+        Ok(objects.filter(|(_, object)| self.matches(object)).collect())
     }
 
     /// Whether an object matches.
@@ -64,24 +64,24 @@ impl Filter {
             return true;
         }
         let Ok(object) = serde_json::to_value(object) else { return false };
-        self.0.iter().fold(true, |so_far, clause| {
-            let matches = clause.matches(&object) != clause.is_negated;
-            if clause.is_or { so_far || matches } else { so_far && matches }
+        self.0.iter().fold(true, |is_match_so_far, clause| {
+            let is_clause_match = clause.matches(&object) != clause.is_negated;
+            if clause.is_or { is_match_so_far || is_clause_match } else { is_match_so_far && is_clause_match }
         })
     }
 }
 
-fn parse_clause(words: &mut impl Iterator<Item = String>, or: bool) -> Result<Clause, String> {
-    let mut negated = false;
+fn parse_clause(words: &mut impl Iterator<Item = String>, is_or: bool) -> Result<Clause, String> {
+    let mut is_negated = false;
     let mut field = words.next().ok_or("expected a field after \"and\" or \"or\"")?;
     if field == "not" {
-        negated = true;
+        is_negated = true;
         field = words.next().ok_or("expected a field after \"not\"")?;
     }
     let operator = words.next().ok_or_else(|| format!("{field:?} needs an operator: eq or ne"))?;
     match operator.as_str() {
         "eq" => {}
-        "ne" => negated = !negated,
+        "ne" => is_negated = !is_negated,
         other => return Err(format!("{other:?} is not an operator: use eq or ne")),
     }
     let value = words.next().ok_or_else(|| format!("{field:?} needs a value"))?;
@@ -90,28 +90,28 @@ fn parse_clause(words: &mut impl Iterator<Item = String>, or: bool) -> Result<Cl
         .size_limit(MAX_PATTERN_BYTES)
         .build()
         .map_err(|_| format!("{value:?} is not a regular expression"))?;
-    Ok(Clause { is_or: or, is_negated: negated, field, pattern })
+    Ok(Clause { is_or, is_negated, field, pattern })
 }
 
 /// Splits at blanks outside double quotes. Inside them, a backslash escapes the next character.
 fn split_words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
-    let mut quoted = false;
+    let mut is_quoted = false;
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match c {
             '"' => {
-                quoted = !quoted;
+                is_quoted = !is_quoted;
                 word.get_or_insert_default();
             }
-            '\\' if quoted => word.get_or_insert_default().extend(chars.next()),
-            c if c.is_whitespace() && !quoted => words.extend(word.take()),
+            '\\' if is_quoted => word.get_or_insert_default().extend(chars.next()),
+            c if c.is_whitespace() && !is_quoted => words.extend(word.take()),
             c => word.get_or_insert_default().push(c),
         }
     }
     words.extend(word);
-    if quoted { Err("unterminated double quote".into()) } else { Ok(words) }
+    if is_quoted { Err("unterminated double quote".into()) } else { Ok(words) }
 }
 
 impl Clause {
@@ -132,7 +132,7 @@ fn value_at_path<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
     if let Some(value) = fields.get(path) {
         return Some(value);
     }
-    path.match_indices('.').find_map(|(at, _)| value_at_path(fields.get(&path[..at])?, &path[at + 1..]))
+    path.match_indices('.').find_map(|(offset, _)| value_at_path(fields.get(&path[..offset])?, &path[offset + 1..]))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::event::LifecycleEvent;
 use crate::service::Service;
 
-/// Delay before a guest's ready mark is cleared. It limits the rate of changes, each of which is replicated to the
+/// Delay before a guest is recorded as not ready. It limits the rate of changes, each of which is replicated to the
 /// whole cluster.
 const UNREADY_DELAY: Duration = Duration::from_secs(1);
 
@@ -24,7 +24,12 @@ pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -
     let Instance { id, name, project, placement, .. } = instance;
     // Serializes requests that the guest sends on several connections at once.
     let _lock = service.locks.acquire(format!("status of {id}")).await?;
-    if service.latest_view().instances.get(id).is_none_or(|current| is_ready == is_marked_ready(current)) {
+    if service
+        .latest_view()
+        .instances
+        .get(id)
+        .is_none_or(|latest_instance| is_ready == is_marked_ready(latest_instance))
+    {
         return Ok(());
     }
     if !is_ready {
@@ -32,8 +37,8 @@ pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -
     }
     let (_, epoch) =
         placement.owner().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
-    let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
-    service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
+    let changes = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
+    service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set: changes })).await?;
     if is_ready {
         service.tasks.events.publish_lifecycle(LifecycleEvent {
             action: "instance-ready".into(),

@@ -1,8 +1,8 @@
-//! Keeps a role on a project from reaching the host, or another project.
+//! Prevents a user with a role on a project from gaining access to the host or to another project.
 //!
 //! The state machine confines restricted projects for every caller. In any other project, only an administrator may
-//! give an instance access to its host. Others can view, start and stop such an instance, but cannot change or enter
-//! it, nor change the profiles and volumes that it uses.
+//! give an instance access to its host. Other users can view, start and stop such an instance, but cannot change it,
+//! run commands in it, or change the profiles and volumes that it uses.
 
 use basalt_model::access::Need;
 use basalt_model::instance::Instance;
@@ -19,10 +19,10 @@ fn needs_check(caller: &Identity) -> bool {
     reaches_guest && !caller.rights.has_on_server(Need::Cluster)
 }
 
-/// Whether the objects of a project may give access to a host or to another project. The default project always may,
-/// because other projects can share its objects.
+/// Whether the objects of a project may give access to a host or to another project. Those of the default project
+/// always may, because other projects can share them.
 fn is_unconfined(state: &ClusterState, project: &ProjectName) -> bool {
-    project.is_default() || state.projects.get(project).is_some_and(|found| !restriction::is_restricted(found))
+    project.is_default() || state.projects.get(project).is_some_and(|record| !restriction::is_restricted(record))
 }
 
 fn host_access_error(object: &str, setting: &str, project: &ProjectName) -> Error {
@@ -38,8 +38,9 @@ pub(crate) fn check_instance(caller: &Identity, state: &ClusterState, instance: 
     if !needs_check(caller) {
         return Ok(());
     }
-    let planned = instance.placement.moving().map(|moving| (&moving.plan.project, &moving.plan.spec));
-    for (project, spec) in planned.into_iter().chain([(&instance.project, &instance.spec)]) {
+    let spec_after_move =
+        instance.placement.moving().map(|current_move| (&current_move.plan.project, &current_move.plan.spec));
+    for (project, spec) in spec_after_move.into_iter().chain([(&instance.project, &instance.spec)]) {
         if let Some(setting) = state.find_host_access_in_spec(project, spec) {
             return Err(host_access_error(&format!("instance {}", instance.name), &setting, project));
         }
@@ -48,11 +49,16 @@ pub(crate) fn check_instance(caller: &Identity, state: &ClusterState, instance: 
 }
 
 /// Checks that the caller may influence an instance through an `object` that the instance uses.
-fn check_using_instance(caller: &Identity, state: &ClusterState, object: &str, user: &Instance) -> Result<(), Error> {
-    if !caller.has_right(caller.required_right, &user.project) {
+fn check_using_instance(
+    caller: &Identity,
+    state: &ClusterState,
+    object: &str,
+    instance: &Instance,
+) -> Result<(), Error> {
+    if !caller.has_right(caller.required_right, &instance.project) {
         return Err(Error::Forbidden(format!("{object} is used by another project: ask an administrator")));
     }
-    check_instance(caller, state, user)
+    check_instance(caller, state, instance)
 }
 
 /// Checks that the caller may use a volume for its request.
@@ -61,58 +67,62 @@ pub(crate) fn check_volume(caller: &Identity, state: &ClusterState, volume: &Cus
         return Ok(());
     }
     let object = format!("storage volume {}", volume.name);
-    state.instances_using(volume).try_for_each(|user| check_using_instance(caller, state, &object, user))
+    state.instances_using(volume).try_for_each(|instance| check_using_instance(caller, state, &object, instance))
 }
 
-/// Checks the effect of applying a command to the state `before`. This covers every kind of request, wherever its
-/// settings come from.
-pub(crate) fn check_command(caller: &Identity, before: &ClusterState, command: &Command) -> Result<(), Error> {
-    if !needs_check(caller) || !caller.rights.projects.keys().any(|project| is_unconfined(before, project)) {
+/// Checks the effect of applying a command to `old_state`. This covers every kind of request, wherever its settings
+/// come from.
+pub(crate) fn check_command(caller: &Identity, old_state: &ClusterState, command: &Command) -> Result<(), Error> {
+    if !needs_check(caller) || !caller.rights.projects.keys().any(|project| is_unconfined(old_state, project)) {
         return Ok(());
     }
-    let mut after = before.clone();
-    after.apply(command)?;
-    check_instances(caller, before, &after)?;
-    check_profiles(caller, before, &after)?;
-    check_volumes(caller, before, &after)
+    let mut new_state = old_state.clone();
+    new_state.apply(command)?;
+    check_instances(caller, old_state, &new_state)?;
+    check_profiles(caller, old_state, &new_state)?;
+    check_volumes(caller, old_state, &new_state)
 }
 
-fn check_instances(caller: &Identity, before: &ClusterState, after: &ClusterState) -> Result<(), Error> {
+fn check_instances(caller: &Identity, old_state: &ClusterState, new_state: &ClusterState) -> Result<(), Error> {
     for instance in
-        after.instances.values().filter(|instance| caller.has_right(caller.required_right, &instance.project))
+        new_state.instances.values().filter(|instance| caller.has_right(caller.required_right, &instance.project))
     {
-        let earlier = before.instances.get(&instance.id);
-        if earlier != Some(instance) {
-            check_instance(caller, after, instance)?;
-            earlier.map_or(Ok(()), |earlier| check_instance(caller, before, earlier))?;
+        let old_instance = old_state.instances.get(&instance.id);
+        if old_instance != Some(instance) {
+            check_instance(caller, new_state, instance)?;
+            old_instance.map_or(Ok(()), |old_instance| check_instance(caller, old_state, old_instance))?;
         }
     }
     Ok(())
 }
 
-fn check_profiles(caller: &Identity, before: &ClusterState, after: &ClusterState) -> Result<(), Error> {
-    for (key, profile) in after.profiles.iter() {
-        let earlier = before.profiles.get(key);
-        if earlier.is_some_and(|earlier| earlier.config == profile.config && earlier.devices == profile.devices) {
+fn check_profiles(caller: &Identity, old_state: &ClusterState, new_state: &ClusterState) -> Result<(), Error> {
+    for (key, profile) in new_state.profiles.iter() {
+        let old_profile = old_state.profiles.get(key);
+        if old_profile
+            .is_some_and(|old_profile| old_profile.config == profile.config && old_profile.devices == profile.devices)
+        {
             continue;
         }
         let object = format!("profile {}", profile.name);
-        if let Some(setting) = after.find_host_access(&profile.project, &profile.config, &profile.devices) {
+        if let Some(setting) = new_state.find_host_access(&profile.project, &profile.config, &profile.devices) {
             return Err(host_access_error(&object, &setting, &profile.project));
         }
-        for state in [before, after] {
-            let mut users = state.profile_users(&profile.project, &profile.name);
-            users.try_for_each(|user| check_using_instance(caller, state, &object, user))?;
+        for state in [old_state, new_state] {
+            let mut instances = state.profile_users(&profile.project, &profile.name);
+            instances.try_for_each(|instance| check_using_instance(caller, state, &object, instance))?;
         }
     }
     Ok(())
 }
 
-fn check_volumes(caller: &Identity, before: &ClusterState, after: &ClusterState) -> Result<(), Error> {
-    for volume in after.volumes.values().filter(|volume| is_unconfined(after, &volume.project)) {
-        let Some(earlier) = before.volumes.get(&volume.id) else { continue };
-        if earlier != volume || after.instances_using(volume).count() > before.instances_using(earlier).count() {
-            check_volume(caller, before, earlier)?;
+fn check_volumes(caller: &Identity, old_state: &ClusterState, new_state: &ClusterState) -> Result<(), Error> {
+    for volume in new_state.volumes.values().filter(|volume| is_unconfined(new_state, &volume.project)) {
+        let Some(old_volume) = old_state.volumes.get(&volume.id) else { continue };
+        if old_volume != volume
+            || new_state.instances_using(volume).count() > old_state.instances_using(old_volume).count()
+        {
+            check_volume(caller, old_state, old_volume)?;
         }
     }
     Ok(())

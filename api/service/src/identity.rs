@@ -1,4 +1,4 @@
-//! Callers and their rights.
+//! Identifies the callers of requests, and answers questions about their rights.
 
 pub mod isolation;
 pub mod lease;
@@ -56,7 +56,7 @@ pub struct Principal {
     pub username: String,
     /// Address of the caller.
     pub address: String,
-    /// Login that a browser used.
+    /// The login session, if the caller is a browser.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginId>,
     /// Version of the state that the caller's rights were read from; `None` if `access` describes them fully. A member
@@ -95,24 +95,25 @@ impl Protocol {
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub principal: Principal,
-    /// Whether another member sent the request, for itself or for its caller. If so, answer for this member alone.
+    /// Whether another member sent the request, for itself or for its caller. If so, the response covers only this
+    /// member.
     pub is_from_member: bool,
     /// Certificate of a TLS caller connected directly to this member.
     pub certificate: Option<Arc<PeerCertificate>>,
     /// The right that the request needs.
     pub required_right: Need,
     pub rights: Arc<Rights>,
-    /// Set for a login that exists only in this member's memory. Other members treat the caller as the unix socket, so
-    /// this member must end its streams when the login ends.
+    /// Set for a login that exists only in this member's memory. Other members treat the caller like a client of the
+    /// unix socket, so this member must end the caller's streams when the login ends.
     pub local_login: Option<LocalLogin>,
 }
 
 impl Identity {
-    /// Returns a caller that is connected to this member and has the rights of its trust.
-    pub fn new(seen: Principal) -> Self {
-        let rights = Arc::new(seen.access.rights());
+    /// Returns a caller that is connected to this member, with the rights that `principal.access` implies.
+    pub fn new(principal: Principal) -> Self {
+        let rights = Arc::new(principal.access.rights());
         Identity {
-            principal: seen,
+            principal,
             is_from_member: false,
             certificate: None,
             required_right: Need::Nothing,
@@ -126,7 +127,7 @@ impl Identity {
         Identity::new(new_forwarded_identity(trust, Protocol::Tls, String::new(), String::new()))
     }
 
-    /// Returns a caller that has proved to be `id`. It has no rights until it is [admitted](Identity::with_rights_for).
+    /// Returns a caller that has authenticated as `id`. It has no rights until [`Identity::with_rights_for`] is called.
     pub fn authenticated(id: &IdentityId, login: Option<LoginId>, address: String) -> Self {
         let protocol = match id.method {
             Method::Tls => Protocol::Tls,
@@ -135,13 +136,13 @@ impl Identity {
             Method::Bearer => Protocol::Bearer,
             Method::Unix => Protocol::Unix,
         };
-        let seen = new_forwarded_identity(
+        let principal = new_forwarded_identity(
             Trust::Projects(std::collections::BTreeSet::new()),
             protocol,
             id.id.clone(),
             address,
         );
-        Identity { rights: Arc::default(), ..Identity::new(Principal { login, ..seen }) }
+        Identity { rights: Arc::default(), ..Identity::new(Principal { login, ..principal }) }
     }
 
     /// Returns who the caller is; `None` if it is untrusted, or is a member.
@@ -171,9 +172,9 @@ impl Identity {
 
     /// Whether the caller's rights come from the state, and may be withdrawn without this member knowing yet.
     pub fn is_revocable(&self) -> bool {
-        let permanent =
+        let is_permanent =
             matches!(self.principal.protocol, Protocol::Unix | Protocol::Cluster) && self.principal.login.is_none();
-        !permanent && self.principal.access != Trust::Untrusted
+        !is_permanent && self.principal.access != Trust::Untrusted
     }
 
     /// Whether the caller has the right that its request needs in a project. An untrusted caller, which only reaches
@@ -191,9 +192,11 @@ impl Identity {
     pub fn metrics_projects<'a>(&'a self, view: &'a StateView) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
         match &self.principal.access {
             Trust::Projects(projects) => (!self.rights.metrics).then_some(projects),
-            Trust::Metrics => {
-                self.principal.certificate(view).filter(|known| known.restricted).map(|known| &known.projects)
-            }
+            Trust::Metrics => self
+                .principal
+                .certificate(view)
+                .filter(|certificate| certificate.restricted)
+                .map(|certificate| &certificate.projects),
             Trust::Full | Trust::Untrusted => None,
         }
     }
@@ -206,12 +209,12 @@ impl Identity {
             }
             Trust::Projects(projects) => {
                 let names: Vec<&str> = projects.iter().map(ProjectName::as_str).collect();
-                let own = match names[..] {
+                let allowed_projects = match names[..] {
                     [] => "no project".to_owned(),
-                    [one] => format!("project {one}"),
+                    [name] => format!("project {name}"),
                     _ => format!("projects {}", names.join(", ")),
                 };
-                Error::Forbidden(format!("this certificate is restricted to {own}: ask an administrator"))
+                Error::Forbidden(format!("this certificate is restricted to {allowed_projects}: ask an administrator"))
             }
             Trust::Full | Trust::Metrics | Trust::Untrusted => Error::NotTrusted,
         }
@@ -226,12 +229,12 @@ impl Identity {
         ))
     }
 
-    /// Whether this is the caller that an operation belongs to. Some client libraries open streams without their
-    /// certificate: for them, the address decides.
+    /// Whether this caller is the `requestor` of an operation. Some client libraries open streams without their
+    /// certificate, so for a caller without a user name, the IP address decides.
     pub fn is_requestor(&self, requestor: &Requestor) -> bool {
-        let host = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip());
+        let ip_of = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip());
         if self.principal.username.is_empty() {
-            host(&self.principal.address).is_some_and(|caller_ip| host(&requestor.address) == Some(caller_ip))
+            ip_of(&self.principal.address).is_some_and(|caller_ip| ip_of(&requestor.address) == Some(caller_ip))
         } else {
             self.is_trusted()
                 && self.principal.protocol.as_str() == requestor.protocol
@@ -250,7 +253,7 @@ impl Identity {
     /// Returns the header value that identifies this caller to another member.
     pub fn to_header_value(&self) -> String {
         match self.principal.checked_at {
-            // The receiver derives the trust, which may be too long for a header.
+            // Omit `access`, which may be too long for a header: the receiver derives it from the state.
             Some(_) => token::encode(&Principal { access: Trust::Untrusted, ..self.principal.clone() }),
             None => token::encode(&self.principal),
         }
@@ -261,7 +264,7 @@ pub fn new_forwarded_identity(access: Trust, protocol: Protocol, username: Strin
     Principal { access, protocol, username, address, login: None, checked_at: None }
 }
 
-/// Returns all identities, including the certificates that have no record.
+/// Returns all identities, including the trusted certificates that have no identity record.
 pub fn all_identity_ids(view: &StateView) -> std::collections::BTreeSet<IdentityId> {
     let certificates = view.certificates.keys().map(|fingerprint| IdentityId::new(Method::Tls, fingerprint));
     view.access.identities.keys().cloned().chain(certificates).collect()
@@ -277,8 +280,8 @@ pub fn certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certi
 
 /// Returns the name to show for an identity.
 pub fn display_name(view: &StateView, id: &IdentityId) -> String {
-    let of_certificate = certificate(view, id).map(|known| &known.name);
-    of_certificate.or_else(|| Some(&view.access.identities.get(id)?.name)).unwrap_or(&id.id).clone()
+    let certificate_name = certificate(view, id).map(|record| &record.name);
+    certificate_name.or_else(|| Some(&view.access.identities.get(id)?.name)).unwrap_or(&id.id).clone()
 }
 
 pub fn certificate_trust(certificate: Option<&Certificate>) -> Trust {

@@ -26,13 +26,13 @@ fn find_overdue_backups(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut due_times = DueTimes::new(now);
     for volume in state.ready_volumes() {
-        let name = BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name()));
-        let Some(target) = name.and_then(|name| state.backup_targets.get(&name)) else { continue };
-        let own_schedule = volume.config_value(BACKUPS_SCHEDULE.name());
+        let target_name = BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name()));
+        let Some(target) = target_name.and_then(|target_name| state.backup_targets.get(&target_name)) else { continue };
+        let volume_schedule = volume.config_value(BACKUPS_SCHEDULE.name());
         let series = state.series.get(&(volume.id, target.name.clone()));
         let last_run = series.and_then(|series| series.last.as_ref());
         let has_failed = last_run.is_some_and(|run| run.failed.is_some());
-        if has_failed || !due_times.is_overdue(target, own_schedule, series, volume.created_at()) {
+        if has_failed || !due_times.is_overdue(target, volume_schedule, series, volume.created_at()) {
             continue;
         }
         let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().query_suffix());
@@ -62,10 +62,11 @@ fn check_damaged_backups(state: &ClusterState, target: &BackupTarget) -> Option<
 
 fn check_verification_age(state: &ClusterState, target: &BackupTarget, now: Timestamp) -> Option<Finding> {
     let name = &target.name;
-    let has_backups = state.series.iter().any(|((_, of), series)| of == name && series.newest != Timestamp::NEVER);
+    let has_backups =
+        state.series.iter().any(|((_, target_name), series)| target_name == name && series.newest != Timestamp::NEVER);
     let message = match &target.verified {
         None => format!("no backup in {name} has ever been verified"),
-        Some(last) if last.at.plus_secs(MONTH_MINUTES * 60) < now => {
+        Some(last_verification) if last_verification.at.plus_secs(MONTH_MINUTES * 60) < now => {
             format!("no backup in {name} was verified for a month")
         }
         Some(_) => return None,

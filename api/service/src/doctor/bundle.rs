@@ -1,5 +1,5 @@
-//! The files of a support bundle. Each field is listed here, so that a new field of the state stays out until it is
-//! added. Descriptions, certificates, tokens and identities are never included.
+//! Builds the files of a support bundle. Every included field is listed explicitly, so that a new field of the state
+//! stays out until it is added here. Descriptions, certificates, tokens and identities are never included.
 
 mod secrets;
 
@@ -16,18 +16,24 @@ use serde_json::{Value, json};
 
 use secrets::SecretScrubber;
 
-/// Name of the only file of a member that has free text.
+/// Name of a member's log file, which is its only file with free text.
 const LOG_FILE_NAME: &str = "agent.log";
 
 /// Returns the files about a member's own host.
-pub fn host_files(me: NodeId, facts: &HostFacts, telemetry: &dyn Telemetry, log: String) -> BTreeMap<String, String> {
-    let load = telemetry.load(me).unwrap_or_default();
-    let space = |(pool, (free, total)): (String, (u64, u64))| json!({"pool": pool, "free": free, "total": total});
+pub fn host_files(
+    local_member: NodeId,
+    facts: &HostFacts,
+    telemetry: &dyn Telemetry,
+    log: String,
+) -> BTreeMap<String, String> {
+    let load = telemetry.load(local_member).unwrap_or_default();
+    let describe_space =
+        |(pool, (free, total)): (String, (u64, u64))| json!({"pool": pool, "free": free, "total": total});
     let host = json!({
         "hostname": facts.hostname, "os": [facts.os_name, facts.os_version], "kernel": facts.kernel_version,
         "architecture": facts.kernel_architecture, "engines": facts.drivers, "storage_drivers": facts.storage_drivers,
         "features": facts.features, "cpus": facts.cpus, "load": load.load1, "memory_total": facts.memory_total,
-        "memory_available": load.memory_available, "pools": Vec::from_iter(telemetry.pool_space().into_iter().map(space)),
+        "memory_available": load.memory_available, "pools": Vec::from_iter(telemetry.pool_space().into_iter().map(describe_space)),
     });
     [("host.json".to_owned(), format!("{host:#}\n")), (LOG_FILE_NAME.to_owned(), log)].into()
 }
@@ -35,16 +41,16 @@ pub fn host_files(me: NodeId, facts: &HostFacts, telemetry: &dyn Telemetry, log:
 /// Adds the state to the files of the members, and removes secrets from all free text.
 pub fn build_bundle(
     state: &ClusterState,
-    standing: &RaftStatus,
+    raft_status: &RaftStatus,
     mut checkup: Checkup,
     mut files: BTreeMap<String, String>,
 ) -> Bundle {
     let mut secrets = SecretScrubber::default();
-    let cluster = describe_cluster(state, standing, &mut secrets);
+    let cluster = describe_cluster(state, raft_status, &mut secrets);
     let storage = describe_storage(state, &mut secrets);
     let guests = describe_instances_and_profiles(state, &mut secrets);
-    let network = |one: &Network| json!({"name": one.name, "project": one.project, "type": one.kind.as_str(), "config": secrets.redact_config(&one.config)});
-    let networks: Value = state.networks.values().map(network).collect();
+    let describe_network = |network_record: &Network| json!({"name": network_record.name, "project": network_record.project, "type": network_record.kind.as_str(), "config": secrets.redact_config(&network_record.config)});
+    let networks: Value = state.networks.values().map(describe_network).collect();
     // Free text is scrubbed last, because the steps above collect the secrets.
     for finding in &mut checkup.findings {
         finding.what = secrets.scrub(&finding.what);
@@ -54,22 +60,22 @@ pub fn build_bundle(
         .filter(|(name, _)| name.ends_with(LOG_FILE_NAME))
         .for_each(|(_, text)| *text = secrets.scrub(text));
     let warnings = describe_warnings(state, &secrets);
-    let all = [("cluster", cluster), ("storage", storage), ("instances", guests), ("networks", networks)];
-    let all = all.into_iter().chain([("warnings", warnings)]);
-    files.extend(all.map(|(name, content)| (format!("{name}.json"), format!("{content:#}\n"))));
+    let documents = [("cluster", cluster), ("storage", storage), ("instances", guests), ("networks", networks)];
+    let documents = documents.into_iter().chain([("warnings", warnings)]);
+    files.extend(documents.map(|(name, content)| (format!("{name}.json"), format!("{content:#}\n"))));
     Bundle { checkup, files }
 }
 
-fn describe_cluster(state: &ClusterState, standing: &RaftStatus, secrets: &mut SecretScrubber) -> Value {
+fn describe_cluster(state: &ClusterState, raft_status: &RaftStatus, secrets: &mut SecretScrubber) -> Value {
     let mut members = Vec::new();
     let mut projects = Vec::new();
     for member in state.members.values() {
-        let host = &member.announced;
+        let announcement = &member.announced;
         members.push(json!({
             "id": member.id, "name": member.name, "health": member.health, "duty": member.duty, "roles": member.roles,
-            "groups": member.groups, "version": host.version, "feature_level": host.feature_level,
-            "api_address": host.api_address, "cluster_address": host.cluster_address, "cpus": host.cpus,
-            "memory": host.memory, "engines": host.drivers, "config": secrets.redact_config(&member.config),
+            "groups": member.groups, "version": announcement.version, "feature_level": announcement.feature_level,
+            "api_address": announcement.api_address, "cluster_address": announcement.cluster_address, "cpus": announcement.cpus,
+            "memory": announcement.memory, "engines": announcement.drivers, "config": secrets.redact_config(&member.config),
         }));
     }
     for project in state.projects.values() {
@@ -77,8 +83,8 @@ fn describe_cluster(state: &ClusterState, standing: &RaftStatus, secrets: &mut S
     }
     json!({
         "feature_level": state.feature_level, "config": secrets.redact_config(&state.config), "members": members,
-        "projects": projects, "asked": standing.me, "leader": standing.leader, "term": standing.term,
-        "voters": standing.voters, "stale": standing.stale, "last_log": standing.last_log, "applied": standing.applied.0,
+        "projects": projects, "asked": raft_status.me, "leader": raft_status.leader, "term": raft_status.term,
+        "voters": raft_status.voters, "stale": raft_status.stale, "last_log": raft_status.last_log, "applied": raft_status.applied.0,
     })
 }
 
@@ -87,11 +93,14 @@ fn describe_storage(state: &ClusterState, secrets: &mut SecretScrubber) -> Value
     let mut volumes = Vec::new();
     let mut targets = Vec::new();
     for pool in state.pools.values() {
-        let own = pool.member_config.iter();
-        let own: Value =
-            own.map(|(member, config)| json!({"member": member, "config": secrets.redact_config(config)})).collect();
+        let member_configs = pool.member_config.iter();
+        let member_configs: Value = member_configs
+            .map(|(member, config)| json!({"member": member, "config": secrets.redact_config(config)}))
+            .collect();
         let config = secrets.redact_config(&pool.config);
-        pools.push(json!({"name": pool.name, "driver": pool.kind.as_str(), "config": config, "members": own}));
+        pools.push(
+            json!({"name": pool.name, "driver": pool.kind.as_str(), "config": config, "members": member_configs}),
+        );
     }
     for volume in state.volumes.values() {
         volumes.push(json!({
@@ -133,14 +142,15 @@ fn describe_devices(devices: &Devices, secrets: &mut SecretScrubber) -> Value {
 }
 
 fn describe_warnings(state: &ClusterState, secrets: &SecretScrubber) -> Value {
-    let shown = |one: &Warning| {
-        // A resolved warning may quote a value that has since been removed, and can no longer be recognised.
-        let is_open = one.status != Status::Resolved;
+    let describe_warning = |warning: &Warning| {
+        // A resolved warning may quote a secret that has since been removed from the configuration, which the scrubber
+        // would not recognize.
+        let is_open = warning.status != Status::Resolved;
         json!({
-            "type": one.cause.kind.as_str(), "object": one.cause.entity, "project": one.cause.project,
-            "member": one.cause.node, "status": one.status.as_str(), "count": one.count,
-            "last_seen_at": clock::text(one.last_seen), "message": is_open.then(|| secrets.scrub(&one.message)),
+            "type": warning.cause.kind.as_str(), "object": warning.cause.entity, "project": warning.cause.project,
+            "member": warning.cause.node, "status": warning.status.as_str(), "count": warning.count,
+            "last_seen_at": clock::text(warning.last_seen), "message": is_open.then(|| secrets.scrub(&warning.message)),
         })
     };
-    state.warnings.values().map(shown).collect()
+    state.warnings.values().map(describe_warning).collect()
 }

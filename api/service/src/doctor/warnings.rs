@@ -1,4 +1,4 @@
-//! The open warnings of the cluster as findings.
+//! Converts the open warnings of the cluster to findings.
 
 use std::collections::BTreeMap;
 
@@ -37,17 +37,17 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
 
 pub(crate) fn findings_from_open_warnings(
     state: &ClusterState,
-    standing: &RaftStatus,
+    raft_status: &RaftStatus,
     answers: &HostCheckResponses,
     now: Timestamp,
 ) -> Vec<Finding> {
     // Without a quorum no warnings are recorded, so they are also derived from the state here.
-    let derived = find_problems(state, &standing.voters, now);
-    let mut all: BTreeMap<&Cause, (&String, Status)> =
-        derived.iter().map(|(cause, message)| (cause, (message, Status::New))).collect();
-    let recorded = state.warnings.values().filter(|warning| warning.status != Status::Resolved);
-    all.extend(recorded.map(|warning| (&warning.cause, (&warning.message, warning.status))));
-    let finding = |(cause, (message, status)): (&Cause, (&String, Status))| {
+    let derived_problems = find_problems(state, &raft_status.voters, now);
+    let mut problems: BTreeMap<&Cause, (&String, Status)> =
+        derived_problems.iter().map(|(cause, message)| (cause, (message, Status::New))).collect();
+    let recorded_warnings = state.warnings.values().filter(|warning| warning.status != Status::Resolved);
+    problems.extend(recorded_warnings.map(|warning| (&warning.cause, (&warning.message, warning.status))));
+    let to_finding = |(cause, (message, status)): (&Cause, (&String, Status))| {
         let member = cause.node.and_then(|node| state.members.get(&node)).map_or("", |member| member.name.as_str());
         if is_covered_by_host_check(cause, message, answers.get(member)) || follows_from_a_lost_member(state, cause) {
             return None;
@@ -60,10 +60,10 @@ pub(crate) fn findings_from_open_warnings(
         let (check, remedy) = check_and_remedy(cause.kind);
         let project = cause.project.as_ref().map(ProjectName::query_suffix).unwrap_or_default();
         let object = cause.entity.trim_start_matches("/1.0/");
-        let what = format!("{} ({object}{project}): {message}", cause.kind.as_str());
-        Some(Finding::new(severity, check, what, remedy).with_location(member))
+        let description = format!("{} ({object}{project}): {message}", cause.kind.as_str());
+        Some(Finding::new(severity, check, description, remedy).with_location(member))
     };
-    all.into_iter().filter_map(finding).collect()
+    problems.into_iter().filter_map(to_finding).collect()
 }
 
 /// Whether a warning only repeats that a member is offline.
@@ -71,8 +71,9 @@ fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
     if matches!(cause.kind, Kind::LowVoters | Kind::ImageReplicas) {
         return state.members.keys().any(|node| !state.is_online(*node));
     }
-    let is_of_lost = cause.node.is_some_and(|node| state.members.contains_key(&node) && !state.is_online(node));
-    is_of_lost && cause.kind == Kind::StandbyCopy
+    let is_of_offline_member =
+        cause.node.is_some_and(|node| state.members.contains_key(&node) && !state.is_online(node));
+    is_of_offline_member && cause.kind == Kind::StandbyCopy
 }
 
 /// Whether the answer of the member that a warning is about already reports the problem, or shows that it is gone.
@@ -81,7 +82,7 @@ fn is_covered_by_host_check(cause: &Cause, message: &str, answer: Option<&HostCh
         (Some(HostCheckResponse::Missing(_)), Kind::OfflineMember) => true,
         (Some(HostCheckResponse::Checked { .. }), Kind::HostLacks) => cause.project.is_none(),
         (Some(HostCheckResponse::Checked { checkup, .. }), Kind::NetworkFailure) => {
-            checkup.findings.iter().any(|found| found.what.ends_with(message))
+            checkup.findings.iter().any(|finding| finding.what.ends_with(message))
         }
         _ => false,
     }

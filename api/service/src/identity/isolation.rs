@@ -1,4 +1,5 @@
-//! A member without a leader does not learn that access was revoked, so it soon stops letting remote callers into guests.
+//! Detects that this member is isolated from the leader. It then does not learn of revoked access, so it soon stops
+//! letting remote callers into guests.
 
 use std::time::Duration;
 
@@ -7,24 +8,25 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
 
-/// Time without a leader for which the member relies on the rights that it knows.
+/// How long the member keeps relying on its copy of the callers' rights without contact with a leader.
 const MAX_TIME_WITHOUT_LEADER: Duration = Duration::from_secs(30);
-/// Time for an election. A member that has just started, or was the leader, has no recent contact to go by.
+/// Additional time to wait for an election, because a member that has just started, or was the leader, has no recent
+/// contact with a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_isolated(cluster: &dyn Cluster) -> bool {
-    let standing = cluster.raft_status();
-    if !standing.stale || standing.last_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER) {
+    let raft_status = cluster.raft_status();
+    if !raft_status.stale || raft_status.last_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER) {
         return false;
     }
-    let confirmed = async {
+    let quorum_read = async {
         while cluster.linearizable().await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
     };
-    timeout(ELECTION_TIMEOUT, confirmed).await.is_err()
+    timeout(ELECTION_TIMEOUT, quorum_read).await.is_err()
 }
 
 /// Checks that this member's knowledge of a remote caller's rights is recent enough.

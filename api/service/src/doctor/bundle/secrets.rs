@@ -1,4 +1,5 @@
-//! Decides which configuration values a bundle shows, and removes the others from messages that quote them.
+//! Decides which configuration values a support bundle shows, and removes the other values from messages that quote
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -15,7 +16,7 @@ const MIN_SECRET_BYTES: usize = 6;
 const NAME_KEYS: &[&str] =
     &["type", "nictype", "name", "network", "parent", "path", "pool", "source", instance::BACKUPS_TARGET.name()];
 
-/// Whether values of this format cannot hold a secret. Text, URLs and new formats can.
+/// Whether values of this format cannot hold a secret. Free text, URLs and any format that is not listed here can.
 fn cannot_hold_secret(check: Check) -> bool {
     use Check::{
         Address, Addresses, Allowance, Architecture, Bool, Cpu, DiskRate, Domain, Domains, Expiry, Gateway4, Gateway6,
@@ -28,38 +29,43 @@ fn cannot_hold_secret(check: Check) -> bool {
         || matches!(check, Domain | Domains | Expiry | Interval | Lease | Span | Schedule | Times | Architecture)
 }
 
-/// The values that have been omitted so far, by their first bytes.
+/// The values that have been omitted so far, indexed by their first `MIN_SECRET_BYTES` bytes.
 #[derive(Debug, Default)]
 pub(super) struct SecretScrubber(HashMap<[u8; MIN_SECRET_BYTES], BTreeSet<String>>);
 
 impl SecretScrubber {
-    /// Returns a configuration with only the allowed values. An omitted key of a family, such as `user.*`, is shown
-    /// under the name of the family.
+    /// Returns a configuration with only the allowed values. An omitted key that matches a wildcard entry, such as
+    /// `user.*`, is shown under the name of that entry.
     pub(super) fn redact_config(&mut self, config: &Config) -> BTreeMap<String, String> {
-        let mut shown = BTreeMap::new();
+        let mut redacted_config = BTreeMap::new();
         for (key, value) in config {
-            let entries = || OBJECTS.iter().filter_map(|object| keys::find(object.keys, key));
-            let allows = |entry: &Entry| cannot_hold_secret(entry.check) && entry.check.accepts(value).is_ok();
+            let matching_entries = || OBJECTS.iter().filter_map(|object| keys::find(object.keys, key));
+            let is_allowed_by = |entry: &Entry| cannot_hold_secret(entry.check) && entry.check.accepts(value).is_ok();
             let is_name = NAME_KEYS.contains(&key.as_str()) && !value.contains([':', '@']);
-            if is_name || entries().any(allows) {
-                shown.insert(key.clone(), value.clone());
+            if is_name || matching_entries().any(is_allowed_by) {
+                redacted_config.insert(key.clone(), value.clone());
             } else {
-                shown.insert(entries().next().map_or("<unknown>", |entry| entry.name).to_owned(), OMITTED.to_owned());
+                redacted_config.insert(
+                    matching_entries().next().map_or("<unknown>", |entry| entry.name).to_owned(),
+                    OMITTED.to_owned(),
+                );
                 self.record_secret(value);
             }
         }
-        shown
+        redacted_config
     }
 
     /// Records a secret in every form in which messages may quote it: each line, and the value that a line assigns,
     /// both verbatim and escaped.
     fn record_secret(&mut self, value: &str) {
-        let lines = value.lines().flat_map(|line| [line, line.split_once('=').map_or("", |(_, assigned)| assigned)]);
+        let lines = value
+            .lines()
+            .flat_map(|line| [line, line.split_once('=').map_or("", |(_, assigned_value)| assigned_value)]);
         for part in lines.map(str::trim) {
-            let quoted = format!("{part:?}");
-            for form in [part, &quoted[1..quoted.len() - 1]] {
-                if let Some(start) = form.as_bytes().first_chunk() {
-                    self.0.entry(*start).or_default().insert(form.to_owned());
+            let escaped_text = format!("{part:?}");
+            for form in [part, &escaped_text[1..escaped_text.len() - 1]] {
+                if let Some(prefix) = form.as_bytes().first_chunk() {
+                    self.0.entry(*prefix).or_default().insert(form.to_owned());
                 }
             }
         }
@@ -68,38 +74,42 @@ impl SecretScrubber {
     /// Returns free text without the omitted values, and without the credentials, paths and queries of URLs.
     pub(super) fn scrub(&self, text: &str) -> String {
         // All parts are found before any is removed, as they may overlap.
-        let mut hidden = vec![false; text.len()];
-        for (at, _) in text.char_indices() {
-            let rest = &text[at..];
-            let candidates = rest.as_bytes().first_chunk::<MIN_SECRET_BYTES>().and_then(|start| self.0.get(start));
+        let mut is_hidden = vec![false; text.len()];
+        for (offset, _) in text.char_indices() {
+            let remaining_text = &text[offset..];
+            let candidates =
+                remaining_text.as_bytes().first_chunk::<MIN_SECRET_BYTES>().and_then(|start| self.0.get(start));
             // The set is sorted, so the last match is the longest.
-            if let Some(secret) = candidates.into_iter().flatten().rfind(|secret| rest.starts_with(secret.as_str())) {
-                hidden[at..at + secret.len()].fill(true);
+            if let Some(secret) =
+                candidates.into_iter().flatten().rfind(|secret| remaining_text.starts_with(secret.as_str()))
+            {
+                is_hidden[offset..offset + secret.len()].fill(true);
             }
         }
-        for (at, separator) in text.match_indices("://") {
-            let start = at + separator.len();
+        for (offset, separator) in text.match_indices("://") {
+            let start = offset + separator.len();
             let url = text[start..].split(char::is_whitespace).next().unwrap_or_default();
             let host = host_range(url);
-            hidden[start..start + host.start].fill(true);
-            hidden[start + host.end..start + url.len()].fill(true);
+            is_hidden[start..start + host.start].fill(true);
+            is_hidden[start + host.end..start + url.len()].fill(true);
         }
-        let mut clean = String::new();
-        for (at, next) in text.char_indices() {
-            if !hidden[at] {
-                clean.push(next);
-            } else if at == 0 || !hidden[at - 1] {
-                clean.push_str(OMITTED);
+        let mut scrubbed_text = String::new();
+        for (offset, character) in text.char_indices() {
+            if !is_hidden[offset] {
+                scrubbed_text.push(character);
+            } else if offset == 0 || !is_hidden[offset - 1] {
+                scrubbed_text.push_str(OMITTED);
             }
         }
-        clean
+        scrubbed_text
     }
 }
 
-/// Returns where the host is in a URL without its scheme, with the characters that delimit it; empty if that is ambiguous.
+/// Returns the range of the host in a URL without its scheme, including the characters that delimit it; empty if the
+/// host is ambiguous.
 fn host_range(url: &str) -> Range<usize> {
     let start = url.rfind('@').unwrap_or_default();
-    let end = url.find(['/', '?', '#']).map_or(url.len(), |at| at + 1);
+    let end = url.find(['/', '?', '#']).map_or(url.len(), |offset| offset + 1);
     if start < end { start..end } else { 0..0 }
 }
 
