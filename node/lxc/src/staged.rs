@@ -12,7 +12,7 @@
 //!
 //! **Invariants.** This module never removes a file, as the files belong to users. Mounts are only detached, and the
 //! empty mount points disappear with their tmpfs. Each mount has all its options before it is attached. Mount events
-//! propagate from the source, never to it: what is unmounted here stays mounted there.
+//! propagate from the source to the staging mount, never back, so unmounting here does not affect the source.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -46,24 +46,25 @@ const RESOLVE_WITHIN_SOURCE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
 
-/// Returns what a guest mounts for a disk: its source or, with options that only the host can set, a mount of that.
-/// `runtime_directory` is that of the guest, here and below.
+/// Returns the host path that a guest mounts for a disk: the disk's source or, if the disk has options that only the
+/// host can set, its staging mount. `runtime_directory` is that of the guest, here and below.
 pub(crate) fn mount_source(runtime_directory: &Path, disk: &Disk) -> Result<PathBuf, Error> {
     match staging_name(disk) {
         None => Ok(disk.source.clone()),
         Some(name) if name.len() <= MAX_FILE_NAME_BYTES => Ok(staging_directory(runtime_directory).join(name)),
         Some(_) => {
-            let why = if exposes_whole_source(disk) {
+            let reason = if exposes_whole_source(disk) {
                 "the path is too long for readonly, recursive=false or raw.mount.options: use a shorter link to it"
             } else {
                 "the path in the volume is too long: use a parent directory"
             };
-            Err(Error::Unsupported(format!("device {}: source: {why}", disk.device)))
+            Err(Error::Unsupported(format!("device {}: source: {reason}", disk.device)))
         }
     }
 }
 
-/// Makes the mounts that a guest needs and does not have yet. Returns the devices for which that fails, and why.
+/// Creates the staging mounts that a guest needs and does not have yet. Returns the name of each device for which that
+/// fails, with the error.
 pub(crate) async fn mount_all(runtime_directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
     let mut failures = Vec::new();
     for disk in &guest.disks {
@@ -81,13 +82,14 @@ pub(crate) fn remove_unused(runtime_directory: &Path, config: &str) -> io::Resul
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    let used: Vec<&Path> = config.split(' ').map(Path::new).filter(|path| path.starts_with(&directory)).collect();
-    if used.is_empty() {
+    let used_mount_points: Vec<&Path> =
+        config.split(' ').map(Path::new).filter(|path| path.starts_with(&directory)).collect();
+    if used_mount_points.is_empty() {
         return remove_all(runtime_directory);
     }
     for entry in entries {
         let mount_point = entry?.path();
-        if !used.contains(&mount_point.as_path()) {
+        if !used_mount_points.contains(&mount_point.as_path()) {
             unmount_all(&mount_point)?;
         }
     }
@@ -112,6 +114,7 @@ fn staging_directory(runtime_directory: &Path) -> PathBuf {
     Path::new(STAGING_ROOT).join(escape_as_file_name(&runtime_directory.to_string_lossy()))
 }
 
+/// The file name of a disk's staging mount, `OPTIONS=PATH`; `None` if the disk needs no staging mount.
 fn staging_name(disk: &Disk) -> Option<String> {
     let option_words = [(disk.options.is_non_recursive, "single"), (!exposes_whole_source(disk), "within")];
     let option_words = option_words.into_iter().filter_map(|(applies, word)| applies.then_some(word));
@@ -121,9 +124,9 @@ fn staging_name(disk: &Disk) -> Option<String> {
     (!option_words.is_empty()).then(|| format!("{option_words}={}", escape_as_file_name(&path.to_string_lossy())))
 }
 
-/// Whether two sources of a read-only disk differ only in who makes it read-only. Release 0.1.0 left that to LXC, and its
-/// running guests keep those mounts.
-pub(crate) fn is_same_but_for_read_only(one: &Path, other: &Path) -> bool {
+/// Whether two sources of a read-only disk differ only in whether a staging mount or LXC makes the disk read-only.
+/// Release 0.1.0 left that to LXC, and its running guests keep those mounts.
+pub(crate) fn is_same_but_for_read_only(first_source: &Path, second_source: &Path) -> bool {
     let writable_name = |source: &Path| {
         let name = source.file_name().unwrap_or_default().to_string_lossy();
         match name.split_once('=') {
@@ -134,7 +137,7 @@ pub(crate) fn is_same_but_for_read_only(one: &Path, other: &Path) -> bool {
             Some(_) | None => format!("={}", escape_as_file_name(&source.to_string_lossy())),
         }
     };
-    writable_name(one) == writable_name(other)
+    writable_name(first_source) == writable_name(second_source)
 }
 
 /// Returns the mount options of a disk, with the one that `readonly` stands for.
@@ -156,7 +159,7 @@ pub(crate) fn exposes_directory(disk: &Disk) -> bool {
     if exposes_whole_source(disk) {
         fs::is_dir(&disk.source)
     } else {
-        open_subpath(disk).and_then(|found| is_directory(&found)).unwrap_or(false)
+        open_subpath(disk).and_then(|descriptor| is_directory(&descriptor)).unwrap_or(false)
     }
 }
 
@@ -164,7 +167,7 @@ fn is_directory(descriptor: &OwnedFd) -> io::Result<bool> {
     block_in_place(|| Ok(FileType::from_raw_mode(fstat(descriptor)?.st_mode) == FileType::Directory))
 }
 
-/// Opens what a guest sees of a source, only to mount it.
+/// Opens the subpath of a disk's source with `O_PATH`, in order to mount it.
 fn open_subpath(disk: &Disk) -> io::Result<OwnedFd> {
     block_in_place(|| {
         let source = open(&disk.source, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
@@ -176,7 +179,7 @@ fn open_subpath(disk: &Disk) -> io::Result<OwnedFd> {
                 Err(Errno::LOOP) => {
                     return Err(io::Error::other(format!("a component of {} is a link", disk.subpath.display())));
                 }
-                found => return Ok(found?),
+                result => return Ok(result?),
             }
         }
     })
@@ -184,12 +187,12 @@ fn open_subpath(disk: &Disk) -> io::Result<OwnedFd> {
 
 /// Turns a path into the name of a file that needs no escapes in a config, nor in the kernel's list of mounts.
 fn escape_as_file_name(path: &str) -> String {
-    let letter = |letter: char| match letter {
+    let escape = |character: char| match character {
         '/' => "!".to_owned(),
-        '!' | '%' | '\\' | ' ' | '\t' => format!("%{:02X}", u32::from(letter)),
-        other => other.to_string(),
+        '!' | '%' | '\\' | ' ' | '\t' => format!("%{:02X}", u32::from(character)),
+        _ => character.to_string(),
     };
-    path.chars().map(letter).collect()
+    path.chars().map(escape).collect()
 }
 
 async fn mount_disk(runtime_directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<(), Error> {
@@ -218,9 +221,9 @@ async fn mount_disk_at(
     };
     let [_, group] = device_file::host_ids_of_root(container);
     ensure_staging_tmpfs(mount_point.parent().unwrap_or(mount_point), group)?;
-    let created =
+    let creation_result =
         if is_dir { fs::create_dir(mount_point) } else { block_in_place(|| File::create_new(mount_point)).map(drop) };
-    match created {
+    match creation_result {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
@@ -250,7 +253,8 @@ fn ensure_staging_tmpfs(directory: &Path, group: Option<u32>) -> io::Result<()> 
     })
 }
 
-/// Whether something is mounted there. Asks only the kernel: the file system may hang.
+/// Whether something is mounted at `mount_point`. Reads only the kernel's mount table, because the file system may
+/// hang.
 fn is_mounted(mount_point: &Path) -> io::Result<bool> {
     let mounts = fs::read("/proc/self/mountinfo")?;
     let has_mount_point =
@@ -286,8 +290,10 @@ fn build_detached_mount(
     let recursion_flag = if is_non_recursive { MsFlags::empty() } else { MsFlags::MS_REC };
     // Keep this open until it is mounted. Open it only after `unshare`: the kernel refuses to bind a file from the old
     // mount namespace.
-    let within = if exposes_whole_source(disk) { None } else { Some(open_subpath(disk)?) };
-    let source = within.as_ref().map(|found| PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd())));
+    let subpath_descriptor = if exposes_whole_source(disk) { None } else { Some(open_subpath(disk)?) };
+    let source = subpath_descriptor
+        .as_ref()
+        .map(|descriptor| PathBuf::from(format!("/proc/self/fd/{}", descriptor.as_raw_fd())));
     mount(Some(source.as_ref().unwrap_or(&disk.source)), mount_point, NONE, MsFlags::MS_BIND | recursion_flag, NONE)?;
     if !flags.is_empty() {
         add_flags(open_tree(CWD, mount_point, OpenTreeFlags::OPEN_TREE_CLOEXEC)?, &flags)?;
@@ -315,9 +321,9 @@ fn unmount_volumes(runtime_directory: &Path, source: &Path) -> io::Result<()> {
     }
     let mounts = fs::read("/proc/thread-self/mountinfo")?;
     for line in String::from_utf8_lossy(&mounts).lines() {
-        let point = PathBuf::from(unescape(line.split(' ').nth(4).unwrap_or_default()));
-        if point != state_directory && point.starts_with(&state_directory) {
-            unmount_all(&point)?;
+        let mount_point = PathBuf::from(unescape(line.split(' ').nth(4).unwrap_or_default()));
+        if mount_point != state_directory && mount_point.starts_with(&state_directory) {
+            unmount_all(&mount_point)?;
         }
     }
     Ok(())
@@ -333,19 +339,19 @@ fn lock_options() -> io::Result<()> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let mounts = format!("/proc/{}/ns/mnt", helper.id());
-    let mut enter = || -> io::Result<()> {
+    let namespace_path = format!("/proc/{}/ns/mnt", helper.id());
+    let mut enter_namespace = || -> io::Result<()> {
         let input = helper.stdin.as_mut().ok_or(ErrorKind::BrokenPipe)?;
         let output = helper.stdout.as_mut().ok_or(ErrorKind::BrokenPipe)?;
         // The echo shows that the namespaces exist.
         input.write_all(b"\n")?;
         output.read_exact(&mut [0])?;
-        Ok(setns(File::open(&mounts)?, CloneFlags::CLONE_NEWNS)?)
+        Ok(setns(File::open(&namespace_path)?, CloneFlags::CLONE_NEWNS)?)
     };
-    let entered = enter();
-    // This closes its input, which ends it.
+    let result = enter_namespace();
+    // `wait` closes the helper's input, which ends the helper.
     helper.wait()?;
-    entered.map_err(|error| io::Error::other(format!("cannot lock its options in a user namespace: {error}")))
+    result.map_err(|error| io::Error::other(format!("cannot lock its options in a user namespace: {error}")))
 }
 
 /// Reads a path as in fstab(5), or in the kernel's list of mounts.

@@ -1,14 +1,15 @@
-//! The agent inside a guest: that of Incus or LXD, from the host's package, reached over vsock(7).
+//! The client of the guest agent in a VM. The guest agent is that of Incus or LXD, from the host's package, and is
+//! reached over vsock(7).
 //!
 //! ```text
-//!   before the start   Keys, Share: what the guest mounts as `config`, and starts the agent from        keys, share
+//!   before the start   Keys, Share: the `config` share, from which the guest starts its agent           keys, share
 //!   Agent --vsock--> TLS, both sides pinned --> HTTP, one connection for each call                      client
 //!           state                     processes, memory, addresses                              state, report
-//!           exec --> our pipes or socket <--copied--> websockets <--> process in the guest              exec, pump
-//!           script                    shell scripts of ours: the clock, frozen file systems             script, quiesce
-//!           files --> a stream of SFTP
-//!   guest --> its agent --vsock--> TLS, the same certificates --> whoever answers                       calls
-//!   probe_port --vsock--> does it listen?                                                               port
+//!           exec --> host pipes or socket <--copied--> websockets <--> process in the guest             exec, pump
+//!           script                    Basalt's shell scripts: set the clock, freeze file systems        script, quiesce
+//!           files --> an SFTP stream
+//!   guest --> its agent --vsock--> TLS, the same certificates --> the host's guest API                  calls
+//!   probe_port --vsock--> checks whether the guest agent listens                                        port
 //! ```
 //!
 //! **Invariants.** Guests are not trusted: the size of an answer is bounded, and every call except the wait for a

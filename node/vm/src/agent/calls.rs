@@ -1,6 +1,6 @@
 //! Calls from a guest agent to its host, which forward the requests that programs send to `/dev/lxd/sock`.
 //!
-//! The certificates are those of our own calls to the agent, with client and server roles swapped.
+//! The certificates are those of the host's calls to the guest agent, with client and server roles swapped.
 
 use std::io;
 use std::sync::Arc;
@@ -68,10 +68,11 @@ pub async fn accept(stream: UnixStream, keys: &Keys) -> io::Result<TlsStream<Uni
 
 /// Trusts only the agent's own certificate.
 fn tls_config(keys: &Keys) -> Result<ServerConfig, BoxError> {
-    let mut trusted = RootCertStore::empty();
-    trusted.add(certificate(&keys.agent)?)?;
+    let mut trusted_certificates = RootCertStore::empty();
+    trusted_certificates.add(certificate(&keys.agent)?)?;
     let provider = basalt_tls::server_provider();
-    let verifier = WebPkiClientVerifier::builder_with_provider(trusted.into(), Arc::clone(&provider)).build()?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(trusted_certificates.into(), Arc::clone(&provider)).build()?;
     let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
     Ok(builder.with_client_cert_verifier(verifier).with_single_cert(vec![certificate(&keys.client)?], key)?)

@@ -1,4 +1,5 @@
-//! The share for the agent as a CD, for systems whose kernels cannot mount it: those of Red Hat and its relatives.
+//! Builds a CD image of the share that holds the guest agent and its keys, for guests whose kernels cannot mount the
+//! share, such as Red Hat and its derivatives.
 
 use std::fs::File;
 use std::io;
@@ -15,22 +16,23 @@ pub const SIZE: u64 = 64 << 20;
 
 /// Checks that the host can make the CD; the error says what to install.
 pub fn check() -> Result<(), String> {
-    let missing = || format!("this member has no {PROGRAM}, which builds the agent CD: apt-get install {PROGRAM}");
-    find_program(PROGRAM).map(drop).ok_or_else(missing)
+    let missing_program_message =
+        || format!("this member has no {PROGRAM}, which builds the agent CD: apt-get install {PROGRAM}");
+    find_program(PROGRAM).map(drop).ok_or_else(missing_program_message)
 }
 
-/// The image, in the directory for a VM's state.
-pub fn image_path(state: &Path) -> PathBuf {
-    state.join("agent.iso")
+/// The path of the image, in the directory for a VM's state.
+pub fn image_path(state_directory: &Path) -> PathBuf {
+    state_directory.join("agent.iso")
 }
 
-/// Writes the image again, in the same file: the engine may have it open.
-pub async fn write(runner: &dyn CommandRunner, state: &Path) -> Result<(), BoxError> {
+/// Rebuilds the image in the same file, because the engine may have that file open.
+pub async fn write(runner: &dyn CommandRunner, state_directory: &Path) -> Result<(), BoxError> {
     check()?;
-    let image = image_path(state);
-    // It contains the key of the agent.
+    let image = image_path(state_directory);
+    // Mode 0600, because the image contains the key of the guest agent.
     let file = block_in_place(|| File::options().write(true).create(true).truncate(false).mode(0o600).open(&image))?;
-    let [image, share] = [image, state.join("config")].map(|path| path.to_string_lossy().into_owned());
+    let [image, share] = [image, state_directory.join("config")].map(|path| path.to_string_lossy().into_owned());
     runner.run(Invocation::new(PROGRAM).args(["-quiet", "-R", "-V", "incus-agent", "-o", &image, &share])).await?;
     if block_in_place(|| file.metadata())?.len() > SIZE {
         return Err(io::Error::other(format!("the agent and its files take more than {} MiB", SIZE >> 20)).into());

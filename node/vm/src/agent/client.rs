@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   Transport::Kernel   socket of the family vsock to (context id, 8443)                         \
-//!   Transport::Socket   Unix socket of a program: "CONNECT 8443\n", "OK ...\n", then bytes        +--> TLS --> HTTP/1.1
-//!   Transport::Program  the same, and the socket stays open until the guest has answered          /
+//!   Transport::Socket   basalt-vmm's Unix socket: "CONNECT 8443\n", "OK ...\n", then bytes        +--> TLS --> HTTP/1.1
+//!   Transport::Program  vhost-device-vsock's socket: the same, kept open until the guest answers /
 //! ```
 //! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
 
@@ -39,8 +39,8 @@ use super::port::{PORT, connect_through_program, connect_through_socket};
 
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Largest answer in bytes; the longest is the state of a guest with many interfaces. A hostile guest can make it take many
-/// times as much memory here.
+/// The largest answer in bytes; the longest real one is the state of a guest with many interfaces. Parsing a hostile
+/// answer can take many times as much memory.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
 const MAX_MESSAGE_SIZE: usize = 4 << 20;
@@ -86,8 +86,8 @@ struct Envelope<T> {
 
 impl Client {
     pub(super) fn new(transport: Transport, keys: &Keys) -> Result<Self, Error> {
-        let unusable = |source| Error::Host { doing: "use the guest agent's keys", source };
-        Ok(Self { transport, tls: Arc::new(tls_config(keys).map_err(unusable)?).into() })
+        let key_error = |source| Error::Host { doing: "use the guest agent's keys", source };
+        Ok(Self { transport, tls: Arc::new(tls_config(keys).map_err(key_error)?).into() })
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<T, Error> {
@@ -105,8 +105,8 @@ impl Client {
 
     /// Sends a request whose reply has no data.
     pub(super) async fn send(&self, method: Method, path: &str, body: &Value, deadline: Duration) -> Result<(), Error> {
-        let sent = async { self.exchange::<Value>(method, path, body.to_string().into()).await.map(drop) };
-        with_deadline(deadline, path, sent).await
+        let request = async { self.exchange::<Value>(method, path, body.to_string().into()).await.map(drop) };
+        with_deadline(deadline, path, request).await
     }
 
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
@@ -134,7 +134,7 @@ impl Client {
         protocol: &'static str,
         deadline: Duration,
     ) -> Result<TokioIo<Upgraded>, Error> {
-        let upgraded = async {
+        let upgrade_connection = async {
             let (mut sender, connection) = self.open_http(path).await?;
             let _connection = spawn("agent upgrade", connection.with_upgrades());
             let request = Request::builder().uri(path).header(HOST, HOST_NAME);
@@ -146,17 +146,17 @@ impl Client {
             }
             hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| Error::failed(path, e))
         };
-        with_deadline(deadline, path, upgraded).await
+        with_deadline(deadline, path, upgrade_connection).await
     }
 
     pub(super) async fn websocket(&self, path: &str, deadline: Duration) -> Result<WebSocket, Error> {
-        let opened = async {
+        let open_websocket = async {
             let config = WebSocketConfig::default()
                 .max_message_size(Some(MAX_MESSAGE_SIZE))
                 .max_frame_size(Some(MAX_MESSAGE_SIZE));
             let address = format!("ws://{HOST_NAME}{path}");
-            let opened = tokio_tungstenite::client_async_with_config(address, self.open().await?, Some(config));
-            match Box::pin(opened).await {
+            let handshake = tokio_tungstenite::client_async_with_config(address, self.open().await?, Some(config));
+            match Box::pin(handshake).await {
                 Ok((socket, _)) => Ok(socket),
                 Err(tungstenite::Error::Http(response)) if EXPIRED_STATUSES.contains(&response.status()) => {
                     Err(Error::Expired)
@@ -164,7 +164,7 @@ impl Client {
                 Err(error) => Err(Error::failed("attach to a process", error)),
             }
         };
-        with_deadline(deadline, "attach to a process", opened).await
+        with_deadline(deadline, "attach to a process", open_websocket).await
     }
 
     async fn open_http(&self, path: &str) -> Result<HttpConnection, Error> {
@@ -172,60 +172,62 @@ impl Client {
     }
 
     async fn open(&self) -> Result<Stream, Error> {
-        let opened = async {
+        let open_stream = async {
             let stream = match &self.transport {
-                Transport::Kernel(guest) => connect_vsock(*guest).await?,
+                Transport::Kernel(context_id) => connect_vsock(*context_id).await?,
                 Transport::Socket(path) => connect_through_socket(path).await?,
                 Transport::Program(path) => connect_through_program(path).await?,
             };
             let name = ServerName::try_from(HOST_NAME).map_err(io::Error::other)?;
             self.tls.connect(name, stream).await
         };
-        match tokio::time::timeout(CONNECT_TIMEOUT, opened).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, open_stream).await {
             Ok(Ok(stream)) => Ok(stream),
-            // The peer is not the agent with our keys.
+            // The peer is not the guest agent with this instance's keys.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(Error::failed("connect", error)),
             Ok(Err(error)) => {
                 tracing::debug!(transport = ?self.transport, %error, "the agent does not answer");
                 Err(Error::Absent)
             }
-            Err(_late) => Err(Error::Absent),
+            Err(_elapsed) => Err(Error::Absent),
         }
     }
 }
 
 async fn with_deadline<T>(
     deadline: Duration,
-    doing: &str,
+    action: &str,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let late = |_| Err(Error::Timeout { doing: doing.to_owned(), after: deadline });
-    tokio::time::timeout(deadline, work).await.unwrap_or_else(late)
+    let timeout_error = |_| Err(Error::Timeout { doing: action.to_owned(), after: deadline });
+    tokio::time::timeout(deadline, work).await.unwrap_or_else(timeout_error)
 }
 
-pub(super) fn certificate(pair: &Identity) -> Result<CertificateDer<'static>, pem::Error> {
-    CertificateDer::from_pem_slice(pair.certificate.as_bytes())
+pub(super) fn certificate(identity: &Identity) -> Result<CertificateDer<'static>, pem::Error> {
+    CertificateDer::from_pem_slice(identity.certificate.as_bytes())
 }
 
 /// Trusts only the agent's own certificate.
 fn tls_config(keys: &Keys) -> Result<ClientConfig, BoxError> {
-    let mut trusted = RootCertStore::empty();
-    trusted.add(certificate(&keys.agent)?)?;
+    let mut trusted_certificates = RootCertStore::empty();
+    trusted_certificates.add(certificate(&keys.agent)?)?;
     let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
     let provider = basalt_tls::provider();
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
-    Ok(builder.with_root_certificates(trusted).with_client_auth_cert(vec![certificate(&keys.client)?], key)?)
+    Ok(builder
+        .with_root_certificates(trusted_certificates)
+        .with_client_auth_cert(vec![certificate(&keys.client)?], key)?)
 }
 
-async fn connect_vsock(guest: u32) -> io::Result<UnixStream> {
+async fn connect_vsock(context_id: u32) -> io::Result<UnixStream> {
     // The kernel gives up after two seconds.
-    let connected = spawn_blocking("vsock", move || {
+    let connect_task = spawn_blocking("vsock", move || {
         let socket = socket(AddressFamily::Vsock, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-        connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &VsockAddr::new(guest, PORT))?;
+        connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &VsockAddr::new(context_id, PORT))?;
         io::Result::Ok(socket)
     });
     // `UnixStream` works for vsock: reading, writing and closing are the same for all stream sockets.
-    let stream = std::os::unix::net::UnixStream::from(connected.await.map_err(io::Error::other)??);
+    let stream = std::os::unix::net::UnixStream::from(connect_task.await.map_err(io::Error::other)??);
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
 }

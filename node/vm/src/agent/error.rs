@@ -11,32 +11,33 @@ pub enum Error {
     /// No agent answers: the guest has none, or it is not running.
     #[error("VM agent isn't currently running")]
     Absent,
+    /// The action `doing` did not finish within the time `after`.
     #[error("{doing}: the guest agent did not respond within {} s", .after.as_secs())]
     Timeout { doing: String, after: Duration },
-    /// The connection broke, or the answer is invalid.
+    /// The connection broke during the action `doing`, or the answer is invalid.
     #[error("{doing}: no valid response from the guest agent")]
     Failed { doing: String, source: BoxError },
-    /// The agent no longer waits for the websockets of a process, and has not started it.
+    /// The guest agent has stopped waiting for the websockets of a process, and has not started the process.
     #[error("the guest was too slow to start the command: try again when it has more CPU time")]
     Expired,
     /// The agent's own message.
     #[error("{0}")]
     Refused(String),
-    /// A failure on the host.
+    /// The action `doing` failed on the host.
     #[error("cannot {doing}")]
     Host { doing: &'static str, source: BoxError },
 }
 
 impl Error {
-    pub(super) fn failed(doing: impl Into<String>, source: impl Into<BoxError>) -> Self {
-        Error::Failed { doing: doing.into(), source: source.into() }
+    pub(super) fn failed(action: impl Into<String>, source: impl Into<BoxError>) -> Self {
+        Error::Failed { doing: action.into(), source: source.into() }
     }
 
     /// The driver's error for the same failure.
     pub fn into_driver_error(self, id: InstanceId) -> basalt_driver::Error {
         match self {
             Error::Absent => basalt_driver::Error::NoAgent { id },
-            Error::Refused(why) => basalt_driver::Error::Unsupported(why),
+            Error::Refused(message) => basalt_driver::Error::Unsupported(message),
             Error::Timeout { .. } | Error::Failed { .. } | Error::Expired | Error::Host { .. } => {
                 basalt_driver::Error::Step {
                     id,

@@ -1,7 +1,7 @@
-//! Processes in a guest, on our pipes or socket.
+//! Runs processes in a VM through its guest agent, with their streams on pipes or a socket of the host.
 //!
 //! ```text
-//!   POST exec --> operation --+-- control <---- resizes, signals; we close it to kill, the agent at the process's end
+//!   POST exec --> operation --+-- control <---- resizes, signals; closed by the host to kill, by the agent at the exit
 //!                             +-- 0, 1, 2 <---> GuestIo                                                 see `pump`
 //!                             '-- GET --------> exit code, for some seconds after the end
 //! ```
@@ -40,7 +40,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Websockets that open within this time are safely within the 5 s that the agent waits for them.
 const SAFE_ATTACH_TIME: Duration = Duration::from_secs(4);
-/// The error of an operation whose websockets were late.
+/// The error text of an operation whose websockets were not opened in time.
 const NOT_ATTACHED: &str = "Timed out waiting for websockets";
 
 #[derive(Serialize)]
@@ -54,7 +54,7 @@ struct ExecBody<'a> {
     width: u16,
     height: u16,
     #[serde(rename = "wait-for-websocket")]
-    wait: bool,
+    wait_for_websocket: bool,
 }
 
 #[derive(Deserialize)]
@@ -103,7 +103,7 @@ impl EndedOperation {
             Some(code) if code >= 0 => Ok(code),
             // Agents do not report which signal ended a process.
             Some(_) if self.err.is_empty() => Ok(128 + signal.unwrap_or(SIGKILL)),
-            // Agents have exit codes for the usual failures only.
+            // The process could not be started. Guest agents have exit codes only for the usual reasons.
             Some(_) => Ok(NOT_EXECUTABLE),
             None => Err(Error::Refused(self.err)),
         }
@@ -116,35 +116,36 @@ struct AttachedProcess {
     io: GuestIo,
     streams: Streams,
     control: WebSocket,
-    /// Its result, if that is already known. The agent does not keep it for long.
+    /// The result of the process, if it is already known. The guest agent does not keep it for long.
     result: Option<EndedOperation>,
 }
 
 /// Creates an operation, and opens its websockets. The agent starts the process once it has all of them.
 async fn attach(client: &Client, request: &ExecRequest) -> Result<AttachedProcess, Error> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let operation: Operation = client.post("/1.0/exec", encode_request(request)?, CALL_TIMEOUT).await?;
-    let socket = |name| operation.attach(client, name);
+    let open_socket = |name| operation.attach(client, name);
     let (streams, control) = match request.terminal {
         Some(_) => {
-            let (control, terminal) = tokio::try_join!(socket("control"), socket("0"))?;
+            let (control, terminal) = tokio::try_join!(open_socket("control"), open_socket("0"))?;
             (Streams::terminal(terminal), control)
         }
         None => {
             let (control, stdin, stdout, stderr) =
-                tokio::try_join!(socket("control"), socket("0"), socket("1"), socket("2"))?;
+                tokio::try_join!(open_socket("control"), open_socket("0"), open_socket("1"), open_socket("2"))?;
             (Streams::pipes([stdin, stdout, stderr]), control)
         }
     };
     let (io, streams) = streams.map_err(pipe_error)?;
     let mut result = None;
-    // If its timer expires during an upgrade, the agent accepts that websocket, but neither starts the process nor closes it.
-    if begun.elapsed() > SAFE_ATTACH_TIME {
-        let found = client.get::<EndedOperation>(&operation.path(), CALL_TIMEOUT).await;
-        result = found.ok().filter(|found| found.status_code >= FIRST_FINAL_STATUS);
+    // If the guest agent's timer expires during an upgrade, the agent accepts that websocket, but neither starts the
+    // process nor closes the websocket. So after a slow attach, check whether the operation has failed.
+    if started_at.elapsed() > SAFE_ATTACH_TIME {
+        let reply = client.get::<EndedOperation>(&operation.path(), CALL_TIMEOUT).await;
+        result = reply.ok().filter(|status| status.status_code >= FIRST_FINAL_STATUS);
     }
     match result {
-        Some(ended) if ended.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
+        Some(ended_operation) if ended_operation.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
         result => Ok(AttachedProcess { operation, io, streams, control, result }),
     }
 }
@@ -160,21 +161,21 @@ pub(super) async fn start(
             // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
             // accept them. The process has not started then, so another attempt does not run it twice.
             Err(Error::Expired) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
-            attached => break attached?,
+            attach_result => break attach_result?,
         }
     };
     let (requests, receiver) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
     let (sender, code) = watch::channel(None);
     let client = client.clone();
     let task = spawn("agent exec", async move {
-        let end = async {
+        let wait_for_exit_code = async {
             let signal = pump::forward_control(control, receiver).await;
             match result {
                 Some(result) => result.exit_code(signal),
                 None => poll_until_ended(&client, &operation.path()).await?.exit_code(signal),
             }
         };
-        let code = match Box::pin(streams.run(end)).await {
+        let code = match Box::pin(streams.run(wait_for_exit_code)).await {
             // Report a failure: otherwise a script would mistake truncated output for complete output.
             (Ok(0), false) => {
                 Err(Error::failed("read the output", "the connection broke before the output was complete"))
@@ -186,18 +187,19 @@ pub(super) async fn start(
     Ok((io, Box::new(Process { id, requests, code, _task: task })))
 }
 
-/// Waits for the operation of a process that has ended. Polls, as not every agent can wait for one.
+/// Waits for the operation of a process that has ended. Polls, because not every guest agent supports waiting for an
+/// operation.
 async fn poll_until_ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
     let mut pause = MIN_POLL_INTERVAL;
     loop {
-        let found: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
-            Error::Refused(why) => {
-                Error::Refused(format!("the guest agent no longer has the exit code, which it keeps for 5 s: {why}"))
-            }
+        let operation: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
+            Error::Refused(message) => Error::Refused(format!(
+                "the guest agent no longer has the exit code, which it keeps for 5 s: {message}"
+            )),
             error => error,
         })?;
-        if found.status_code >= FIRST_FINAL_STATUS {
-            return Ok(found);
+        if operation.status_code >= FIRST_FINAL_STATUS {
+            return Ok(operation);
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(MAX_POLL_INTERVAL);
@@ -214,7 +216,7 @@ fn encode_request(request: &ExecRequest) -> Result<Vec<u8>, Error> {
         return Err(Error::Refused("the command is empty".to_owned()));
     }
     let (width, height) = request.terminal.unwrap_or_default();
-    let post = ExecBody {
+    let body = ExecBody {
         command: &request.command,
         environment: &request.environment,
         cwd: request.cwd.as_deref().unwrap_or(if request.uid == 0 { HOME } else { "/" }),
@@ -223,9 +225,9 @@ fn encode_request(request: &ExecRequest) -> Result<Vec<u8>, Error> {
         interactive: request.terminal.is_some(),
         width,
         height,
-        wait: true,
+        wait_for_websocket: true,
     };
-    serde_json::to_vec(&post).map_err(|e| Error::failed("run a program", e))
+    serde_json::to_vec(&body).map_err(|e| Error::failed("run a program", e))
 }
 
 /// A process in the guest.
@@ -249,8 +251,8 @@ impl Process {
         }
     }
 
-    fn step_error(&self, doing: &'static str, detail: String) -> basalt_driver::Error {
-        basalt_driver::Error::Step { id: self.id, doing, detail, source: None }
+    fn step_error(&self, action: &'static str, detail: String) -> basalt_driver::Error {
+        basalt_driver::Error::Step { id: self.id, doing: action, detail, source: None }
     }
 }
 
@@ -266,8 +268,8 @@ impl GuestProcess for Process {
 
     async fn wait(&mut self) -> Result<i32, basalt_driver::Error> {
         let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
-        let lost = || Err("the task waiting for it was lost".to_owned());
-        code.unwrap_or_else(lost).map_err(|detail| self.step_error("wait for a process", detail))
+        let lost_task_error = || Err("the task waiting for it was lost".to_owned());
+        code.unwrap_or_else(lost_task_error).map_err(|detail| self.step_error("wait for a process", detail))
     }
 }
 

@@ -1,8 +1,9 @@
-//! Two self-signed certificates for each instance: the agent's and ours. Each side accepts only the other's.
+//! Two self-signed certificates for each VM: the guest agent's, and the host's (`client`). Each side accepts only the
+//! other's.
 //!
-//! Both work in either direction, as the agent presents its own when it calls its host. They are P-256 like all our
-//! keys: larger ones are many times slower in an emulated guest. They never expire, since a guest's clock may show any
-//! time.
+//! Both certificates work in either direction, as the guest agent presents its own when it calls its host. The keys are
+//! P-256 like all of Basalt's keys: larger ones are many times slower in an emulated guest. The certificates never
+//! expire, since a guest's clock may show any time.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -40,6 +41,7 @@ pub struct Keys {
 pub enum KeysError {
     #[error("cannot create a certificate for the guest agent")]
     Make(#[from] rcgen::Error),
+    /// A file operation failed; `doing` is `read` or `write`.
     #[error("cannot {doing} {}", .path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
 }
@@ -81,8 +83,8 @@ fn generate(common_name: &str) -> Result<Identity, KeysError> {
 }
 
 fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
-    let read = |ending| {
-        let path = directory.join(format!("{name}.{ending}"));
+    let read_file = |extension| {
+        let path = directory.join(format!("{name}.{extension}"));
         match fs::read_to_string(&path) {
             // A file that a power failure left empty counts as missing.
             Ok(text) => Ok(Some(text).filter(|text| !text.is_empty())),
@@ -90,17 +92,17 @@ fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
             Err(source) => Err(KeysError::File { doing: "read", path, source }),
         }
     };
-    Ok(read("crt")?.zip(read("key")?).map(|(certificate, key)| Identity { certificate, key }))
+    Ok(read_file("crt")?.zip(read_file("key")?).map(|(certificate, key)| Identity { certificate, key }))
 }
 
-/// Writes the key first: the pair counts as complete once it has its certificate.
-fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> {
+/// Writes the key first, because an identity counts as complete once it has its certificate.
+fn save(directory: &Path, name: &str, identity: &Identity) -> Result<(), KeysError> {
     block_in_place(|| {
-        for (ending, text) in [("key", &pair.key), ("crt", &pair.certificate)] {
-            let path = directory.join(format!("{name}.{ending}"));
+        for (extension, text) in [("key", &identity.key), ("crt", &identity.certificate)] {
+            let path = directory.join(format!("{name}.{extension}"));
             let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-            let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-            written.map_err(|source| KeysError::File { doing: "write", path, source })?;
+            let result = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+            result.map_err(|source| KeysError::File { doing: "write", path, source })?;
         }
         Ok(())
     })

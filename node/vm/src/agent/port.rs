@@ -33,7 +33,7 @@ pub enum PortState {
 /// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for at most
 /// `time_limit`.
 pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
-    let answered = async {
+    let probe = async {
         loop {
             let Err(error) = connect_through_program(socket).await else { break PortState::Open };
             match error.kind() {
@@ -46,7 +46,7 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
             }
         }
     };
-    tokio::time::timeout(time_limit, answered).await.unwrap_or(PortState::Silent)
+    tokio::time::timeout(time_limit, probe).await.unwrap_or(PortState::Silent)
 }
 
 /// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
@@ -54,11 +54,11 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
 pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStream> {
     let socket = socket.to_owned();
     #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and terminates on its own")]
-    let connected =
+    let connect_task =
         tokio::spawn(
             async move { tokio::time::timeout(ABANDONED_CONNECT_TIMEOUT, connect_through_socket(&socket)).await? },
         );
-    connected.await?
+    connect_task.await?
 }
 
 /// Asks a vsock program to connect to the agent's port. Reads exactly its reply line: later bytes come from the guest.

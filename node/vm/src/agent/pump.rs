@@ -1,5 +1,6 @@
-//! Copies data between our pipes or socket and the websockets of a process in a guest: binary messages, and an empty
-//! text message for the end. A slow side slows the other one down; at most one message is buffered.
+//! Copies data between the host's pipes or socket and the websockets of a process in a guest. Data is sent as binary
+//! messages, and an empty text message marks the end. A slow side slows the other side down; at most one message is
+//! buffered.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -37,7 +38,7 @@ impl Control {
     }
 }
 
-/// Our end and the guest's end of each stream of a process.
+/// The host's end and the websocket of each stream of a process.
 pub(super) enum Streams {
     /// One socket for both directions.
     Terminal(UnixStream, Box<WebSocket>),
@@ -48,46 +49,48 @@ pub(super) enum Streams {
 }
 
 impl Streams {
-    /// The terminal itself is in the guest; ours is only a socket to it.
+    /// The terminal itself is in the guest; the host has only a socket to it.
     pub(super) fn terminal(socket: WebSocket) -> io::Result<(GuestIo, Self)> {
-        let (theirs, ours) = std::os::unix::net::UnixStream::pair()?;
-        ours.set_nonblocking(true)?;
-        let streams = Streams::Terminal(UnixStream::from_std(ours)?, Box::new(socket));
-        Ok((GuestIo::Terminal(theirs.into()), streams))
+        let (caller_end, pump_end) = std::os::unix::net::UnixStream::pair()?;
+        pump_end.set_nonblocking(true)?;
+        let streams = Streams::Terminal(UnixStream::from_std(pump_end)?, Box::new(socket));
+        Ok((GuestIo::Terminal(caller_end.into()), streams))
     }
 
     pub(super) fn pipes([stdin, stdout, stderr]: [WebSocket; 3]) -> io::Result<(GuestIo, Self)> {
-        let (input, their_stdin) = io::pipe()?;
-        let (their_stdout, output) = io::pipe()?;
-        let (their_stderr, errors) = io::pipe()?;
-        let sender = |end| pipe::Sender::from_owned_fd(OwnedFd::from(end));
+        let (input, caller_stdin) = io::pipe()?;
+        let (caller_stdout, output) = io::pipe()?;
+        let (caller_stderr, errors) = io::pipe()?;
+        let to_sender = |end| pipe::Sender::from_owned_fd(OwnedFd::from(end));
         let streams = Streams::Pipes {
             stdin: (pipe::Receiver::from_owned_fd(input.into())?, Box::new(stdin)),
-            outputs: [(sender(output)?, Box::new(stdout)), (sender(errors)?, Box::new(stderr))],
+            outputs: [(to_sender(output)?, Box::new(stdout)), (to_sender(errors)?, Box::new(stderr))],
         };
-        let stdin = their_stdin.into();
-        let stdout = their_stdout.into();
-        let stderr = their_stderr.into();
+        let stdin = caller_stdin.into();
+        let stdout = caller_stdout.into();
+        let stderr = caller_stderr.into();
         Ok((GuestIo::Pipes { stdin, stdout, stderr }, streams))
     }
 
-    /// Runs until all output is copied and the process has exited. End of input does not stop it. Also returns whether
-    /// the output is complete, as far as pipes indicate.
-    pub(super) async fn run<T>(self, end: impl Future<Output = T>) -> (T, bool) {
+    /// Runs until all output is copied and `wait_for_exit` has finished. End of input does not stop it. Returns the
+    /// result of `wait_for_exit`, and whether the output is complete, which is always assumed for a terminal.
+    pub(super) async fn run<T>(self, wait_for_exit: impl Future<Output = T>) -> (T, bool) {
         match self {
-            Streams::Terminal(local, socket) => {
-                let (input, output) = local.into_split();
+            Streams::Terminal(local_socket, socket) => {
+                let (input, output) = local_socket.into_split();
                 let (mut sink, source) = socket.split();
                 // The agent reports the end only after this socket is closed.
-                let moved = async move { run_with_side_task(receive(source, output), send(input, &mut sink)).await };
-                (tokio::join!(end, moved).0, true)
+                let copy_streams =
+                    async move { run_with_side_task(receive(source, output), send(input, &mut sink)).await };
+                (tokio::join!(wait_for_exit, copy_streams).0, true)
             }
             Streams::Pipes { stdin: (input, mut sink), outputs: [(output, stdout), (errors, stderr)] } => {
-                let ended = async {
-                    let (ended, output, errors) = tokio::join!(end, receive(stdout, output), receive(stderr, errors));
-                    (ended, output && errors)
+                let copy_outputs = async {
+                    let (exit_result, is_stdout_complete, is_stderr_complete) =
+                        tokio::join!(wait_for_exit, receive(stdout, output), receive(stderr, errors));
+                    (exit_result, is_stdout_complete && is_stderr_complete)
                 };
-                run_with_side_task(ended, send(input, &mut sink)).await
+                run_with_side_task(copy_outputs, send(input, &mut sink)).await
             }
         }
     }
@@ -97,7 +100,7 @@ impl Streams {
 async fn run_with_side_task<T>(main: impl Future<Output = T>, side: impl Future<Output = ()>) -> T {
     tokio::pin!(main);
     tokio::select! {
-        done = &mut main => return done,
+        result = &mut main => return result,
         () = side => {}
     }
     main.await
@@ -126,29 +129,29 @@ async fn receive(
     mut output: impl AsyncWrite + Unpin,
 ) -> bool {
     while let Some(Ok(message)) = source.next().await {
-        let written = match message {
+        let write_result = match message {
             Message::Binary(bytes) => output.write_all(&bytes).await,
             Message::Text(text) if text.is_empty() => return true,
             Message::Text(text) => output.write_all(text.as_bytes()).await,
             Message::Close(_) => return true,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Ok(()),
         };
-        if written.is_err() {
+        if write_result.is_err() {
             return true;
         }
     }
     false
 }
 
-/// Forwards requests until the agent closes the socket, which says that the process has ended. (If we close it, the
-/// agent kills the process.) Returns the last signal sent.
+/// Forwards requests until the guest agent closes the socket, which means that the process has ended. (If the host
+/// closes it, the guest agent kills the process.) Returns the last signal sent.
 pub(super) async fn forward_control(socket: WebSocket, mut requests: mpsc::Receiver<Control>) -> Option<i32> {
     let (mut sink, mut source) = socket.split();
     let mut signal = None;
     loop {
         // Both arms are cancel-safe.
         tokio::select! {
-            received = source.next() => match received {
+            message = source.next() => match message {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return signal,
                 Some(Ok(_)) => {}
             },

@@ -1,5 +1,5 @@
-//! Freezes a guest's file systems while a disk is copied. A script in the guest freezes them, and waits until we close
-//! its input. The guest needs `fsfreeze`, from util-linux or BusyBox.
+//! Freezes a guest's file systems while a disk is copied. A script in the guest freezes them, and waits until the host
+//! closes its input. The guest needs `fsfreeze`, from util-linux or BusyBox.
 
 use std::fs::File;
 use std::io::Read;
@@ -66,8 +66,8 @@ impl Agent {
             timeout(TIMEOUT, Box::pin(self.exec(script_request(SCRIPT, &ARGUMENTS)))).await.ok()?.ok()?;
         let GuestIo::Pipes { stdin, stdout, .. } = io else { return None };
         let script = Box::new(FreezeScript { stdin, process });
-        let line = move || File::from(stdout).read(&mut [0]).is_ok_and(|read| read > 0);
-        if matches!(timeout(TIMEOUT, spawn_blocking("wait for the guest's disks", line)).await, Ok(Ok(true))) {
+        let wait_for_line = move || File::from(stdout).read(&mut [0]).is_ok_and(|byte_count| byte_count > 0);
+        if matches!(timeout(TIMEOUT, spawn_blocking("wait for the guest's disks", wait_for_line)).await, Ok(Ok(true))) {
             return Some(script);
         }
         // The script may only be slow: end it, so that it does not leave the file systems frozen.

@@ -8,7 +8,7 @@ use super::{Agent, run_script};
 /// The guest may have to write the whole file to its disk.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Arguments: the absolute paths of the existing file and its replacement. Only GNU `cp` can copy ACLs and labels
-/// without the content. Without it, the script fails if the guest's tools show any.
+/// without the content. Without GNU `cp`, the script fails if the guest's tools show any ACLs or labels.
 const SCRIPT: &str = r#"
 sync "$2" 2>/dev/null || sync
 [ "$(stat -c %h "$1")" = 1 ] || exit

@@ -9,7 +9,8 @@ use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 
 /// How long a guest may take to report. Listing instances waits for it.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits on the number of items of each kind that a guest may report, and on name length: it is not trusted.
+/// Limits on the number of items of each kind that a guest may report, and on the length of names, because the guest is
+/// not trusted.
 const MAX_ITEMS: usize = 64;
 const MAX_NAME_LENGTH: usize = 256;
 /// CPU modes that a guest's kernel accounts for.
@@ -32,8 +33,8 @@ impl Agent {
     /// The interfaces of the guest, and what is measured inside. `None` if the agent does not answer in time.
     pub async fn report(&self) -> Result<Option<Links>, basalt_driver::Error> {
         // Old agents have no metrics.
-        let asked = async { Ok((self.state().await?, self.metrics().await.ok())) };
-        match tokio::time::timeout(TIMEOUT, asked).await {
+        let query = async { Ok((self.state().await?, self.metrics().await.ok())) };
+        match tokio::time::timeout(TIMEOUT, query).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
                 processes: u64::try_from(state.processes).unwrap_or(0),
                 links: state.network.into_iter().map(to_link).collect(),
@@ -46,35 +47,35 @@ impl Agent {
 }
 
 fn to_link((name, interface): (String, Interface)) -> Link {
-    let number = |count: i64| u64::try_from(count).unwrap_or(0);
+    let to_count = |count: i64| u64::try_from(count).unwrap_or(0);
     let counters = interface.counters;
-    let address = |of: &Address| Some((of.address.parse().ok()?, of.netmask.parse().ok()?));
+    let parse_address = |address: &Address| Some((address.address.parse().ok()?, address.netmask.parse().ok()?));
     Link {
         name,
         mac: interface.hwaddr.parse().ok(),
         mtu: u32::try_from(interface.mtu).unwrap_or(0),
         up: interface.state == "up",
-        addresses: interface.addresses.iter().filter_map(address).collect(),
+        addresses: interface.addresses.iter().filter_map(parse_address).collect(),
         received: Traffic {
-            bytes: number(counters.bytes_received),
-            packets: number(counters.packets_received),
-            errors: number(counters.errors_received),
-            dropped: number(counters.packets_dropped_inbound),
+            bytes: to_count(counters.bytes_received),
+            packets: to_count(counters.packets_received),
+            errors: to_count(counters.errors_received),
+            dropped: to_count(counters.packets_dropped_inbound),
         },
         sent: Traffic {
-            bytes: number(counters.bytes_sent),
-            packets: number(counters.packets_sent),
-            errors: number(counters.errors_sent),
-            dropped: number(counters.packets_dropped_outbound),
+            bytes: to_count(counters.bytes_sent),
+            packets: to_count(counters.packets_sent),
+            errors: to_count(counters.errors_sent),
+            dropped: to_count(counters.packets_dropped_outbound),
         },
     }
 }
 
-fn to_measurements(reported: Metrics) -> GuestMetrics {
-    let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(MAX_NAME_LENGTH).collect() };
-    let bytes = |of: &str| reported.memory.get(&format!("memory_{of}_bytes")).copied();
+fn to_measurements(metrics: Metrics) -> GuestMetrics {
+    let sanitize = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(MAX_NAME_LENGTH).collect() };
+    let memory_bytes = |statistic: &str| metrics.memory.get(&format!("memory_{statistic}_bytes")).copied();
     let mut cpu_ns = BTreeMap::new();
-    for cpu in reported.cpus.iter().take(MAX_ITEMS) {
+    for cpu in metrics.cpus.iter().take(MAX_ITEMS) {
         let Some(number) = cpu.cpu.strip_prefix("cpu").and_then(|number| number.parse().ok()) else { continue };
         for mode in CPU_MODES {
             if let Some(seconds) = cpu.seconds.get(&format!("cpu_seconds_{mode}")) {
@@ -82,34 +83,36 @@ fn to_measurements(reported: Metrics) -> GuestMetrics {
             }
         }
     }
-    let disk = |disk: &Disk| {
-        let used = DiskUsage {
+    let convert_disk = |disk: &Disk| {
+        let usage = DiskUsage {
             read_bytes: disk.disk_read_bytes,
             reads: disk.disk_reads_completed,
             written_bytes: disk.disk_written_bytes,
             writes: disk.disk_writes_completed,
         };
-        (name(&disk.device), used)
+        (sanitize(&disk.device), usage)
     };
-    let file_system = |one: &FileSystem| {
-        let used = FileSystemUsage {
-            device: name(&one.device),
-            kind: name(&one.fstype),
-            path: name(&one.mountpoint),
-            size: one.filesystem_size_bytes,
-            free: one.filesystem_free_bytes,
-            available: one.filesystem_avail_bytes,
+    let convert_file_system = |file_system_report: &FileSystem| {
+        let usage = FileSystemUsage {
+            device: sanitize(&file_system_report.device),
+            kind: sanitize(&file_system_report.fstype),
+            path: sanitize(&file_system_report.mountpoint),
+            size: file_system_report.filesystem_size_bytes,
+            free: file_system_report.filesystem_free_bytes,
+            available: file_system_report.filesystem_avail_bytes,
         };
-        ((used.device.clone(), used.path.clone()), used)
+        ((usage.device.clone(), usage.path.clone()), usage)
     };
     // A file system that is mounted twice at one path counts once.
-    let file_systems: BTreeMap<_, _> = reported.filesystem.iter().take(MAX_ITEMS).map(file_system).collect();
-    let parts = MEMORY_STATISTICS.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
+    let file_systems: BTreeMap<_, _> = metrics.filesystem.iter().take(MAX_ITEMS).map(convert_file_system).collect();
+    let parts = MEMORY_STATISTICS
+        .into_iter()
+        .filter_map(|(agent_name, cgroup_name)| Some((cgroup_name.to_owned(), memory_bytes(agent_name)?)));
     GuestMetrics {
         cpu_ns,
         memory_parts: parts.collect(),
-        memory_free: bytes("mem_free").zip(bytes("mem_available")),
-        disks: reported.disk.iter().take(MAX_ITEMS).map(disk).collect(),
+        memory_free: memory_bytes("mem_free").zip(memory_bytes("mem_available")),
+        disks: metrics.disk.iter().take(MAX_ITEMS).map(convert_disk).collect(),
         file_systems: file_systems.into_values().collect(),
     }
 }

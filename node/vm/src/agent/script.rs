@@ -28,22 +28,22 @@ pub(super) fn script_request(script: &str, arguments: &[&str]) -> ExecRequest {
 
 /// Runs a script in a guest. Returns its exit code, or an error if it does not end within `limit`.
 pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: Duration) -> Result<i32, Error> {
-    let doing = "run a script";
+    let action = "run a script";
     let run = async {
         let (_streams, mut process) = agent.exec(script_request(script, arguments)).await?;
-        process.wait().await.map_err(|error| Error::failed(doing, error))
+        process.wait().await.map_err(|error| Error::failed(action, error))
     };
     tokio::time::timeout(limit, Box::pin(run))
         .await
-        .map_err(|_| Error::Timeout { doing: doing.into(), after: limit })?
+        .map_err(|_| Error::Timeout { doing: action.into(), after: limit })?
 }
 
 /// Sets the clock of a guest that resumes from saved memory to the host's time, if it has an agent. Otherwise the clock
 /// keeps its old value, and programs that correct it may take hours.
-pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
+pub async fn set_clock(id: InstanceId, find_agent: impl Fn() -> Option<Agent>) {
     for _ in 0..ATTEMPTS {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        if let Some(agent) = agent()
+        if let Some(agent) = find_agent()
             && let Ok(code) = run_script(&agent, SET_CLOCK, &[&now.to_string()], SCRIPT_TIMEOUT).await
         {
             tracing::debug!(instance = %id, code, "set the clock of the guest");
