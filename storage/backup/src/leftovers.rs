@@ -1,4 +1,5 @@
-//! Instances and volumes that an interrupted restore or trial restore has left.
+//! Cleans up the instances and volumes that an interrupted restore or trial restore has left. A trial restore tests a
+//! backup by restoring it temporarily.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{Intent, Origin, Phase, StopMode};
@@ -14,30 +15,35 @@ pub fn trial_cleanup_commands(
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
 ) -> Vec<Command> {
-    let instances = view.instances.values().filter(|found| {
-        let member = instance::VOLATILE_VERIFIES.of(&found.spec.config);
-        member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at))
-            && found.run.intent != Intent::Deleted
+    let instances = view.instances.values().filter(|candidate| {
+        let member = instance::VOLATILE_VERIFIES.of(&candidate.spec.config);
+        member.is_some_and(|member| is_abandoned(NodeId(member), candidate.created_at))
+            && candidate.run.intent != Intent::Deleted
     });
-    let instances = instances.map(|found| delete_instance_command(found.id, now));
-    let volumes = view.volumes.values().filter(|found| {
-        let member = volume::VOLATILE_VERIFIES.of(&found.config);
-        member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at)) && found.holds_name()
+    let instances = instances.map(|candidate| delete_instance_command(candidate.id, now));
+    let volumes = view.volumes.values().filter(|custom_volume| {
+        let member = volume::VOLATILE_VERIFIES.of(&custom_volume.config);
+        member.is_some_and(|member| is_abandoned(NodeId(member), custom_volume.created_at))
+            && custom_volume.holds_name()
     });
-    instances.chain(volumes.map(|found| Command::Volume(VolumeCommand::Delete { id: found.id }))).collect()
+    instances
+        .chain(volumes.map(|custom_volume| Command::Volume(VolumeCommand::Delete { id: custom_volume.id })))
+        .collect()
 }
 
-/// Deletes the volumes that were restored for an instance that is not complete. Its owner either finds the root volume
-/// complete, which keeps everything, or reports a failure: then the instance is deleted, too.
+/// Returns the commands that delete the volumes that were restored for an incomplete instance. The instance's owner
+/// either finds the root volume complete, in which case everything is kept, or reports a failure, in which case the
+/// instance is deleted too.
 pub(crate) fn restore_cleanup_commands(
     view: &StateView,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
 ) -> Vec<Command> {
     let mut commands = Vec::new();
-    for found in view.volumes.values().filter(|found| found.holds_name() && is_abandoned(found.owner, found.created_at))
-    {
-        let Some(id) = volume::VOLATILE_RESTORES.of(&found.config).map(InstanceId) else { continue };
+    for custom_volume in view.volumes.values().filter(|custom_volume| {
+        custom_volume.holds_name() && is_abandoned(custom_volume.owner, custom_volume.created_at)
+    }) {
+        let Some(id) = volume::VOLATILE_RESTORES.of(&custom_volume.config).map(InstanceId) else { continue };
         if view
             .instances
             .get(&id)
@@ -45,13 +51,14 @@ pub(crate) fn restore_cleanup_commands(
         {
             commands.push(delete_instance_command(id, now));
         }
-        commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
+        commands.push(Command::Volume(VolumeCommand::Delete { id: custom_volume.id }));
     }
     commands
 }
 
-/// Deletes the instances and volumes whose restore or import has ended without content. After any other failure there may be
-/// data, as with a recovered instance whose pool is unavailable. Also returns whether their owner has reported on all of them.
+/// Returns the commands that delete the instances and volumes whose restore or import has ended without content, and
+/// whether the owners have reported on all candidates. After any other failure there may be data, as with a recovered
+/// instance whose pool is unavailable.
 pub(crate) fn empty_import_cleanup(
     state: &ClusterState,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
@@ -59,35 +66,40 @@ pub(crate) fn empty_import_cleanup(
 ) -> (Vec<Command>, bool) {
     let mut commands = Vec::new();
     let mut is_settled = true;
-    for found in
-        state.instances.values().filter(|found| found.spec.origin == Origin::External && !found.has_root_volume())
-    {
-        let Some((owner, Epoch(1))) = found.placement.owner() else { continue };
-        let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&found.spec.config);
-        if !is_abandoned(owner, found.created_at) || is_protected || found.run.intent == Intent::Deleted {
+    for imported_instance in state.instances.values().filter(|imported_instance| {
+        imported_instance.spec.origin == Origin::External && !imported_instance.has_root_volume()
+    }) {
+        let Some((owner, Epoch(1))) = imported_instance.placement.owner() else { continue };
+        let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&imported_instance.spec.config);
+        if !is_abandoned(owner, imported_instance.created_at)
+            || is_protected
+            || imported_instance.run.intent == Intent::Deleted
+        {
             continue;
         }
-        is_settled &= found.phase() == Some(Phase::Failed);
-        if found.current_report().is_some_and(|report| report.has_cause(Cause::NeverArrived)) {
-            commands.push(delete_instance_command(found.id, now));
+        is_settled &= imported_instance.phase() == Some(Phase::Failed);
+        if imported_instance.current_report().is_some_and(|report| report.has_cause(Cause::NeverArrived)) {
+            commands.push(delete_instance_command(imported_instance.id, now));
         }
     }
-    let volumes = state.volumes.values().filter(|found| found.origin == VolumeOrigin::External);
-    for found in volumes.filter(|found| is_abandoned(found.owner, found.created_at)) {
-        is_settled &= found.stage != Stage::Pending;
-        if matches!(&found.stage, Stage::Failed { reason } if Reason::from(reason.as_str()).has_cause(Cause::NeverArrived))
+    let volumes = state.volumes.values().filter(|imported_volume| imported_volume.origin == VolumeOrigin::External);
+    for imported_volume in
+        volumes.filter(|imported_volume| is_abandoned(imported_volume.owner, imported_volume.created_at))
+    {
+        is_settled &= imported_volume.stage != Stage::Pending;
+        if matches!(&imported_volume.stage, Stage::Failed { reason } if Reason::from(reason.as_str()).has_cause(Cause::NeverArrived))
         {
-            commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
+            commands.push(Command::Volume(VolumeCommand::Delete { id: imported_volume.id }));
         }
     }
     (commands, is_settled)
 }
 
-fn delete_instance_command(id: InstanceId, at: Timestamp) -> Command {
+fn delete_instance_command(id: InstanceId, now: Timestamp) -> Command {
     let intent = Intent::Deleted;
     let restart = false;
-    let stop = StopMode::default();
-    Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop, at })
+    let stop_mode = StopMode::default();
+    Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop: stop_mode, at: now })
 }
 
 #[cfg(test)]

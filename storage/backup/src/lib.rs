@@ -9,7 +9,7 @@
 //!
 //! **Failure.** Every call may be repeated after a crash; the next run removes what an interrupted one has left.
 //!
-//! **Not here.** The schedule: see `basalt_controller::backup_schedule`. `node/docs/backup-format.md` describes the
+//! **Out of scope.** The schedule: see `basalt_controller::backup_schedule`. `node/docs/backup-format.md` describes the
 //! repository.
 
 pub mod archive;

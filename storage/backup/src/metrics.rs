@@ -14,45 +14,50 @@ use prometheus::{IntCounter, IntGaugeVec, Opts, Registry};
 
 use last_good::SeriesKey;
 
-/// Counters of this member's scheduled backups, and the last trial restore from each target.
+/// Counters of this member's scheduled backups, and the last trial restore (a test of a backup) from each target.
 #[derive(Debug, Clone)]
 pub struct BackupMetrics {
     pub runs: IntCounter,
     pub failures: IntCounter,
     pub bytes: IntCounter,
+    /// 1 if the last trial restores from a target succeeded.
     verified: IntGaugeVec,
     verified_at: IntGaugeVec,
     succeeded_at: IntGaugeVec,
+    /// What was last read from the targets about the good and the damaged backups of each volume.
     last_good: Arc<Mutex<BTreeMap<SeriesKey, Contents>>>,
 }
 
 impl BackupMetrics {
     /// Creates and registers the metrics.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let counter = |name, help| counter(registry, name, help);
-        let gauge = |name: &str, help: &str, labels: &[&str]| -> prometheus::Result<IntGaugeVec> {
+        let register_counter = |name, help| counter(registry, name, help);
+        let register_gauge = |name: &str, help: &str, labels: &[&str]| -> prometheus::Result<IntGaugeVec> {
             let gauge = IntGaugeVec::new(Opts::new(name, help), labels)?;
             registry.register(Box::new(gauge.clone()))?;
             Ok(gauge)
         };
         Ok(BackupMetrics {
-            runs: counter(
+            runs: register_counter(
                 "basalt_backup_runs_total",
                 "Backups that this member has sent, or attempted to send, to targets.",
             )?,
-            failures: counter("basalt_backup_failures_total", "Backups to targets that have failed.")?,
-            bytes: counter("basalt_backup_stored_bytes_total", "Bytes that these backups occupy on the targets.")?,
-            verified: gauge(
+            failures: register_counter("basalt_backup_failures_total", "Backups to targets that have failed.")?,
+            bytes: register_counter(
+                "basalt_backup_stored_bytes_total",
+                "Bytes that these backups occupy on the targets.",
+            )?,
+            verified: register_gauge(
                 "basalt_backup_verified",
                 "1 when the last trial restore of each instance and volume from the target succeeded.",
                 &["target"],
             )?,
-            verified_at: gauge(
+            verified_at: register_gauge(
                 "basalt_backup_verified_timestamp_seconds",
                 "Time of the last trial restore from the target.",
                 &["target"],
             )?,
-            succeeded_at: gauge(
+            succeeded_at: register_gauge(
                 "basalt_backup_last_success_timestamp_seconds",
                 "Time of the last good backup of an instance or volume on this member, or else of its creation.",
                 &["target", "project", "name"],
@@ -62,38 +67,40 @@ impl BackupMetrics {
     }
 
     /// Updates the gauges from the results of the last backups and trial restores.
-    pub fn update_gauges(&self, view: &ClusterState, me: NodeId) {
+    pub fn update_gauges(&self, view: &ClusterState, local_member: NodeId) {
         // The lock is held throughout, because two tasks call this.
         let last_good = self.last_good.lock();
         self.succeeded_at.reset();
         self.verified.reset();
         self.verified_at.reset();
         for backup_target in view.backup_targets.values() {
-            if let Some(verified) = &backup_target.verified {
-                let at = i64::try_from(verified.at.secs()).unwrap_or(i64::MAX);
+            if let Some(last_trial) = &backup_target.verified {
+                let trial_secs = i64::try_from(last_trial.at.secs()).unwrap_or(i64::MAX);
                 self.verified
                     .with_label_values(&[backup_target.name.as_str()])
                     .set(view.failed_trials(backup_target).is_empty().into());
-                self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(at);
+                self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(trial_secs);
             }
-            for source in view.backup_sources(me, &backup_target.name) {
+            for source in view.backup_sources(local_member, &backup_target.name) {
                 let key = (source, backup_target.name.clone());
                 self.set_last_success(view, &key, last_good.get(&key));
             }
         }
     }
 
-    fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, good: Option<&Contents>) {
+    fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, contents: Option<&Contents>) {
         let Some(volume) = view.volume(key.0) else { return };
         let name = match volume.record {
             Record::Root(instance) => instance.name.to_string(),
             Record::Custom(volume) => format!("{}/{}", volume.pool, volume.name),
         };
-        let newest = view.series.get(key).map(|series| series.newest).filter(|at| *at != Timestamp::NEVER);
-        let good = good.filter(|good| Some(good.newest) == newest);
-        let at = good.map_or(newest, |good| good.last_good).unwrap_or(volume.created_at());
+        let newest_backup_at =
+            view.series.get(key).map(|series| series.newest).filter(|time| *time != Timestamp::NEVER);
+        let contents = contents.filter(|contents| Some(contents.newest) == newest_backup_at);
+        let succeeded_at =
+            contents.map_or(newest_backup_at, |contents| contents.last_good).unwrap_or(volume.created_at());
         let gauge = self.succeeded_at.with_label_values(&[key.1.as_str(), volume.project().as_str(), name.as_str()]);
-        gauge.set(i64::try_from(at.secs()).unwrap_or(i64::MAX));
+        gauge.set(i64::try_from(succeeded_at.secs()).unwrap_or(i64::MAX));
     }
 }
 

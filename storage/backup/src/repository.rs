@@ -1,4 +1,5 @@
-//! A repository of encrypted, incremental backups of volumes.
+//! A repository of encrypted, incremental backups of volumes. A series is all backups of one volume. A description
+//! lists the content of a backed-up state by checksums. An object is sealed by compressing and encrypting it.
 //!
 //! ```text
 //!  basalt-vault                                   the marker object: proves the key
@@ -12,20 +13,21 @@
 //!  restore --the full backup, then its increments--> Build
 //! ```
 //!
-//! **Chains** follow the calendar: the first backup of a month is a full backup, the first of a week is based on that
-//! one, the first of a day on that of the week, and any other on that of the day. So a restore reads at most four
-//! backups, and retention keeps the bases longest. States are identified by their [`Guid`], which moves with a volume.
-//! A description is enough to find the changes, so no snapshot is kept in the pool between two backups.
+//! **Chains** of incremental backups follow the calendar: the first backup of a month is a full backup, the first of a
+//! week is based on that one, the first of a day on that of the week, and any other on that of the day. So a restore
+//! reads at most four backups, and retention keeps the bases longest. The states of a volume are identified by their
+//! [`Guid`], which moves with the volume. A description is enough to find the changes, so no snapshot is kept in the
+//! pool between two backups.
 //!
 //! **Invariants.** A backup is either complete or does not exist. A backup is never removed before those that depend on
 //! it. An object can only be opened with the key, and under its own name: modified, swapped and missing objects are
 //! detected. Every format is versioned.
 //!
 //! **Failure.** Each call can be repeated. The leftovers of a killed call are removed by the next call for the same
-//! series, of which only one may run at a time. A lost or damaged object affects only the backups that need it: new
-//! backups are not based on those.
+//! series. Only one call per series may run at a time. A lost or damaged object affects only the backups that need it,
+//! and new backups are not based on those.
 //!
-//! **Not here.** The node decides when backups are made, and how a store is reached.
+//! **Out of scope.** The caller decides when backups are made, and how a store is reached.
 
 mod chain;
 mod damage;
@@ -51,10 +53,10 @@ pub use key::Key;
 pub use manifest::{BackupEntry, Manifest};
 pub use save::{Draft, Source};
 
-/// Name of the marker object, which is written first and proves the key.
+/// Name of the marker object, which is written first. A key that decrypts it is the repository's key.
 const MARKER_OBJECT: &str = "basalt-vault";
 const WRONG_KEY_MESSAGE: &str = "was made with another key: use the original key of these backups";
-/// Number of series whose newest manifest is tried if the marker object does not prove the key.
+/// Number of series whose newest manifest is tried if the marker object cannot be decrypted.
 const MAX_KEY_PROBES: usize = 8;
 
 /// An object store with backups, and their key. Clones share the same store.
@@ -71,8 +73,8 @@ impl Repository {
         if repository.is_initialised().await? {
             Ok(repository)
         } else {
-            let why = "no Basalt data found: was it emptied, or is its disk not mounted?";
-            Err(Error::invalid(ERROR_SUBJECT, why))
+            let reason = "no Basalt data found: was it emptied, or is its disk not mounted?";
+            Err(Error::invalid(ERROR_SUBJECT, reason))
         }
     }
 
@@ -87,8 +89,8 @@ impl Repository {
         Repository::open(repository.store, repository.key).await
     }
 
-    /// Whether the store is initialised with this key. If the marker object is lost or damaged, the manifests prove the
-    /// key: a restore needs nothing else.
+    /// Whether the store is initialised with this key. If the marker object is lost or damaged, the key is checked
+    /// against the manifests, because a restore does not need the marker.
     async fn is_initialised(&self) -> Result<bool, Error> {
         let marker = match self.store.get(MARKER_OBJECT).await {
             Ok(marker) => self.key.open(MARKER_OBJECT, marker).await,
@@ -121,17 +123,17 @@ impl Repository {
 
     /// Whether the key opens one of the newest manifests; `None` if there are no backups.
     async fn can_decrypt_manifests(&self) -> Result<Option<bool>, Error> {
-        let mut found = None;
+        let mut outcome = None;
         for series in self.list_series().await?.into_iter().take(MAX_KEY_PROBES) {
-            if let Some(newest) = self.list_backups(series).await?.last() {
-                match self.fetch(&newest.manifest_name(series)).await? {
+            if let Some(newest_backup) = self.list_backups(series).await?.last() {
+                match self.fetch(&newest_backup.manifest_name(series)).await? {
                     Ok(_) => return Ok(Some(true)),
-                    Err(error) if error.kind() == ErrorKind::Invalid => found = Some(false),
+                    Err(error) if error.kind() == ErrorKind::Invalid => outcome = Some(false),
                     Err(error) => return Err(error),
                 }
             }
         }
-        Ok(found)
+        Ok(outcome)
     }
 
     /// The series that have backups.
@@ -144,50 +146,52 @@ impl Repository {
     pub async fn list_backups(&self, series: VolumeId) -> Result<Vec<BackupEntry>, Error> {
         let names = self.store.list(&manifest::manifests_directory(series)).await?;
         let mut backups: Vec<BackupEntry> = names.iter().filter_map(|name| BackupEntry::parse(name)).collect();
-        backups.sort_by_key(|saved| (saved.at, saved.guid));
+        backups.sort_by_key(|backup| (backup.at, backup.guid));
         Ok(backups)
     }
 
     /// Reads the manifest of a backup.
-    pub async fn read_manifest(&self, series: VolumeId, saved: &BackupEntry) -> Result<Manifest, Error> {
-        let name = saved.manifest_name(series);
+    pub async fn read_manifest(&self, series: VolumeId, backup: &BackupEntry) -> Result<Manifest, Error> {
+        let name = backup.manifest_name(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
-        if manifest.saved == *saved {
+        if manifest.saved == *backup {
             Ok(manifest)
         } else {
             Err(Error::invalid(ERROR_SUBJECT, format!("{name} is the manifest of another backup")))
         }
     }
 
-    /// Removes one backup; a missing one is a success. [`Error::Busy`] if others build on it.
+    /// Removes one backup. Succeeds if it does not exist, and fails with [`Error::Busy`] if other backups are based on
+    /// it.
     pub async fn remove(&self, series: VolumeId, guid: Guid) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
-        let dependent = backups.iter().find(|saved| saved.base == Some(guid));
-        if let Some(dependent) = dependent {
-            let why = format!("backup {} builds on it: remove that one first", dependent.guid);
-            return Err(Error::Busy { what: format!("backup {guid}"), why });
+        let dependent_backup = backups.iter().find(|backup| backup.base == Some(guid));
+        if let Some(dependent_backup) = dependent_backup {
+            let reason = format!("backup {} builds on it: remove that one first", dependent_backup.guid);
+            return Err(Error::Busy { what: format!("backup {guid}"), why: reason });
         }
-        match backups.iter().find(|saved| saved.guid == guid) {
-            Some(saved) => self.discard(series, saved).await,
+        match backups.iter().find(|backup| backup.guid == guid) {
+            Some(backup) => self.discard(series, backup).await,
             None => Ok(()),
         }
     }
 
-    /// Removes the backups that retention no longer keeps.
-    pub async fn prune(&self, series: VolumeId, keep: Retention, now: Timestamp) -> Result<(), Error> {
+    /// Removes the backups that have expired under `retention`.
+    pub async fn prune(&self, series: VolumeId, retention: Retention, now: Timestamp) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
-        let damaged = self.list_damaged_groups(series, &backups, &self.list_series().await?).await?;
-        for saved in expired_backups(&backups, &damaged, keep, now) {
-            self.discard(series, saved).await?;
+        let damaged_guids = self.list_damaged_groups(series, &backups, &self.list_series().await?).await?;
+        for backup in expired_backups(&backups, &damaged_guids, retention, now) {
+            self.discard(series, backup).await?;
         }
         Ok(())
     }
 
-    /// Removes a backup, starting with its manifest: without that, the backup does not exist, whatever data is left.
-    async fn discard(&self, series: VolumeId, saved: &BackupEntry) -> Result<(), Error> {
-        self.store.remove(&saved.manifest_name(series)).await?;
-        self.remove_damage_marks(series, |guid| guid == saved.guid).await?;
-        self.store.clear(&manifest::data_directory(series, saved.guid)).await
+    /// Removes a backup, starting with its manifest. Without the manifest the backup does not exist, whatever data is
+    /// left.
+    async fn discard(&self, series: VolumeId, backup: &BackupEntry) -> Result<(), Error> {
+        self.store.remove(&backup.manifest_name(series)).await?;
+        self.remove_damage_marks(series, |guid| guid == backup.guid).await?;
+        self.store.clear(&manifest::data_directory(series, backup.guid)).await
     }
 
     /// Whether the store can be reached.
@@ -195,7 +199,7 @@ impl Repository {
         self.store.get(MARKER_OBJECT).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
     }
 
-    /// Reads an object of a backup, and records the damage that it finds.
+    /// Reads an object of a backup. If the object is damaged, marks that backup as damaged.
     async fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
         let content = self.fetch(name).await?;
         if content.as_ref().is_err_and(|error| error.kind() == ErrorKind::Invalid)
@@ -206,14 +210,14 @@ impl Repository {
         content
     }
 
-    /// Reads an object. The outer error is a failure of the store, the inner one of this object: it is missing, altered, or
-    /// cannot be read while others can, as on a disk with bad sectors.
+    /// Reads an object. The outer error is a failure of the store. The inner error concerns only this object: it is
+    /// missing, altered, or cannot be read while others can, as on a disk with bad sectors.
     async fn fetch(&self, name: &str) -> Result<Result<Vec<u8>, Error>, Error> {
         let error = match self.store.get(name).await {
             Ok(object) => return Ok(self.key.open(name, object).await),
             Err(error) => error,
         };
-        let why = match error.kind() {
+        let reason = match error.kind() {
             ErrorKind::NotFound => format!("{name} is missing"),
             ErrorKind::Host if self.is_reachable().await => {
                 format!("{name} cannot be read: {}", basalt_runtime::chain(&error))
@@ -222,7 +226,7 @@ impl Repository {
                 return Err(error);
             }
         };
-        Ok(Err(Error::invalid(ERROR_SUBJECT, why)))
+        Ok(Err(Error::invalid(ERROR_SUBJECT, reason)))
     }
 }
 

@@ -1,5 +1,6 @@
-//! Reads from the targets when the last good backup of each volume was made: only a target knows which backups are
-//! damaged. The result is also recorded in the cluster state, where all members can read it.
+//! Reads from the backup targets when the last good backup of each volume was made, because only a target knows which
+//! backups are damaged. The result is also recorded in the cluster state, where all members can read it. A series is
+//! the backups of one volume on one target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,14 +17,14 @@ use super::BackupMetrics;
 use crate::repository::Repository;
 use crate::targets::BackupTargets;
 
-/// Time after which a series is read again: restores and other clusters find damage without a trial.
+/// Time after which a series is read again, because restores and other clusters may have found damage in the meantime.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time after which a series that could not be read is retried, and the longest time between two checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest time between two checks.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A volume, and its target.
+/// A volume, and its backup target.
 pub(super) type SeriesKey = (VolumeId, BackupTargetName);
 
 /// Each series as it was when its target was last read, and when to read it again.
@@ -32,11 +33,11 @@ type CheckedSeries = BTreeMap<SeriesKey, (Series, Instant)>;
 impl BackupMetrics {
     /// Keeps the times of the last good backups current, until shutdown.
     pub async fn follow_targets(self, targets: Arc<BackupTargets>, shutdown: Shutdown) {
-        let follow = async {
-            let mut checked = CheckedSeries::new();
+        let check_loop = async {
+            let mut checked_series = CheckedSeries::new();
             loop {
                 let view = targets.cluster.view();
-                self.check_due_series(&targets, &view, &mut checked).await;
+                self.check_due_series(&targets, &view, &mut checked_series).await;
                 tokio::time::sleep(MIN_CHECK_INTERVAL).await;
                 // Series can fall due without a state change.
                 let _ = tokio::time::timeout(RETRY_INTERVAL, targets.cluster.changed_since(view.version)).await;
@@ -44,65 +45,69 @@ impl BackupMetrics {
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = follow => {}
+            () = check_loop => {}
         }
     }
 
-    async fn check_due_series(&self, targets: &BackupTargets, view: &ClusterState, checked: &mut CheckedSeries) {
-        let me = targets.cluster.raft_status().me;
-        let is_own = |key: &SeriesKey| view.series.contains_key(key) && view.volume_owner(key.0) == Some(me);
-        checked.retain(|key, _| is_own(key));
-        self.last_good.lock().retain(|key, _| is_own(key));
-        let mut due: BTreeMap<&BackupTargetName, Vec<(&SeriesKey, &Series)>> = BTreeMap::new();
+    async fn check_due_series(&self, targets: &BackupTargets, view: &ClusterState, last_checks: &mut CheckedSeries) {
+        let local_member = targets.cluster.raft_status().me;
+        let is_local =
+            |key: &SeriesKey| view.series.contains_key(key) && view.volume_owner(key.0) == Some(local_member);
+        last_checks.retain(|key, _| is_local(key));
+        self.last_good.lock().retain(|key, _| is_local(key));
+        let mut due_by_target: BTreeMap<&BackupTargetName, Vec<(&SeriesKey, &Series)>> = BTreeMap::new();
         for (key, series) in view.series.iter() {
-            let is_up_to_date = checked
+            let is_up_to_date = last_checks
                 .get(key)
-                .is_some_and(|(checked_series, until)| checked_series == series && Instant::now() < *until);
-            if !is_up_to_date && series.current.is_none() && series.newest != Timestamp::NEVER && is_own(key) {
-                due.entry(&key.1).or_default().push((key, series));
+                .is_some_and(|(checked_series, recheck_at)| checked_series == series && Instant::now() < *recheck_at);
+            if !is_up_to_date && series.current.is_none() && series.newest != Timestamp::NEVER && is_local(key) {
+                due_by_target.entry(&key.1).or_default().push((key, series));
             }
         }
-        for (target, due_series) in due {
-            let read = async { self.read(&targets.open(target).await?, &due_series).await }.await;
-            let read = read.unwrap_or_else(|error| {
+        for (target, due_series) in due_by_target {
+            let result = async { self.read(&targets.open(target).await?, &due_series).await }.await;
+            let readable_volumes = result.unwrap_or_else(|error| {
                 tracing::debug!(backup_target = %target, error = chain(&error), "cannot check for damaged backups");
                 BTreeSet::new()
             });
             for (key, series) in due_series {
-                let contents = if read.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
+                let contents =
+                    if readable_volumes.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut checked_series = series.clone();
-                let mut pause = if contents.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
+                let mut recheck_delay = if contents.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
                 if contents.is_some() && contents != series.contents {
                     if targets.record_contents(key, contents).await {
                         checked_series.contents = contents;
                     } else if view.feature_level >= LEVEL_11 {
-                        pause = RETRY_INTERVAL;
+                        recheck_delay = RETRY_INTERVAL;
                     }
                 }
-                checked.insert(key.clone(), (checked_series, Instant::now() + pause));
+                last_checks.insert(key.clone(), (checked_series, Instant::now() + recheck_delay));
             }
-            self.update_gauges(&targets.cluster.view(), me);
+            self.update_gauges(&targets.cluster.view(), local_member);
         }
     }
 
-    /// Returns the volumes whose series could be read.
+    /// Reads the series into `last_good`. Returns the volumes whose series could be read.
     async fn read(
         &self,
         repository: &Repository,
         due_series: &[(&SeriesKey, &Series)],
     ) -> Result<BTreeSet<VolumeId>, Error> {
-        let stored = repository.list_series().await?;
-        let mut read = BTreeSet::new();
+        let stored_series = repository.list_series().await?;
+        let mut readable_volumes = BTreeSet::new();
         for &(key, series) in due_series {
-            match repository.find_last_good(series.id, &stored).await {
-                Ok((last_good, damaged)) => {
-                    self.last_good.lock().insert(key.clone(), Contents { newest: series.newest, last_good, damaged });
-                    read.insert(key.0);
+            match repository.find_last_good(series.id, &stored_series).await {
+                Ok((last_good, damaged_count)) => {
+                    self.last_good
+                        .lock()
+                        .insert(key.clone(), Contents { newest: series.newest, last_good, damaged: damaged_count });
+                    readable_volumes.insert(key.0);
                 }
                 Err(error) => tracing::debug!(series = %series.id, error = chain(&error), "cannot read a series"),
             }
         }
-        Ok(read)
+        Ok(readable_volumes)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Chooses the base of each backup, and the backups to retain. Pure. Periods are calendar periods in UTC.
+//! Chooses the base of each incremental backup, and the backups to retain. This module does no I/O. Periods are
+//! calendar periods in UTC.
 //!
 //! ```text
 //!  month   1st ------------------------------------- full
@@ -18,51 +19,51 @@ use time::OffsetDateTime;
 use super::manifest::BackupEntry;
 use crate::store::ERROR_SUBJECT;
 
-const HOUR: u64 = 3600;
-const DAY: u64 = 24 * HOUR;
+const HOUR_SECS: u64 = 3600;
+const DAY_SECS: u64 = 24 * HOUR_SECS;
 
 /// The number of the hour, day, week or month that a time is in.
 type Period = fn(Timestamp) -> u64;
 
-fn hour(at: Timestamp) -> u64 {
-    at.secs() / HOUR
+fn hour(time: Timestamp) -> u64 {
+    time.secs() / HOUR_SECS
 }
 
-fn day(at: Timestamp) -> u64 {
-    at.secs() / DAY
+fn day(time: Timestamp) -> u64 {
+    time.secs() / DAY_SECS
 }
 
 /// Weeks begin on Monday; 1970 began on a Thursday.
-fn week(at: Timestamp) -> u64 {
-    (day(at) + 3) / 7
+fn week(time: Timestamp) -> u64 {
+    (day(time) + 3) / 7
 }
 
-fn month(at: Timestamp) -> u64 {
-    let date = i64::try_from(at.secs()).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok());
+fn month(time: Timestamp) -> u64 {
+    let date = i64::try_from(time.secs()).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok());
     date.map_or(0, |date| u64::from(date.year().unsigned_abs()) * 12 + u64::from(u8::from(date.month())))
 }
 
-/// Returns the possible bases for a backup made at this time, best first. Without any, it must be a full backup.
+/// Returns the possible bases for a backup made at `backup_time`, best first. Without any, it must be a full backup.
 pub(super) fn candidate_bases<'a>(
     backups: &'a [BackupEntry],
     damaged: &BTreeSet<Guid>,
-    at: Timestamp,
+    backup_time: Timestamp,
 ) -> Vec<&'a BackupEntry> {
-    let newest_full = backups.iter().rposition(|saved| saved.base.is_none() && saved.at < at);
+    let newest_full = backups.iter().rposition(|backup| backup.base.is_none() && backup.at < backup_time);
     let backups = &backups[newest_full.unwrap_or(backups.len())..];
     // A store that has damaged one backup may have damaged its bases, too.
-    if backups.iter().any(|saved| saved.at < at && damaged.contains(&saved.guid)) {
+    if backups.iter().any(|backup| backup.at < backup_time && damaged.contains(&backup.guid)) {
         return Vec::new();
     }
     let first_in_period = |is_same_period: &dyn Fn(Timestamp) -> bool| {
-        backups.iter().find(|saved| is_same_period(saved.at) && saved.at < at)
+        backups.iter().find(|backup| is_same_period(backup.at) && backup.at < backup_time)
     };
     // Each month starts a new chain, even in the middle of a week.
-    let this_month = |other: Timestamp| month(other) == month(at);
+    let is_same_month = |time: Timestamp| month(time) == month(backup_time);
     let mut bases = vec![
-        first_in_period(&|other| day(other) == day(at)),
-        first_in_period(&|other| week(other) == week(at) && this_month(other)),
-        first_in_period(&this_month),
+        first_in_period(&|time| day(time) == day(backup_time)),
+        first_in_period(&|time| week(time) == week(backup_time) && is_same_month(time)),
+        first_in_period(&is_same_month),
     ];
     bases.dedup();
     bases.into_iter().flatten().collect()
@@ -71,58 +72,65 @@ pub(super) fn candidate_bases<'a>(
 /// Returns a backup and all its bases, the full backup first.
 pub(super) fn chain(backups: &[BackupEntry], guid: Guid) -> Result<Vec<BackupEntry>, Error> {
     let mut chain: Vec<BackupEntry> = Vec::new();
-    let mut next = Some(guid);
-    while let Some(guid) = next {
-        let found = backups.iter().find(|saved| saved.guid == guid && !chain.contains(saved));
-        let found = found.ok_or_else(|| {
+    let mut next_guid = Some(guid);
+    while let Some(guid) = next_guid {
+        let entry = backups.iter().find(|backup| backup.guid == guid && !chain.contains(backup));
+        let entry = entry.ok_or_else(|| {
             if chain.is_empty() {
                 Error::not_found(format!("backup {guid}"))
             } else {
                 Error::invalid(ERROR_SUBJECT, format!("backup {guid} is missing, on which others build"))
             }
         })?;
-        next = found.base;
-        chain.push(*found);
+        next_guid = entry.base;
+        chain.push(*entry);
     }
     chain.reverse();
     Ok(chain)
 }
 
-/// Whether a user has requested a backup. All releases date scheduled ones to the first microsecond of their minute.
-fn is_manual(saved: &BackupEntry) -> bool {
-    !saved.at.0.is_multiple_of(60_000_000)
+/// Whether a user has requested a backup. In all releases, the time of a scheduled backup is exactly the start of a
+/// minute.
+fn is_manual(backup: &BackupEntry) -> bool {
+    !backup.at.0.is_multiple_of(60_000_000)
 }
 
 /// The newest backup, and the first one of each period that is kept.
-fn retained_backups(backups: &[BackupEntry], keep: Retention) -> BTreeSet<Guid> {
-    let mut kept: BTreeSet<Guid> = backups.last().map(|newest| newest.guid).into_iter().collect();
-    let rules: [(Period, usize); 4] =
-        [(hour, keep.hourly), (day, keep.daily), (week, keep.weekly), (month, keep.monthly)];
-    for (period, count) in rules {
-        let first = |at: &usize| *at == 0 || period(backups[*at - 1].at) != period(backups[*at].at);
-        kept.extend((0..backups.len()).rev().filter(first).take(count).map(|at| backups[at].guid));
+fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<Guid> {
+    let mut retained_guids: BTreeSet<Guid> = backups.last().map(|newest| newest.guid).into_iter().collect();
+    let period_counts: [(Period, usize); 4] =
+        [(hour, retention.hourly), (day, retention.daily), (week, retention.weekly), (month, retention.monthly)];
+    for (period, count) in period_counts {
+        let is_first_in_period =
+            |index: &usize| *index == 0 || period(backups[*index - 1].at) != period(backups[*index].at);
+        retained_guids
+            .extend((0..backups.len()).rev().filter(is_first_in_period).take(count).map(|index| backups[index].guid));
     }
-    kept
+    retained_guids
 }
 
 /// The backups that can be removed, in an order that never leaves a backup without its base. `backups` are ordered by age.
 pub(super) fn expired_backups<'a>(
     backups: &'a [BackupEntry],
-    damaged: &BTreeSet<Guid>,
-    keep: Retention,
+    damaged_guids: &BTreeSet<Guid>,
+    retention: Retention,
     now: Timestamp,
 ) -> Vec<&'a BackupEntry> {
-    // A damaged backup never displaces a good one. Nor does it expire early: most of its files can still be read.
-    let good: Vec<BackupEntry> = backups.iter().filter(|saved| !damaged.contains(&saved.guid)).copied().collect();
-    let mut kept = &retained_backups(backups, keep) | &retained_backups(&good, keep);
-    let is_recent = |saved: &BackupEntry| now.secs().saturating_sub(saved.at.secs()) / DAY < keep.daily as u64;
-    kept.extend(backups.iter().filter(|saved| is_manual(saved) && is_recent(saved)).map(|saved| saved.guid));
-    let mut unvisited: Vec<Guid> = kept.iter().copied().collect();
-    while let Some(dependent) = unvisited.pop() {
-        let base = backups.iter().find(|saved| saved.guid == dependent).and_then(|saved| saved.base);
-        unvisited.extend(base.filter(|base| kept.insert(*base)));
+    // A damaged backup never displaces a good one. Nor does it expire early, because most of its files can still be
+    // read.
+    let intact_backups: Vec<BackupEntry> =
+        backups.iter().filter(|backup| !damaged_guids.contains(&backup.guid)).copied().collect();
+    let mut retained_guids = &retained_backups(backups, retention) | &retained_backups(&intact_backups, retention);
+    let is_recent =
+        |backup: &BackupEntry| now.secs().saturating_sub(backup.at.secs()) / DAY_SECS < retention.daily as u64;
+    retained_guids
+        .extend(backups.iter().filter(|backup| is_manual(backup) && is_recent(backup)).map(|backup| backup.guid));
+    let mut unvisited_guids: Vec<Guid> = retained_guids.iter().copied().collect();
+    while let Some(dependent_guid) = unvisited_guids.pop() {
+        let base = backups.iter().find(|backup| backup.guid == dependent_guid).and_then(|backup| backup.base);
+        unvisited_guids.extend(base.filter(|base| retained_guids.insert(*base)));
     }
-    backups.iter().rev().filter(|saved| !kept.contains(&saved.guid)).collect()
+    backups.iter().rev().filter(|backup| !retained_guids.contains(&backup.guid)).collect()
 }
 
 #[cfg(test)]
@@ -135,7 +143,7 @@ mod tests {
     const MONDAY: u64 = 1_704_067_200;
 
     fn at(days: u64, hours: u64) -> Timestamp {
-        Timestamp((MONDAY + days * DAY + hours * HOUR) * 1_000_000)
+        Timestamp((MONDAY + days * DAY_SECS + hours * HOUR_SECS) * 1_000_000)
     }
 
     fn guid(number: usize) -> Guid {
@@ -164,7 +172,7 @@ mod tests {
         for saved in &rest {
             assert!(chain(&rest, saved.guid).is_ok(), "{saved} has lost its base");
         }
-        rest.iter().map(|saved| day(saved.at) - MONDAY / DAY).collect()
+        rest.iter().map(|saved| day(saved.at) - MONDAY / DAY_SECS).collect()
     }
 
     #[test]

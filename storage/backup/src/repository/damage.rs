@@ -1,5 +1,5 @@
-//! Records which backups are damaged. The marks are in the repository, as the member or cluster that finds the damage need
-//! not be the one that makes the next backup.
+//! Records which backups of a series (the backups of one volume) are damaged. The marks are in the repository, because
+//! the member or cluster that finds the damage need not be the one that makes the next backup.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ fn marks_directory(series: VolumeId) -> String {
     format!("damaged/{series}")
 }
 
-/// Returns the backup that cannot be restored without this object. `None` for a description, which no restore needs.
+/// Returns the series and the GUID of the backup that cannot be restored without this object. Returns `None` for
+/// objects that no restore needs, such as the checksums that later backups are compared with.
 pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
     match object.split('/').collect::<Vec<_>>()[..] {
         [DATA_DIRECTORY, series, guid, part] if part.starts_with(CHANGES_PREFIX) => {
@@ -27,21 +28,21 @@ pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
 }
 
 impl Repository {
-    /// Of `backups` backups of a series, returns those that were found damaged, or depend on one that is damaged or
-    /// missing.
+    /// Returns those of a series' `backups` that were found damaged, or depend on a backup that is damaged or missing.
     pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<Guid>, Error> {
-        let marked = self.list_damage_marks(series).await?;
-        let is_good =
-            |guid| chain(backups, guid).is_ok_and(|chain| chain.iter().all(|saved| !marked.contains(&saved.guid)));
-        Ok(backups.iter().map(|saved| saved.guid).filter(|guid| !is_good(*guid)).collect())
+        let marked_guids = self.list_damage_marks(series).await?;
+        let is_good = |guid| {
+            chain(backups, guid).is_ok_and(|chain| chain.iter().all(|backup| !marked_guids.contains(&backup.guid)))
+        };
+        Ok(backups.iter().map(|backup| backup.guid).filter(|guid| !is_good(*guid)).collect())
     }
 
     /// Marks a backup as damaged. A failure is only logged: the caller reports the damage, and the repository may be
     /// read-only.
     pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
         let name = format!("{}/{guid}", marks_directory(series));
-        let marked = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
-        if let Err(error) = marked.await {
+        let write_mark = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
+        if let Err(error) = write_mark.await {
             let error = basalt_runtime::chain(&error);
             tracing::warn!(%series, %guid, error, "cannot mark a backup as damaged: delete it, so that no new one uses it");
         }

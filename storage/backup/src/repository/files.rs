@@ -24,30 +24,32 @@ pub struct SavedFiles {
     streams: Vec<ChangeStream>,
 }
 
+/// The stored changes of one backup in the chain, which are split into parts of `PART_SIZE`.
 #[derive(Debug)]
 struct ChangeStream {
     name: String,
-    /// The part that was read last, with its number. The next file is usually in it.
+    /// The part that was read last, with its number. The next file is usually in the same part.
     cached_part: Mutex<Option<(u64, Bytes)>>,
 }
 
 impl Repository {
-    /// Lists the files of a backup, for which it reads the whole chain. `None` if the backup is of a disk.
+    /// Lists the files of a backup. This reads the backup and all its bases. Returns `None` if the backup is of a disk.
     pub async fn list_files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
         let mut catalog = Catalog::default();
         let mut streams = Vec::new();
-        for saved in chain::chain(&self.list_backups(series).await?, guid)? {
-            let manifest = self.read_manifest(series, &saved).await?;
+        for backup in chain::chain(&self.list_backups(series).await?, guid)? {
+            let manifest = self.read_manifest(series, &backup).await?;
             if manifest.disk.is_some() {
                 return Ok(None);
             }
             if manifest.changes.count > 0 {
-                let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, saved.guid));
+                let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, backup.guid));
                 let (writer, mut reader) = tokio::io::duplex(BUFFER_SIZE);
-                let applied = async move { catalog.apply(ERROR_SUBJECT, &mut reader).await };
-                let (loaded, applied) = tokio::join!(self.load_stream(&name, manifest.changes, writer), applied);
-                loaded?;
-                catalog = applied?;
+                let apply_changes = async move { catalog.apply(ERROR_SUBJECT, &mut reader).await };
+                let (load_result, apply_result) =
+                    tokio::join!(self.load_stream(&name, manifest.changes, writer), apply_changes);
+                load_result?;
+                catalog = apply_result?;
                 streams.push(ChangeStream { name, cached_part: Mutex::default() });
             }
         }
@@ -58,28 +60,28 @@ impl Repository {
 impl SavedFiles {
     /// Returns the content of one of these files. Only the parts that hold it are fetched.
     pub fn read(self: Arc<Self>, file: Arc<Layout>) -> impl Stream<Item = Result<Bytes, Error>> + Send {
-        stream::try_unfold((self, file, 0), |(files, file, at)| async move {
-            let bytes: Bytes = match file.segment(at) {
+        stream::try_unfold((self, file, 0), |(files, file, position)| async move {
+            let bytes: Bytes = match file.segment(position) {
                 None => return Ok(None),
                 Some(Segment::Hole { length }) => vec![0; length.min(BUFFER_SIZE as u64) as usize].into(),
                 Some(Segment::Data { stream, offset, length }) => files.read_stream(stream, offset, length).await?,
             };
-            let next = at + bytes.len() as u64;
-            Ok(Some((bytes, (files, file, next))))
+            let next_position = position + bytes.len() as u64;
+            Ok(Some((bytes, (files, file, next_position))))
         })
     }
 
     /// Returns up to `length` bytes of a stream, and at least one.
     async fn read_stream(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
-        let ChangeStream { name, cached_part: cached } = &self.streams[stream];
+        let ChangeStream { name, cached_part } = &self.streams[stream];
         let number = offset / PART_SIZE as u64;
         let start = (offset % PART_SIZE as u64) as usize;
-        let mut cached = cached.lock().await;
-        let part: Bytes = match &*cached {
+        let mut cached_part = cached_part.lock().await;
+        let part: Bytes = match &*cached_part {
             Some((cached_number, part)) if *cached_number == number => part.clone(),
             Some(_) | None => self.repository.read(&parts::part_name(name, number as u32)).await?.into(),
         };
-        *cached = Some((number, part.clone()));
+        *cached_part = Some((number, part.clone()));
         if start >= part.len() {
             return Err(Error::invalid(ERROR_SUBJECT, format!("part {number} of {name} is too short")));
         }

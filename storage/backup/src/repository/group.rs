@@ -1,8 +1,9 @@
 //! Backups of an instance that include its storage volumes.
 //!
-//! Each volume has its own series, whose id shows which series of a root volume it belongs to. All backups of one moment
-//! have the same [`Guid`]. The manifest of the root volume is written last and removed first, so it alone decides whether
-//! the group exists. Without it, the backup of a volume is an orphan, which only stays while others build on it.
+//! A series is all backups of one volume. Each storage volume has its own series, whose id shows which root volume's
+//! series it belongs to. The backups that are made together form a group, and have the same [`Guid`]. The manifest of
+//! the root volume is written last and removed first, so it alone decides whether the group exists. Without that
+//! manifest, the backup of a storage volume is an orphan, which is kept only while other backups are based on it.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +18,8 @@ use crate::store::ERROR_SUBJECT;
 
 /// Returns the series of a storage volume within the backups of an instance.
 pub fn volume_series(root: VolumeId, volume: VolumeId) -> VolumeId {
-    let fold = |id: VolumeId| id.0.as_u64_pair().0 ^ id.0.as_u64_pair().1;
-    VolumeId(Uuid::new_v8(Uuid::from_u64_pair(fold(root), fold(volume)).into_bytes()))
+    let fold_to_u64 = |id: VolumeId| id.0.as_u64_pair().0 ^ id.0.as_u64_pair().1;
+    VolumeId(Uuid::new_v8(Uuid::from_u64_pair(fold_to_u64(root), fold_to_u64(volume)).into_bytes()))
 }
 
 /// Whether a series is that of a storage volume within an instance's backups. No instance or volume id has this UUID
@@ -33,7 +34,8 @@ pub fn belongs_to(series: VolumeId, root: VolumeId) -> bool {
 }
 
 impl Repository {
-    /// Like [`Repository::save`], after completing the backups of the `volumes`. Completing the draft commits all of them.
+    /// Like [`Repository::save`], after completing the backups of the `volumes`. The result is the root volume's draft
+    /// (its backup without a manifest); completing the draft commits the whole group.
     pub async fn save_group(
         &self,
         root: &Source,
@@ -48,12 +50,13 @@ impl Repository {
         self.save(root, progress).await
     }
 
-    /// Like [`Repository::complete`], if the `volumes` are still there. The size in the result includes them.
+    /// Like [`Repository::complete`], if the backups of the `volumes` still exist. The size in the result includes
+    /// them.
     pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<BackupEntry, Error> {
-        let mut bytes = 0;
+        let mut volume_bytes = 0;
         for volume in volumes {
-            let Some(saved) =
-                self.list_backups(volume.series).await?.into_iter().find(|saved| saved.guid == volume.guid)
+            let Some(backup) =
+                self.list_backups(volume.series).await?.into_iter().find(|backup| backup.guid == volume.guid)
             else {
                 self.abandon(draft).await?;
                 return Err(Error::invalid(
@@ -61,50 +64,51 @@ impl Repository {
                     "a volume of the new backup was removed meanwhile: create it again",
                 ));
             };
-            bytes += saved.bytes;
+            volume_bytes += backup.bytes;
         }
-        let saved = self.complete(draft).await?;
-        Ok(BackupEntry { bytes: saved.bytes + bytes, ..saved })
+        let backup = self.complete(draft).await?;
+        Ok(BackupEntry { bytes: backup.bytes + volume_bytes, ..backup })
     }
 
-    /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. No read would ever notice that.
+    /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. Reading the root volume's backup
+    /// would not detect that.
     pub async fn check_group(&self, root: VolumeId, guid: Guid, volumes: &[VolumeId]) -> Result<(), Error> {
         for series in volumes {
-            if self.list_backups(*series).await?.iter().all(|saved| saved.guid != guid) {
+            if self.list_backups(*series).await?.iter().all(|backup| backup.guid != guid) {
                 self.mark_damaged(root, guid).await;
             }
         }
         Ok(())
     }
 
-    /// Returns when the newest backup was made that is not known to be damaged, and how many are. `stored_series` are all
-    /// [series](Self::series).
+    /// Returns the time of the newest backup that is not known to be damaged, and the number of damaged backups.
+    /// `stored_series` lists all series in the repository.
     pub async fn find_last_good(
         &self,
         root: VolumeId,
         stored_series: &[VolumeId],
     ) -> Result<(Option<Timestamp>, usize), Error> {
         let backups = self.list_backups(root).await?;
-        let damaged = self.list_damaged_groups(root, &backups, stored_series).await?;
-        let last_good = backups.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at);
-        Ok((last_good, backups.iter().filter(|saved| damaged.contains(&saved.guid)).count()))
+        let damaged_guids = self.list_damaged_groups(root, &backups, stored_series).await?;
+        let last_good = backups.iter().rfind(|backup| !damaged_guids.contains(&backup.guid)).map(|backup| backup.at);
+        Ok((last_good, backups.iter().filter(|backup| damaged_guids.contains(&backup.guid)).count()))
     }
 
-    /// Like [`Repository::list_damaged`], and adds the backups with a damaged storage volume in one of the
-    /// `stored_series` series.
+    /// Like [`Repository::list_damaged`], and adds the backups in which a storage volume is damaged. `stored_series`
+    /// lists all series in the repository.
     pub(super) async fn list_damaged_groups(
         &self,
         root: VolumeId,
         backups: &[BackupEntry],
         stored_series: &[VolumeId],
     ) -> Result<BTreeSet<Guid>, Error> {
-        let mut damaged = self.list_damaged(root, backups).await?;
+        let mut damaged_guids = self.list_damaged(root, backups).await?;
         for &series in stored_series {
             if belongs_to(series, root) {
-                damaged.extend(self.list_damaged(series, &self.list_backups(series).await?).await?);
+                damaged_guids.extend(self.list_damaged(series, &self.list_backups(series).await?).await?);
             }
         }
-        Ok(damaged)
+        Ok(damaged_guids)
     }
 
     /// Removes orphans and incomplete data from the selected series of storage volumes. `is_finished` must exclude any
@@ -115,8 +119,8 @@ impl Repository {
         is_finished: impl Fn(Guid) -> bool + Copy,
     ) -> Result<(), Error> {
         let mut all_series: BTreeSet<VolumeId> = self.list_series().await?.into_iter().collect();
-        let with_data = self.store.list(manifest::DATA_DIRECTORY).await?;
-        all_series.extend(with_data.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
+        let data_directories = self.store.list(manifest::DATA_DIRECTORY).await?;
+        all_series.extend(data_directories.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
         let (volumes, roots): (Vec<VolumeId>, Vec<VolumeId>) =
             all_series.into_iter().partition(|id| is_volume_series(*id));
         for series in volumes {
@@ -129,12 +133,12 @@ impl Repository {
                 None => Vec::new(),
             };
             let mut bases = BTreeSet::new();
-            for saved in self.list_backups(series).await?.into_iter().rev() {
-                let has_root_manifest = manifests.iter().any(|name| name.contains(&saved.guid.to_string()));
-                if has_root_manifest || bases.contains(&saved.guid) || !is_finished(saved.guid) {
-                    bases.extend(saved.base);
+            for backup in self.list_backups(series).await?.into_iter().rev() {
+                let has_root_manifest = manifests.iter().any(|name| name.contains(&backup.guid.to_string()));
+                if has_root_manifest || bases.contains(&backup.guid) || !is_finished(backup.guid) {
+                    bases.extend(backup.base);
                 } else {
-                    self.discard(series, &saved).await?;
+                    self.discard(series, &backup).await?;
                 }
             }
             self.remove_unreferenced_data(series, is_finished).await?;

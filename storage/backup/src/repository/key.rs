@@ -1,4 +1,4 @@
-//! The key of a backup target, and objects that are sealed with it.
+//! The key of a backup target, and the sealing (compression and encryption) of objects with it.
 //!
 //! ```text
 //! object  "basalt-vault" | version u16 | salt (32) | ChaCha20-Poly1305 of the zstd-compressed content | tag (16)
@@ -23,7 +23,7 @@ use super::{MARKER_OBJECT, WRONG_KEY_MESSAGE};
 use crate::store::ERROR_SUBJECT;
 
 const MAGIC: &[u8; 12] = b"basalt-vault";
-/// Raised when earlier versions can no longer read the objects.
+/// Version of the object format. It is raised when earlier releases cannot read the objects.
 const VERSION: u16 = 1;
 const SALT_SIZE: usize = 32;
 const HEADER_SIZE: usize = MAGIC.len() + 2 + SALT_SIZE;
@@ -49,8 +49,8 @@ impl Key {
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(invalid_error());
         }
-        for (at, byte) in key.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| invalid_error())?;
+        for (index, byte) in key.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid_error())?;
         }
         Ok(Key(Arc::new(key)))
     }
@@ -62,13 +62,13 @@ impl Key {
         }
         let key = self.clone();
         let name = name.to_owned();
-        let sealed = spawn_blocking("encrypt backup", move || key.seal_blocking(&name, &content)).await?;
-        sealed.map(Bytes::from).ok_or_else(|| Error::invalid(ERROR_SUBJECT, "cannot be encrypted"))
+        let object = spawn_blocking("encrypt backup", move || key.seal_blocking(&name, &content)).await?;
+        object.map(Bytes::from).ok_or_else(|| Error::invalid(ERROR_SUBJECT, "cannot be encrypted"))
     }
 
     fn seal_blocking(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
-        let compressed = zstd::zstd_safe::compress_bound(content.len());
-        let mut object = Vec::with_capacity(HEADER_SIZE + compressed + CHACHA20_POLY1305.tag_len());
+        let max_compressed_bytes = zstd::zstd_safe::compress_bound(content.len());
+        let mut object = Vec::with_capacity(HEADER_SIZE + max_compressed_bytes + CHACHA20_POLY1305.tag_len());
         object.extend_from_slice(MAGIC);
         object.extend_from_slice(&VERSION.to_le_bytes());
         let mut salt = [0; SALT_SIZE];
@@ -97,7 +97,7 @@ impl Key {
 
     fn open_blocking(&self, name: &str, object: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
         let mut object = object.into();
-        let invalid_error = |why: &str| Error::invalid(ERROR_SUBJECT, format!("{name} {why}"));
+        let invalid_error = |reason: &str| Error::invalid(ERROR_SUBJECT, format!("{name} {reason}"));
         let (head, body) =
             object.split_at_mut_checked(HEADER_SIZE).ok_or_else(|| invalid_error("is damaged: it is too short"))?;
         let (magic, rest) = head.split_at(MAGIC.len());
@@ -109,10 +109,10 @@ impl Key {
             return Err(invalid_error("was written by a newer release"));
         }
         let aad = Aad::from([&*head, name.as_bytes()].concat());
-        let opened = self
+        let decrypt_result = self
             .derive_object_key(salt)
-            .and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plain| plain.len()));
-        let length = opened.map_err(|Unspecified| match name {
+            .and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plaintext| plaintext.len()));
+        let length = decrypt_result.map_err(|Unspecified| match name {
             MARKER_OBJECT => invalid_error(WRONG_KEY_MESSAGE),
             _ => invalid_error("is damaged, or was made with another key"),
         })?;
@@ -121,8 +121,8 @@ impl Key {
     }
 
     fn derive_object_key(&self, salt: &[u8]) -> Result<LessSafeKey, Unspecified> {
-        let derived = Salt::new(HKDF_SHA256, salt).extract(&*self.0);
-        let key: UnboundKey = derived.expand(&[b"object"], &CHACHA20_POLY1305)?.into();
+        let pseudorandom_key = Salt::new(HKDF_SHA256, salt).extract(&*self.0);
+        let key: UnboundKey = pseudorandom_key.expand(&[b"object"], &CHACHA20_POLY1305)?.into();
         Ok(LessSafeKey::new(key))
     }
 }

@@ -1,5 +1,5 @@
 //! Names and manifests of backups. A manifest's name includes the backup's time, base and size, so a listing is enough
-//! to choose a base and to apply retention.
+//! to choose a base and to apply retention. A series is all backups of one volume.
 
 use std::fmt::{self, Display};
 
@@ -25,7 +25,7 @@ pub struct BackupEntry {
     pub guid: Guid,
     /// The backup that this one is incremental to; `None` for a full backup.
     pub base: Option<Guid>,
-    /// Bytes that it occupies in the store.
+    /// Bytes that the backup occupies in the store.
     pub bytes: u64,
 }
 
@@ -39,15 +39,19 @@ impl Display for BackupEntry {
 impl BackupEntry {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut words = name.split('.');
-        let at = words.next()?;
+        let time = words.next()?;
         let guid = words.next()?;
         let base = words.next()?;
         let bytes = words.next()?;
         let base = if base == NO_BASE { None } else { Some(base.parse().ok()?) };
-        let saved =
-            BackupEntry { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
+        let backup = BackupEntry {
+            at: Timestamp(time.parse().ok()?),
+            guid: guid.parse().ok()?,
+            base,
+            bytes: bytes.parse().ok()?,
+        };
         // Accept only the canonical spelling: another name for the same backup would count it twice.
-        (saved.to_string() == name).then_some(saved)
+        (backup.to_string() == name).then_some(backup)
     }
 
     /// Returns the name of the object with the manifest.
@@ -82,19 +86,22 @@ pub struct Manifest {
     pub saved: BackupEntry,
     /// The caller's description of the instance or storage volume.
     pub subject: Value,
-    /// Size of the disk or ISO image.
+    /// Size of the disk or ISO image, in bytes.
     pub(super) disk: Option<u64>,
+    /// The stream of the changes since the base, or of the whole content for a full backup.
     pub(super) changes: Parts,
+    /// The stream that describes the content by checksums, with which later backups are compared.
     pub(super) description: Parts,
+    /// The stream with the extent map of a disk, so that the next backup reads only what has changed.
     #[serde(default)]
     pub(super) extent_map: Parts,
 }
 
 impl Manifest {
-    pub(super) fn new(saved: BackupEntry, subject: Value) -> Self {
+    pub(super) fn new(backup: BackupEntry, subject: Value) -> Self {
         Manifest {
             format: FORMAT,
-            saved,
+            saved: backup,
             subject,
             disk: None,
             changes: Parts::default(),
@@ -112,11 +119,11 @@ impl Manifest {
         struct Format {
             format: u32,
         }
-        let bad =
+        let to_error =
             |error: serde_json::Error| Error::invalid(ERROR_SUBJECT, format!("a manifest cannot be read: {error}"));
-        let Format { format } = serde_json::from_slice(text).map_err(bad)?;
+        let Format { format } = serde_json::from_slice(text).map_err(to_error)?;
         match format {
-            0..=FORMAT => serde_json::from_slice(text).map_err(bad),
+            0..=FORMAT => serde_json::from_slice(text).map_err(to_error),
             _ => Err(Error::invalid(ERROR_SUBJECT, "a backup was made by a newer release")),
         }
     }

@@ -44,7 +44,7 @@ impl Repository {
     ) -> Result<Parts, Error> {
         let mut parts = Parts::default();
         let mut uploads = FuturesUnordered::new();
-        let stored = async {
+        let upload_parts = async {
             loop {
                 let content = next_part(&mut input).await?;
                 let is_last = content.len() < PART_SIZE;
@@ -55,18 +55,18 @@ impl Repository {
                     parts.count += 1;
                 }
                 while (is_last || uploads.len() == MAX_PARTS_IN_FLIGHT)
-                    && let Some(stored) = uploads.next().await
+                    && let Some(upload_result) = uploads.next().await
                 {
-                    parts.stored += stored??;
+                    parts.stored += upload_result??;
                 }
                 if is_last {
                     return Ok(parts);
                 }
             }
         };
-        let stored: Result<Parts, Error> = stored.await;
+        let result: Result<Parts, Error> = upload_parts.await;
         while uploads.next().await.is_some() {}
-        stored
+        result
     }
 
     /// Starts to store a part. The task returns the size of the object.
@@ -115,6 +115,6 @@ impl Repository {
 /// Reads [`PART_SIZE`] bytes, or fewer at the end of the stream.
 async fn next_part(input: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
     let mut content = Vec::with_capacity(PART_SIZE);
-    let read = input.take(PART_SIZE as u64).read_to_end(&mut content).await;
-    read.map(|_| content).map_err(|error| Error::io(ERROR_SUBJECT, "read backup", error))
+    let result = input.take(PART_SIZE as u64).read_to_end(&mut content).await;
+    result.map(|_| content).map_err(|error| Error::io(ERROR_SUBJECT, "read backup", error))
 }

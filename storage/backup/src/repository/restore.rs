@@ -16,15 +16,16 @@ const BUFFER_SIZE: usize = 1 << 20;
 const ERROR_CONTEXT: &str = "the storage pool";
 
 impl Repository {
-    /// Makes a new volume of a backup. With `check`, the result is compared with the description of the backup, if that is
-    /// still there: that of the newest one always is. `progress` counts the bytes of the backup and its bases.
+    /// Creates a new volume from a backup in a series (the backups of one volume). With `should_verify`, the result is
+    /// compared with the backup's description (its checksums), if that still exists, as it always does for the newest
+    /// backup. `progress` counts the bytes of the backup and its bases.
     pub async fn restore(
         &self,
         series: VolumeId,
         guid: Guid,
         store: &Store,
         new_volume: &NewVolume,
-        check: bool,
+        should_verify: bool,
         progress: &Progress,
     ) -> Result<(), Error> {
         self.store.begin_transfer();
@@ -34,34 +35,35 @@ impl Repository {
             BuildStart::New(build) => build,
         };
         let mut manifests = Vec::new();
-        for saved in &chain {
-            manifests.push(self.read_manifest(series, saved).await?);
+        for backup in &chain {
+            manifests.push(self.read_manifest(series, backup).await?);
         }
         progress.set_total(manifests.iter().map(|manifest| manifest.changes.bytes).sum());
-        for (number, (saved, manifest)) in chain.iter().zip(manifests).enumerate() {
+        for (number, (backup, manifest)) in chain.iter().zip(manifests).enumerate() {
             let attached = build.begin_state(number > 0, manifest.disk).await?;
             // A backup without changes has no parts.
             if manifest.changes.count > 0 {
                 let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
                 let mut reader = InspectReader::new(reader, |bytes: &[u8]| progress.add(bytes.len() as u64));
-                let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, saved.guid));
-                let applied = async move {
-                    let unpacked = Progress::new();
-                    delta::receive_changes(ERROR_CONTEXT, &attached, &mut reader, &unpacked).await?;
-                    progress.record_flattened(unpacked.flattened_subvolumes());
+                let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, backup.guid));
+                let apply_changes = async move {
+                    let unpack_progress = Progress::new();
+                    delta::receive_changes(ERROR_CONTEXT, &attached, &mut reader, &unpack_progress).await?;
+                    progress.record_flattened(unpack_progress.flattened_subvolumes());
                     check_end_of_stream(&mut reader).await
                 };
-                let (loaded, applied) = tokio::join!(self.load_stream(&name, manifest.changes, writer), applied);
-                loaded?;
-                applied?;
+                let (load_result, apply_result) =
+                    tokio::join!(self.load_stream(&name, manifest.changes, writer), apply_changes);
+                load_result?;
+                apply_result?;
             }
         }
-        if check && let Some(newest) = chain.last() {
+        if should_verify && let Some(newest_backup) = chain.last() {
             let attached = build.begin_state(true, None).await?;
-            self.verify_restored(series, newest, &attached).await?;
+            self.verify_restored(series, newest_backup, &attached).await?;
             // The check has passed, so earlier damage was repaired or temporary.
             if let Err(error) =
-                self.remove_damage_marks(series, |guid| chain.iter().any(|saved| saved.guid == guid)).await
+                self.remove_damage_marks(series, |guid| chain.iter().any(|backup| backup.guid == guid)).await
             {
                 tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot mark a backup as good");
             }
@@ -71,27 +73,28 @@ impl Repository {
     }
 
     /// Compares a restored state with the description of its backup.
-    async fn verify_restored(&self, series: VolumeId, saved: &BackupEntry, attached: &Attached) -> Result<(), Error> {
-        let manifest = self.read_manifest(series, saved).await?;
+    async fn verify_restored(&self, series: VolumeId, backup: &BackupEntry, attached: &Attached) -> Result<(), Error> {
+        let manifest = self.read_manifest(series, backup).await?;
         if !self.has_description(series, &manifest).await? {
             return Ok(());
         }
         let state = State { view: TreeView::of(attached).into(), is_live: false };
         let (writer, mut reader) = tokio::io::duplex(BUFFER_SIZE);
-        let name = format!("{}/{DESCRIPTION_PREFIX}", manifest::data_directory(series, saved.guid));
-        let (mut out, mut differences) = tokio::io::duplex(BUFFER_SIZE);
-        let compared =
-            async move { delta::send_changes(ReceiverContent::Original(&mut reader), &state, &mut out).await };
-        let mut nowhere = tokio::io::sink();
-        let counted = tokio::io::copy(&mut differences, &mut nowhere);
-        let (loaded, compared, counted) =
-            tokio::join!(self.load_stream(&name, manifest.description, writer), compared, counted);
-        loaded?;
-        compared?;
-        match counted {
+        let name = format!("{}/{DESCRIPTION_PREFIX}", manifest::data_directory(series, backup.guid));
+        let (mut differences_writer, mut differences_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let compare = async move {
+            delta::send_changes(ReceiverContent::Original(&mut reader), &state, &mut differences_writer).await
+        };
+        let mut sink = tokio::io::sink();
+        let count_differences = tokio::io::copy(&mut differences_reader, &mut sink);
+        let (load_result, compare_result, difference_bytes) =
+            tokio::join!(self.load_stream(&name, manifest.description, writer), compare, count_differences);
+        load_result?;
+        compare_result?;
+        match difference_bytes {
             Ok(0) => Ok(()),
             Ok(_) | Err(_) => {
-                self.mark_damaged(series, saved.guid).await;
+                self.mark_damaged(series, backup.guid).await;
                 Err(Error::invalid(ERROR_SUBJECT, "what was restored differs from what was saved"))
             }
         }

@@ -1,4 +1,7 @@
-//! Makes a backup: compares the state with the description of an earlier one, and stores what has changed.
+//! Makes a backup: compares a volume's state with the description of an earlier backup, and stores what has changed.
+//!
+//! A backup has three streams, each stored in parts: the changes, the description (checksums of the content) and the
+//! extent map of a disk. A series is all backups of one volume.
 
 use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::delta::{self, ReceiverContent, State};
@@ -13,7 +16,7 @@ use crate::store::ERROR_SUBJECT;
 
 /// Size of the buffers between reading the volume and storing it, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
-/// The longest time in seconds that a run may take: two weeks.
+/// The longest time in seconds that making a backup may take: two weeks.
 const MAX_RUN_SECS: u64 = 14 * 86_400;
 /// Prefixes of the part names of the changes, the description and the extent map.
 pub(super) const CHANGES_PREFIX: char = 'c';
@@ -23,7 +26,7 @@ const EXTENT_MAP_PREFIX: char = 'e';
 /// A volume state to back up.
 #[derive(Debug, Clone)]
 pub struct Source {
-    /// The series that it belongs to.
+    /// The series that the backup belongs to.
     pub series: VolumeId,
     /// Identifies the volume's state.
     pub guid: Guid,
@@ -35,7 +38,7 @@ pub struct Source {
     pub subject: Value,
 }
 
-/// A backup of which everything is stored but its manifest.
+/// A backup whose data is stored, and whose manifest is not yet written.
 #[derive(Debug)]
 pub struct Draft {
     series: VolumeId,
@@ -49,7 +52,7 @@ impl Repository {
         self.store.begin_transfer();
         self.remove_unreferenced_data(source.series, |_| true).await?;
         let backups = self.list_backups(source.series).await?;
-        if backups.iter().any(|saved| saved.guid == source.guid) {
+        if backups.iter().any(|backup| backup.guid == source.guid) {
             return Ok(None);
         }
         let draft = self.store_draft(source, &backups, progress).await;
@@ -61,26 +64,27 @@ impl Repository {
 
     /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
     pub async fn remove_incomplete(&self, series: VolumeId, guid: Guid) {
-        if let Err(error) = self.remove_unreferenced_data(series, |found| found == guid).await {
+        if let Err(error) = self.remove_unreferenced_data(series, |candidate_guid| candidate_guid == guid).await {
             tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot remove the data of a failed backup");
         }
     }
 
     async fn store_draft(&self, source: &Source, backups: &[BackupEntry], progress: &Progress) -> Result<Draft, Error> {
         let bases = candidate_bases(backups, &self.list_damaged(source.series, backups).await?, source.at);
-        let previous = if bases.is_empty() { None } else { backups.last() };
-        let (base, [changes, description, extent_map]) = match previous {
+        let previous_backup = if bases.is_empty() { None } else { backups.last() };
+        let (base, [changes, description, extent_map]) = match previous_backup {
             None => (None, Box::pin(self.store_full_backup(source, progress)).await?),
-            Some(previous) => {
-                let (description, extent_map) = Box::pin(self.store_description(source, previous, progress)).await?;
+            Some(previous_backup) => {
+                let (description, extent_map) =
+                    Box::pin(self.store_description(source, previous_backup, progress)).await?;
                 let (base, changes) =
                     Box::pin(self.store_changes(source, description, backups, &bases, progress)).await?;
                 (base, [changes, description, extent_map])
             }
         };
         let bytes = changes.stored + description.stored + extent_map.stored;
-        let saved = BackupEntry { at: source.at, guid: source.guid, base, bytes };
-        let mut manifest = Manifest::new(saved, source.subject.clone());
+        let backup = BackupEntry { at: source.at, guid: source.guid, base, bytes };
+        let mut manifest = Manifest::new(backup, source.subject.clone());
         manifest.disk = delta::disk_size(source.state.clone()).await?;
         manifest.changes = changes;
         manifest.description = description;
@@ -93,33 +97,34 @@ impl Repository {
     pub async fn complete(&self, draft: Draft) -> Result<BackupEntry, Error> {
         let series = draft.series;
         let guid = draft.manifest.saved.guid;
-        let saved = self.commit(draft).await;
+        let result = self.commit(draft).await;
         // Keep the data if the store did not answer: the manifest may still have been written.
-        if saved.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
+        if result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             self.remove_incomplete(series, guid).await;
         }
-        saved
+        result
     }
 
-    async fn commit(&self, Draft { series, manifest }: Draft) -> Result<BackupEntry, Error> {
-        let saved = manifest.saved;
+    async fn commit(&self, draft: Draft) -> Result<BackupEntry, Error> {
+        let Draft { series, manifest } = draft;
+        let backup = manifest.saved;
         let backups = self.list_backups(series).await?;
-        let mut is_intact = saved.base.is_none_or(|base| chain(&backups, base).is_ok());
+        let mut is_intact = backup.base.is_none_or(|base| chain(&backups, base).is_ok());
         for (kind, parts) in [(CHANGES_PREFIX, manifest.changes), (DESCRIPTION_PREFIX, manifest.description)] {
             is_intact &= self.count_parts(series, &manifest, kind).await? == parts.count as usize;
         }
         if !is_intact {
-            let why = "the new backup, or one that it depends on, was removed by somebody else: create it again";
-            return Err(Error::invalid(ERROR_SUBJECT, why));
+            let reason = "the new backup, or one that it depends on, was removed by somebody else: create it again";
+            return Err(Error::invalid(ERROR_SUBJECT, reason));
         }
-        let name = saved.manifest_name(series);
+        let name = backup.manifest_name(series);
         let object = self.key.seal(&name, manifest.encode()?).await?;
         self.store.put(&name, object).await?;
-        if let Err(error) = self.remove_unused_descriptions(series, saved.guid).await {
-            // They only take up space until their backups are removed.
+        if let Err(error) = self.remove_unused_descriptions(series, backup.guid).await {
+            // The descriptions only take up space until their backups are removed.
             tracing::warn!(%series, %error, "cannot remove descriptions that no backup needs any more");
         }
-        Ok(saved)
+        Ok(backup)
     }
 
     /// Removes a draft that is not wanted any more.
@@ -140,7 +145,8 @@ impl Repository {
         self.remove_orphans(is_finished, is_old).await
     }
 
-    /// Stores what has changed since the best base that can be used; without one, everything.
+    /// Stores what has changed since the best usable base, or everything if there is none. Returns that base, and the
+    /// parts of the changes.
     async fn store_changes(
         &self,
         source: &Source,
@@ -150,40 +156,42 @@ impl Repository {
         progress: &Progress,
     ) -> Result<(Option<Guid>, Parts), Error> {
         for base in bases {
-            let failed = match self.read_usable_base(source.series, backups, base.guid).await {
-                Ok(found) => match self.store_differences(source, description, &found, progress).await? {
+            let base_error = match self.read_usable_base(source.series, backups, base.guid).await {
+                Ok(base_manifest) => match self.store_differences(source, description, &base_manifest, progress).await?
+                {
                     Ok(changes) => return Ok((Some(base.guid), changes)),
                     Err(error) => error,
                 },
                 Err(error) if error.kind() == ErrorKind::Invalid => error,
                 Err(error) => return Err(error),
             };
-            let error = basalt_runtime::chain(&failed);
+            let error = basalt_runtime::chain(&base_error);
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
             self.remove_streams(source.series, source.guid, &[CHANGES_PREFIX]).await?;
         }
-        let (mut changes, stored) = tokio::io::duplex(BUFFER_SIZE);
-        // Dropping the stream ends it.
-        let sent = async move { delta::send_changes(ReceiverContent::Nothing, &source.state, &mut changes).await };
+        let (mut changes_writer, changes_reader) = tokio::io::duplex(BUFFER_SIZE);
+        // The future owns the writer, because dropping the writer ends the stream.
+        let send =
+            async move { delta::send_changes(ReceiverContent::Nothing, &source.state, &mut changes_writer).await };
         let name = stream_prefix(source.series, source.guid, CHANGES_PREFIX);
-        let (stored, sent) = tokio::join!(self.store_stream(&name, stored, progress), sent);
-        let parts = stored?;
-        sent.map(|()| (None, parts))
+        let (store_result, send_result) = tokio::join!(self.store_stream(&name, changes_reader, progress), send);
+        let parts = store_result?;
+        send_result.map(|()| (None, parts))
     }
 
     /// Returns the manifest of a backup that can serve as a base. Fails if any part of its chain is missing, because a
     /// backup based on it could not be restored.
     async fn read_usable_base(&self, series: VolumeId, backups: &[BackupEntry], guid: Guid) -> Result<Manifest, Error> {
-        let mut last = None;
-        for saved in chain(backups, guid)? {
-            let manifest = self.read_manifest(series, &saved).await?;
+        let mut last_manifest = None;
+        for backup in chain(backups, guid)? {
+            let manifest = self.read_manifest(series, &backup).await?;
             if self.count_parts(series, &manifest, CHANGES_PREFIX).await? != manifest.changes.count as usize {
-                self.mark_damaged(series, saved.guid).await;
-                return Err(Error::invalid(ERROR_SUBJECT, format!("parts of backup {} are missing", saved.guid)));
+                self.mark_damaged(series, backup.guid).await;
+                return Err(Error::invalid(ERROR_SUBJECT, format!("parts of backup {} are missing", backup.guid)));
             }
-            last = Some(manifest);
+            last_manifest = Some(manifest);
         }
-        match last {
+        match last_manifest {
             Some(base) if self.has_description(series, &base).await? => Ok(base),
             Some(_) | None => Err(Error::invalid(ERROR_SUBJECT, format!("backup {guid} no longer has a description"))),
         }
@@ -198,79 +206,109 @@ impl Repository {
         base: &Manifest,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
-        let [(mut changes, stored), (old, mut old_description), (new, mut new_description)] =
-            [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |guid, kind| stream_prefix(source.series, guid, kind);
-        let (stored, loaded, reloaded, compared) = tokio::join!(
-            async { self.store_stream(&name(source.guid, CHANGES_PREFIX), stored, progress).await },
-            async { self.load_stream(&name(base.saved.guid, DESCRIPTION_PREFIX), base.description, old).await },
-            // Read back, as a description need not fit into memory.
-            async { self.load_stream(&name(source.guid, DESCRIPTION_PREFIX), description, new).await },
+        let (mut changes_writer, changes_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (old_writer, mut old_description) = tokio::io::duplex(BUFFER_SIZE);
+        let (new_writer, mut new_description) = tokio::io::duplex(BUFFER_SIZE);
+        let stream_name = |guid, kind| stream_prefix(source.series, guid, kind);
+        let (store_result, load_old_result, load_new_result, compare_result) = tokio::join!(
+            async { self.store_stream(&stream_name(source.guid, CHANGES_PREFIX), changes_reader, progress).await },
+            async {
+                self.load_stream(&stream_name(base.saved.guid, DESCRIPTION_PREFIX), base.description, old_writer).await
+            },
+            // The new description is read back from the store, because it may not fit into memory.
+            async { self.load_stream(&stream_name(source.guid, DESCRIPTION_PREFIX), description, new_writer).await },
             async move {
-                delta::send_described_changes(&mut old_description, &source.state, &mut new_description, &mut changes)
-                    .await
+                delta::send_described_changes(
+                    &mut old_description,
+                    &source.state,
+                    &mut new_description,
+                    &mut changes_writer,
+                )
+                .await
             },
         );
         // The first failure also fails the other futures, so the store's error is reported as the cause.
-        let parts = stored?;
-        reloaded?;
-        match loaded {
+        let parts = store_result?;
+        load_new_result?;
+        match load_old_result {
             Err(error) if error.kind() != ErrorKind::Invalid => Err(error),
-            loaded => Ok(loaded.and(compared).map(|()| parts)),
+            result => Ok(result.and(compare_result).map(|()| parts)),
         }
     }
 
-    /// Stores the changes, the description and the extent map of a full backup, which trusts no cached checksum.
+    /// Stores the changes, the description and the extent map of a full backup, and returns their parts in that order.
+    /// A full backup uses no cached checksum.
     async fn store_full_backup(&self, source: &Source, progress: &Progress) -> Result<[Parts; 3], Error> {
-        let [(mut data, changes), (mut out, description), (mut new_map, map)] = [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |kind| stream_prefix(source.series, source.guid, kind);
-        let (changes, description, map, sent) = tokio::join!(
-            async { self.store_stream(&name(CHANGES_PREFIX), changes, progress).await },
-            async { self.store_stream(&name(DESCRIPTION_PREFIX), description, progress).await },
-            async { self.store_stream(&name(EXTENT_MAP_PREFIX), map, progress).await },
-            async move { delta::describe_and_send(source.state.clone(), &mut data, &mut new_map, &mut out).await },
+        let (mut changes_writer, changes_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (mut description_writer, description_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (mut map_writer, map_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let stream_name = |kind| stream_prefix(source.series, source.guid, kind);
+        let (changes, description, map, send_result) = tokio::join!(
+            async { self.store_stream(&stream_name(CHANGES_PREFIX), changes_reader, progress).await },
+            async { self.store_stream(&stream_name(DESCRIPTION_PREFIX), description_reader, progress).await },
+            async { self.store_stream(&stream_name(EXTENT_MAP_PREFIX), map_reader, progress).await },
+            async move {
+                delta::describe_and_send(
+                    source.state.clone(),
+                    &mut changes_writer,
+                    &mut map_writer,
+                    &mut description_writer,
+                )
+                .await
+            },
         );
         let parts = [changes?, description?, map?];
-        sent.map(|()| parts)
+        send_result.map(|()| parts)
     }
 
-    /// Stores the description and the extent map.
+    /// Stores the description and the extent map, and returns their parts in that order.
     async fn store_description(
         &self,
         source: &Source,
-        previous: &BackupEntry,
+        previous_backup: &BackupEntry,
         progress: &Progress,
     ) -> Result<(Parts, Parts), Error> {
-        let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] =
-            [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |guid, kind| stream_prefix(source.series, guid, kind);
-        let load = async move {
-            let parts = self.read_manifest(source.series, previous).await?.extent_map;
-            self.load_stream(&name(previous.guid, EXTENT_MAP_PREFIX), parts, loaded).await
+        let (mut description_writer, description_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (mut map_writer, map_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (old_map_writer, mut old_map_reader) = tokio::io::duplex(BUFFER_SIZE);
+        let stream_name = |guid, kind| stream_prefix(source.series, guid, kind);
+        let load_old_map = async move {
+            let parts = self.read_manifest(source.series, previous_backup).await?.extent_map;
+            self.load_stream(&stream_name(previous_backup.guid, EXTENT_MAP_PREFIX), parts, old_map_writer).await
         };
-        let (description, map, loaded, described) = tokio::join!(
-            async { self.store_stream(&name(source.guid, DESCRIPTION_PREFIX), description, progress).await },
-            async { self.store_stream(&name(source.guid, EXTENT_MAP_PREFIX), map, progress).await },
-            load,
-            async move { delta::describe_since(source.state.clone(), &mut old_map, &mut new_map, &mut out).await },
+        let (description, map, load_result, describe_result) = tokio::join!(
+            async {
+                self.store_stream(&stream_name(source.guid, DESCRIPTION_PREFIX), description_reader, progress).await
+            },
+            async { self.store_stream(&stream_name(source.guid, EXTENT_MAP_PREFIX), map_reader, progress).await },
+            load_old_map,
+            async move {
+                delta::describe_since(
+                    source.state.clone(),
+                    &mut old_map_reader,
+                    &mut map_writer,
+                    &mut description_writer,
+                )
+                .await
+            },
         );
-        if let Err(error) = loaded {
+        if let Err(error) = load_result {
             tracing::info!(series = %source.series, %error, "cannot use the extent map of the previous backup");
         }
         let parts = (description?, map?);
-        described.map(|()| parts)
+        describe_result.map(|()| parts)
     }
 
     /// Whether the description of a backup is still there.
     pub(super) async fn has_description(&self, series: VolumeId, manifest: &Manifest) -> Result<bool, Error> {
-        let found = self.count_parts(series, manifest, DESCRIPTION_PREFIX).await?;
-        Ok(found == manifest.description.count as usize && found > 0)
+        let part_count = self.count_parts(series, manifest, DESCRIPTION_PREFIX).await?;
+        Ok(part_count == manifest.description.count as usize && part_count > 0)
     }
 
-    /// Counts the parts of a backup that are there.
+    /// Counts the stored parts of one stream of a backup. `kind` is the stream's prefix.
     async fn count_parts(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
-        let stored = self.store.list(&manifest::data_directory(series, manifest.saved.guid)).await?;
-        Ok(stored.iter().filter(|name| name.starts_with(kind)).count())
+        let names = self.store.list(&manifest::data_directory(series, manifest.saved.guid)).await?;
+        Ok(names.iter().filter(|name| name.starts_with(kind)).count())
     }
 
     /// Removes the leftovers of killed runs: data that no manifest names. A manifest with an unparsable name counts,
@@ -283,10 +321,10 @@ impl Repository {
         let names = self.store.list(&manifest::series_data_directory(series)).await?;
         let manifests = self.store.list(&manifest::manifests_directory(series)).await?;
         let has_manifest = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
-        let stored = names.iter().filter_map(|name| name.parse().ok());
-        let leftovers: Vec<Guid> = stored.filter(|guid| is_finished(*guid) && !has_manifest(guid)).collect();
+        let stored_guids = names.iter().filter_map(|name| name.parse().ok());
+        let leftovers: Vec<Guid> = stored_guids.filter(|guid| is_finished(*guid) && !has_manifest(guid)).collect();
         for guid in leftovers {
-            self.remove_damage_marks(series, |marked| marked == guid).await?;
+            self.remove_damage_marks(series, |marked_guid| marked_guid == guid).await?;
             self.store.clear(&manifest::data_directory(series, guid)).await?;
         }
         Ok(())
@@ -294,16 +332,23 @@ impl Repository {
 
     /// Removes the descriptions that the newest backup has made useless: later backups are based only on it or on its
     /// bases.
-    async fn remove_unused_descriptions(&self, series: VolumeId, newest: Guid) -> Result<(), Error> {
+    async fn remove_unused_descriptions(&self, series: VolumeId, newest_guid: Guid) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
         let chain_of = |guid| chain(&backups, guid).unwrap_or_default();
-        let needed = chain_of(newest);
-        let previous_chain =
-            backups.iter().rfind(|saved| saved.guid != newest).map(|saved| chain_of(saved.guid)).unwrap_or_default();
-        // Without its description, a backup that differs from it would pass the next trial restore.
-        let damaged = self.list_damaged(series, &backups).await?;
-        for saved in previous_chain.iter().filter(|saved| !needed.contains(saved) && !damaged.contains(&saved.guid)) {
-            self.remove_streams(series, saved.guid, &[DESCRIPTION_PREFIX, EXTENT_MAP_PREFIX]).await?;
+        let current_chain = chain_of(newest_guid);
+        let previous_chain = backups
+            .iter()
+            .rfind(|backup| backup.guid != newest_guid)
+            .map(|backup| chain_of(backup.guid))
+            .unwrap_or_default();
+        // A damaged backup keeps its description. Otherwise, a backup that differs from its description would pass the
+        // next trial restore.
+        let damaged_guids = self.list_damaged(series, &backups).await?;
+        for backup in previous_chain
+            .iter()
+            .filter(|backup| !current_chain.contains(backup) && !damaged_guids.contains(&backup.guid))
+        {
+            self.remove_streams(series, backup.guid, &[DESCRIPTION_PREFIX, EXTENT_MAP_PREFIX]).await?;
         }
         Ok(())
     }
@@ -324,5 +369,5 @@ fn stream_prefix(series: VolumeId, guid: Guid, kind: char) -> String {
 
 /// Returns the Unix time at which a state's id was created: the ids of snapshots begin with a timestamp.
 fn creation_time(guid: Guid) -> u64 {
-    guid.0.get_timestamp().map_or(0, |at| at.to_unix().0)
+    guid.0.get_timestamp().map_or(0, |timestamp| timestamp.to_unix().0)
 }
