@@ -44,7 +44,7 @@ const USER_AGENT_VALUE: HeaderValue = HeaderValue::from_static(concat!("basalt/"
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
 
-/// The body of a request.
+/// The body of a request, with its content type.
 pub(crate) enum Payload {
     Empty,
     Bytes(Bytes, HeaderValue),
@@ -93,13 +93,15 @@ impl Call {
         }
         let payload = match &self.payload {
             Payload::Empty => Payload::Empty,
-            Payload::Bytes(bytes, kind) => Payload::Bytes(bytes.clone(), kind.clone()),
+            Payload::Bytes(bytes, content_type) => Payload::Bytes(bytes.clone(), content_type.clone()),
             Payload::Stream(..) => std::mem::replace(&mut self.payload, Payload::Empty),
         };
         let (builder, body) = match payload {
             Payload::Empty => (builder, boxed(Empty::new())),
-            Payload::Bytes(bytes, kind) => (builder.header(CONTENT_TYPE, kind), boxed(Full::new(bytes))),
-            Payload::Stream(body, kind) => (builder.header(CONTENT_TYPE, kind), body),
+            Payload::Bytes(bytes, content_type) => {
+                (builder.header(CONTENT_TYPE, content_type), boxed(Full::new(bytes)))
+            }
+            Payload::Stream(body, content_type) => (builder.header(CONTENT_TYPE, content_type), body),
         };
         builder.body(body).map_err(|e| Error::Invalid(format!("request {}: {e}", self.description())))
     }
@@ -122,7 +124,7 @@ pub(crate) struct StreamedResponse {
 /// One HTTP connection. Dropping it closes it.
 pub(crate) struct Connection {
     sender: SendRequest<Body>,
-    /// The task that drives the connection: it ends with it, and is aborted when this is dropped.
+    /// The task that drives the connection. It ends with the connection, and is aborted on drop.
     _driver: JoinSet<()>,
     idle_since: Instant,
 }
@@ -142,7 +144,7 @@ impl Connection {
     }
 }
 
-/// A failed request; `unsent` when the member cannot have seen it.
+/// A failed request. `is_unsent` is set if the member cannot have seen it.
 struct SendFailure {
     error: hyper::Error,
     is_unsent: bool,
@@ -175,7 +177,7 @@ impl Transport {
     pub(crate) async fn send_buffered(&self, mut call: Call) -> Result<RawResponse> {
         let action = call.description();
         let deadline = call.deadline;
-        let work = async {
+        let exchange = async {
             let (response, connection) = self.send(&mut call).await?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
@@ -183,7 +185,9 @@ impl Transport {
             self.return_to_pool(connection);
             Ok(RawResponse { status: head.status, headers: head.headers, body })
         };
-        tokio::time::timeout(deadline, work).await.unwrap_or(Err(Error::Deadline { doing: action, after: deadline }))
+        tokio::time::timeout(deadline, exchange)
+            .await
+            .unwrap_or(Err(Error::Deadline { doing: action, after: deadline }))
     }
 
     /// Sends `call` and returns when the headers of the response have arrived, within the deadline. An error status is
@@ -191,9 +195,9 @@ impl Transport {
     pub(crate) async fn send_streamed(&self, mut call: Call) -> Result<StreamedResponse> {
         let action = call.description();
         let deadline = call.deadline;
-        let sent = tokio::time::timeout(deadline, self.send(&mut call)).await;
+        let send_result = tokio::time::timeout(deadline, self.send(&mut call)).await;
         let (response, connection) =
-            sent.unwrap_or_else(|_| Err(Error::Deadline { doing: action.clone(), after: deadline }))?;
+            send_result.unwrap_or_else(|_| Err(Error::Deadline { doing: action.clone(), after: deadline }))?;
         let (head, body) = response.into_parts();
         if head.status.is_success() {
             return Ok(StreamedResponse { headers: head.headers, body, connection });
@@ -230,32 +234,33 @@ impl Transport {
     async fn send_with_retry(&self, call: &mut Call) -> Result<(Response<Incoming>, Connection)> {
         let host = self.endpoint.host();
         let is_streamed = matches!(call.payload, Payload::Stream(..));
-        while let Some(mut idle) = if is_streamed { None } else { self.take_idle() } {
-            if idle.sender.ready().await.is_err() {
+        while let Some(mut idle_connection) = if is_streamed { None } else { self.take_idle() } {
+            if idle_connection.sender.ready().await.is_err() {
                 continue;
             }
-            match try_send(&mut idle, call.build_request(&host, &self.credential)?).await {
-                Ok(response) => return Ok((response, idle)),
+            match try_send(&mut idle_connection, call.build_request(&host, &self.credential)?).await {
+                Ok(response) => return Ok((response, idle_connection)),
                 Err(failure) if failure.is_unsent || call.method == Method::GET => {}
                 Err(failure) => return Err(Error::transport(call.description(), failure.error)),
             }
         }
-        let mut fresh = Connection::open(&self.endpoint).await?;
-        let response = try_send(&mut fresh, call.build_request(&host, &self.credential)?).await;
-        Ok((response.map_err(|failure| Error::transport(call.description(), failure.error))?, fresh))
+        let mut new_connection = Connection::open(&self.endpoint).await?;
+        let response = try_send(&mut new_connection, call.build_request(&host, &self.credential)?).await;
+        Ok((response.map_err(|failure| Error::transport(call.description(), failure.error))?, new_connection))
     }
 
     fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle_connections.lock();
-        idle.retain(|connection| !connection.sender.is_closed() && connection.idle_since.elapsed() < IDLE_TIMEOUT);
-        idle.pop()
+        let mut idle_connections = self.idle_connections.lock();
+        idle_connections
+            .retain(|connection| !connection.sender.is_closed() && connection.idle_since.elapsed() < IDLE_TIMEOUT);
+        idle_connections.pop()
     }
 
     pub(crate) fn return_to_pool(&self, mut connection: Connection) {
         connection.idle_since = Instant::now();
-        let mut idle = self.idle_connections.lock();
-        if idle.len() < MAX_IDLE_CONNECTIONS && !connection.sender.is_closed() {
-            idle.push(connection);
+        let mut idle_connections = self.idle_connections.lock();
+        if idle_connections.len() < MAX_IDLE_CONNECTIONS && !connection.sender.is_closed() {
+            idle_connections.push(connection);
         }
     }
 
@@ -263,12 +268,12 @@ impl Transport {
     pub(crate) async fn open_websocket(&self, path: &str) -> Result<WebSocket> {
         let action = format!("websocket {}", without_secrets(path));
         let mut timer = self.start_timer(&Method::GET, path);
-        let mut answered = |status| {
+        let mut record_status = |status| {
             if let Some(timer) = &mut timer {
                 timer.record_response(status);
             }
         };
-        let work = async {
+        let handshake = async {
             let stream = self.endpoint.open().await?;
             let host = self.endpoint.host();
             let mut request = websocket_request(&host, path).map_err(|e| Error::Invalid(format!("{action}: {e}")))?;
@@ -281,11 +286,11 @@ impl Transport {
                 .max_frame_size(Some(16 << 20));
             match tokio_tungstenite::client_async_with_config(request, stream, Some(config)).await {
                 Ok((socket, response)) => {
-                    answered(response.status());
+                    record_status(response.status());
                     Ok(socket)
                 }
                 Err(tokio_tungstenite::tungstenite::Error::Http(response)) => {
-                    answered(response.status());
+                    record_status(response.status());
                     let body = response.body().as_deref().unwrap_or_default();
                     Err(envelope::response_error(&action, response.status(), body))
                 }
@@ -293,14 +298,14 @@ impl Transport {
             }
         };
         let timeout_error = Error::Deadline { doing: action.clone(), after: DEFAULT_DEADLINE };
-        tokio::time::timeout(DEFAULT_DEADLINE, work).await.unwrap_or(Err(timeout_error))
+        tokio::time::timeout(DEFAULT_DEADLINE, handshake).await.unwrap_or(Err(timeout_error))
     }
 }
 
 async fn try_send(connection: &mut Connection, request: Request<Body>) -> Result<Response<Incoming>, SendFailure> {
     connection.sender.try_send_request(request).await.map_err(|mut error| {
-        let unsent = error.take_message().is_some();
-        SendFailure { error: error.into_error(), is_unsent: unsent }
+        let is_unsent = error.take_message().is_some();
+        SendFailure { error: error.into_error(), is_unsent }
     })
 }
 

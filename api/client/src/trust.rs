@@ -71,7 +71,7 @@ pub struct Redeemed {
 /// Uses the trust token `text` to make its cluster trust `identity`, at the first of its addresses that responds.
 pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
     let token = AddToken::decode(text)?;
-    let redeemed = |client, address: &String| Redeemed {
+    let make_result = |client, address: &String| Redeemed {
         client,
         address: address.clone(),
         fingerprint: token.fingerprint.clone(),
@@ -84,9 +84,9 @@ pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
             Err(Error::Api { code: 400, .. })
                 if client.server().await.is_ok_and(|server| server.value.auth == "trusted") =>
             {
-                return Ok(redeemed(client, address));
+                return Ok(make_result(client, address));
             }
-            Ok(()) => return Ok(redeemed(client, address)),
+            Ok(()) => return Ok(make_result(client, address)),
             // Try the next address only after a failed connection: the token can be used once.
             Err(error @ Error::Connect { .. }) => last_error = error,
             Err(error) => return Err(error),

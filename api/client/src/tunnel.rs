@@ -28,16 +28,18 @@ impl Tunnel {
     pub async fn serve(&self, listener: TcpListener) -> Result<()> {
         let mut connections = JoinSet::new();
         loop {
-            let accepted = listener.accept().await;
-            let (mut local, _) =
-                accepted.map_err(|source| Error::Io { doing: "accept a connection".into(), source })?;
+            let accept_result = listener.accept().await;
+            let (mut local_stream, _) =
+                accept_result.map_err(|source| Error::Io { doing: "accept a connection".into(), source })?;
             let endpoint = self.0.clone();
             while connections.try_join_next().is_some() {}
             // The browser sees any failure as a closed connection, and reports it.
             connections.spawn(async move {
-                let _ = local.set_nodelay(true);
-                if let Ok(mut remote) = endpoint.open().await {
-                    let _ = tokio::io::copy_bidirectional_with_sizes(&mut local, &mut remote, 65536, 65536).await;
+                let _ = local_stream.set_nodelay(true);
+                if let Ok(mut member_stream) = endpoint.open().await {
+                    let _ =
+                        tokio::io::copy_bidirectional_with_sizes(&mut local_stream, &mut member_stream, 65536, 65536)
+                            .await;
                 }
             });
         }

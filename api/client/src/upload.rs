@@ -44,8 +44,8 @@ impl BodyBuilder {
     pub(crate) fn bytes(self, bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         let length = self.length + bytes.len() as u64;
-        let added = futures_util::stream::once(std::future::ready(Ok(bytes)));
-        Self { chunks: Box::pin(self.chunks.chain(added)), length }
+        let new_chunks = futures_util::stream::once(std::future::ready(Ok(bytes)));
+        Self { chunks: Box::pin(self.chunks.chain(new_chunks)), length }
     }
 
     pub(crate) fn file(self, path: &Path) -> Result<Self> {
@@ -65,41 +65,44 @@ impl BodyBuilder {
         file.seek(SeekFrom::Start(start)).map_err(io_error)?;
         // Keeps to the announced length if the file grows during the upload. If it shrinks, `ProgressBody` fails the
         // request.
-        let added = read_ahead(file.take(length));
-        Ok(Self { chunks: Box::pin(self.chunks.chain(added)), length: self.length + length })
+        let new_chunks = read_ahead(file.take(length));
+        Ok(Self { chunks: Box::pin(self.chunks.chain(new_chunks)), length: self.length + length })
     }
 
     pub(crate) fn finish(self, progress: Progress) -> Body {
-        ProgressBody { chunks: self.chunks, sent: 0, length: self.length, progress }.boxed_unsync()
+        ProgressBody { chunks: self.chunks, sent_bytes: 0, length: self.length, progress }.boxed_unsync()
     }
 }
 
 /// Reads a file on a separate thread, a few chunks ahead of the consumer.
 fn read_ahead(mut file: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    let (chunks, read) = mpsc::channel(QUEUE_DEPTH);
+    let (sender, receiver) = mpsc::channel(QUEUE_DEPTH);
     tokio::task::spawn_blocking(move || {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_SIZE);
-            let next = (&mut file).take(CHUNK_SIZE as u64).read_to_end(&mut chunk);
-            let has_more = matches!(next, Ok(1..));
+            let read_result = (&mut file).take(CHUNK_SIZE as u64).read_to_end(&mut chunk);
+            let has_more = matches!(read_result, Ok(1..));
             // Stop at the end of the file, after an error, or when the body was dropped.
-            if matches!(next, Ok(0)) || chunks.blocking_send(next.map(|_| chunk.into())).is_err() || !has_more {
+            if matches!(read_result, Ok(0))
+                || sender.blocking_send(read_result.map(|_| chunk.into())).is_err()
+                || !has_more
+            {
                 return;
             }
         }
     });
-    futures_util::stream::unfold(read, |mut read| async move { Some((read.recv().await?, read)) })
+    futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
 }
 
 /// A body of unknown length: everything that can be read from `reader`.
 pub(crate) fn body_from_reader(reader: impl tokio::io::AsyncRead + Send + 'static) -> Body {
-    http_body_util::StreamBody::new(ReaderStream::with_capacity(reader, CHUNK_SIZE).map(|piece| piece.map(Frame::data)))
+    http_body_util::StreamBody::new(ReaderStream::with_capacity(reader, CHUNK_SIZE).map(|chunk| chunk.map(Frame::data)))
         .boxed_unsync()
 }
 
 struct ProgressBody {
     chunks: Chunks,
-    sent: u64,
+    sent_bytes: u64,
     length: u64,
     progress: Progress,
 }
@@ -110,27 +113,27 @@ impl hyper::body::Body for ProgressBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = &mut *self;
-        this.chunks.as_mut().poll_next(cx).map(|next| match next {
+        this.chunks.as_mut().poll_next(cx).map(|next_chunk| match next_chunk {
             Some(Ok(bytes)) => {
-                this.sent += bytes.len() as u64;
-                (this.progress)(this.sent, this.length);
+                this.sent_bytes += bytes.len() as u64;
+                (this.progress)(this.sent_bytes, this.length);
                 Some(Ok(Frame::data(bytes)))
             }
             Some(Err(error)) => Some(Err(error)),
-            None if this.sent < this.length => Some(Err(io::Error::new(
+            None if this.sent_bytes < this.length => Some(Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                format!("the file was truncated during the upload: {} of {} bytes", this.sent, this.length),
+                format!("the file was truncated during the upload: {} of {} bytes", this.sent_bytes, this.length),
             ))),
             None => None,
         })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.sent == self.length
+        self.sent_bytes == self.length
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.length - self.sent)
+        SizeHint::with_exact(self.length - self.sent_bytes)
     }
 }
 
@@ -144,7 +147,8 @@ pub(crate) fn name_header(name: &str) -> Result<HeaderValue> {
     HeaderValue::from_bytes(name.as_bytes()).map_err(|_| Error::Invalid(format!("{name:?} is not a name")))
 }
 
-/// The two files of a split image as `multipart/form-data`, in the order that the API requires.
+/// Builds a `multipart/form-data` body from the two files of a split image, each with its form field name, in the given
+/// order.
 pub(crate) fn multipart(boundary: &str, parts: &[(&str, PathBuf)]) -> Result<BodyBuilder> {
     let mut body = BodyBuilder::new();
     for (name, path) in parts {
@@ -169,7 +173,9 @@ mod tests {
         let parts = [("metadata", path.clone()), ("rootfs", path.clone())];
         let seen = std::sync::Arc::new(parking_lot::Mutex::new((0, 0)));
         let reported = seen.clone();
-        let body = multipart("b0", &parts).unwrap().finish(Box::new(move |sent, all| *reported.lock() = (sent, all)));
+        let body = multipart("b0", &parts)
+            .unwrap()
+            .finish(Box::new(move |sent_bytes, all| *reported.lock() = (sent_bytes, all)));
         let announced = hyper::body::Body::size_hint(&body).exact().unwrap();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(bytes.len() as u64, announced);

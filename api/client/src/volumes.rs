@@ -26,17 +26,17 @@ impl Path {
 }
 
 impl Client {
-    /// All volumes of a pool, also those of instances and images. Their snapshots are entries of their own.
+    /// Returns all volumes of a pool, including those of instances and images. Each snapshot is a separate entry.
     pub async fn volumes(&self, pool: &str, all_projects: bool) -> Result<Vec<Volume>> {
-        let list = Path::of("storage-pools").segment(pool).segment("volumes").with_query("recursion", "1");
+        let list_path = Path::of("storage-pools").segment(pool).segment("volumes").with_query("recursion", "1");
         match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with_query("all-projects", "true")).await,
-            false => self.get(list).await,
+            true => self.in_project(None).get(list_path.with_query("all-projects", "true")).await,
+            false => self.get(list_path).await,
         }
     }
 
-    /// Creates an empty volume, on the client's target if it has one. Copies are started with [`Self::start`].
+    /// Creates an empty volume, on the client's target if it has one. Copies are started with `start_operation`.
     pub async fn create_volume(&self, pool: &str, request: &Post) -> Result<()> {
         self.apply(Method::POST, Path::volumes(pool), Some(request)).await
     }

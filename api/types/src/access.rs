@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Entry {
     /// Id of the identity, such as the fingerprint of a certificate.
     pub identifier: String,
-    /// Its highest role there, such as `admin` or `operator`.
+    /// The identity's highest role on the object, such as `admin` or `operator`.
     pub role: String,
     /// `tls`, `oidc`, `local` or `bearer`.
     pub provider: String,

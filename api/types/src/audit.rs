@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What tenants see in place of the identities of the provider's staff.
+/// The name that tenants see in place of the identities of the hosting provider's staff.
 pub const PROVIDER: &str = "provider";
-/// Most records in one page.
+/// Maximum number of records in one page.
 pub const MAX_LIMIT: usize = 1000;
 
 /// What a record is about.
@@ -101,7 +101,7 @@ pub struct Record {
     /// More about what the cluster did.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
-    /// Number of refusals or lost records that this one stands for; otherwise 1.
+    /// Number of refusals or lost records that this record represents; otherwise 1.
     pub count: u64,
 }
 
@@ -125,7 +125,8 @@ pub struct Missing {
 #[serde(default)]
 pub struct Page {
     pub records: Vec<Record>,
-    /// Requests the next page; empty after the last one. A page with a cursor may be short, or even empty.
+    /// The `cursor` parameter that requests the next page; empty after the last page. A page with a cursor may be
+    /// short, or even empty.
     pub cursor: String,
     pub missing: Vec<Missing>,
 }

@@ -96,7 +96,7 @@ pub struct Identity {
     pub tls_certificate: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_at: Option<String>,
-    /// Groups that the identity provider named when it last vouched for the user.
+    /// Groups that the identity provider reported when it last authenticated the user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider_groups: Option<Vec<String>>,
     /// Whether a local user has chosen a password.
@@ -110,7 +110,7 @@ pub struct Identity {
     /// Source addresses that may use an API token; empty for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subnets: Option<Vec<String>>,
-    /// `METHOD/ID` of the identity whose rights limit an API token.
+    /// `METHOD/ID` of the identity that created an API token, and whose rights limit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maker: Option<String>,
     /// True if an API token is refused because its maker is disabled or has expired.
@@ -128,7 +128,7 @@ pub struct Identity {
 pub struct IdentityPut {
     pub groups: Option<Vec<String>>,
     pub disabled: Option<bool>,
-    /// Empty, or the present certificate. `/1.0/certificates` replaces it.
+    /// Empty, or the current certificate. To replace a certificate, use `/1.0/certificates`.
     pub tls_certificate: String,
 }
 
@@ -161,13 +161,13 @@ pub struct Current {
     pub needs: Needs,
 }
 
-/// Values of `x-need` that a caller has.
+/// The permissions that a caller has, named as in the `x-need` field of each operation in the OpenAPI document.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "IdentityNeeds"))]
 #[serde(default)]
 pub struct Needs {
     /// On the whole server; also `tenancy` for a project manager.
     pub server: Vec<String>,
-    /// In each project that it may view.
+    /// In each project that the caller may view.
     pub projects: BTreeMap<String, Vec<String>>,
 }

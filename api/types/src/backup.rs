@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Description of the failed operation that says why the download of a backup broke off.
+/// Description of the failed operation that records why the download of a backup was aborted.
 pub const EXPORT_DESCRIPTION: &str = "Exporting backup";
 
 /// A backup of an instance or a storage volume.
@@ -46,13 +46,13 @@ pub struct Post {
     /// Without the snapshots of the volume.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub volume_only: bool,
-    /// In the format of the pool's file system, where there is one for files.
+    /// Uses the native format of the pool's file system, if it has one.
     pub optimized_storage: bool,
-    /// `none`, `gzip`, `bzip2`, `xz` or `zstd`. Empty for that of the project, or of the cluster.
+    /// `none`, `gzip`, `bzip2`, `xz` or `zstd`. Empty for the setting of the project, or of the cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compression_algorithm: String,
     /// Lists the backups of the instance's storage volumes as `volumes` in the metadata of the operation, for separate
-    /// downloads. They are deleted with that of the instance.
+    /// downloads. They are deleted together with the instance's backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
     /// Leaves out the storage volumes of the instance. By default, they are saved at the same moment.

@@ -9,7 +9,8 @@ use super::{Map, instance, pool, volume};
 
 /// Maximum number of snapshots in a file. A cluster could not store the records of more.
 const MAX_SNAPSHOTS: usize = 4096;
-/// Maximum total size of the configurations that are duplicated for snapshots which the index only names.
+/// Maximum total size of the configurations that are duplicated for snapshots that the index names but does not
+/// describe.
 const MAX_DUPLICATED_BYTES: usize = 16 << 20;
 /// Estimated size of a configuration entry in bytes, in addition to its text.
 const ENTRY_OVERHEAD: usize = 64;
@@ -25,6 +26,7 @@ pub struct Index {
     pub pool: String,
     /// Names of the snapshots in the file, oldest first.
     pub snapshots: Vec<String>,
+    /// Whether the data is in the native format of the pool's file system.
     pub optimized: bool,
     pub optimized_header: bool,
     /// `container`, `virtual-machine` or `custom`.
@@ -40,14 +42,14 @@ pub struct Index {
     /// Only in a backup target: when the project was created. It distinguishes projects that have had the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project_created_at: Option<String>,
-    /// The snapshots whose root disk came from a profile, and `""` if that of the instance did. `config` lists it among
-    /// their own devices in any case.
+    /// The names of the snapshots whose root disk came from a profile, and `""` if the instance's own root disk did.
+    /// `config` always lists the root disk as a local device.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inherited_roots: Vec<String>,
     /// Identifies the storage volumes that the instance and its snapshots referred to. Earlier releases omit it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volume_ids: Vec<String>,
-    /// The index of each of `volumes`, if this file encloses their files.
+    /// The index of each volume in `volumes`, if this file also contains the volumes' backups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enclosed: Vec<Index>,
     /// The addresses that networks had assigned to the instance, by interface.
@@ -79,8 +81,8 @@ impl Index {
         }
     }
 
-    /// Checks that an untrusted index does not expand into too much state: each snapshot that it only names gets a copy
-    /// of the whole configuration. The error text continues a sentence about the index.
+    /// Checks that an untrusted index does not expand into too much state: each snapshot that it names but does not
+    /// describe gets a copy of the whole configuration. The error text continues a sentence about the index.
     pub fn check_size_limits(&self) -> Result<(), &'static str> {
         if self.snapshots.len() > MAX_SNAPSHOTS {
             return Err("names more than 4096 snapshots");
@@ -90,12 +92,12 @@ impl Index {
             return Err("names a snapshot twice");
         }
         let Config { container, snapshots, volume, volume_snapshots, .. } = &self.config;
-        let (described, config_size): (BTreeSet<&String>, usize) = match container {
+        let (described_names, config_size): (BTreeSet<&String>, usize) = match container {
             Some(container) => {
                 let devices = container.devices.values().chain(container.expanded_devices.values());
-                let profiles: usize = container.profiles.iter().map(|name| name.len() + ENTRY_OVERHEAD).sum();
+                let profiles_size: usize = container.profiles.iter().map(|name| name.len() + ENTRY_OVERHEAD).sum();
                 let config_size =
-                    estimated_size(&container.config) + devices.map(estimated_size).sum::<usize>() + profiles;
+                    estimated_size(&container.config) + devices.map(estimated_size).sum::<usize>() + profiles_size;
                 (snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
             None => {
@@ -103,7 +105,7 @@ impl Index {
                 (volume_snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
         };
-        if names.difference(&described).count().saturating_mul(config_size) > MAX_DUPLICATED_BYTES {
+        if names.difference(&described_names).count().saturating_mul(config_size) > MAX_DUPLICATED_BYTES {
             Err("has too many undescribed snapshots for its size")
         } else {
             Ok(())

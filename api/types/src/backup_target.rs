@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::backup_file::AttachedVolume;
 use super::{Map, zero_time};
 
-/// A place for scheduled backups.
+/// A destination for scheduled backups.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -15,15 +15,15 @@ pub struct BackupTarget {
     /// `dir` or `s3`.
     pub driver: String,
     pub config: Map,
-    /// The member that has the directory; `none` for a store.
+    /// The member that has the directory; `none` for an S3 store.
     pub location: String,
     /// Whether its backups can be relied on.
     pub verdict: super::protection::Verdict,
-    /// What is backed up to it.
+    /// URLs of the objects that are backed up to this target.
     pub used_by: Vec<String>,
-    /// How the last backup of each instance and volume went.
+    /// The result of the last backup of each instance and volume.
     pub runs: Vec<Run>,
-    /// The last backup that was restored to see whether it can be.
+    /// The result of the last trial restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
 }
@@ -37,10 +37,10 @@ pub struct Run {
     pub source: String,
     /// Whether a backup is being made.
     pub running: bool,
-    /// When the last one was complete that succeeded.
+    /// When the last successful backup was completed.
     #[serde(default = "zero_time")]
     pub succeeded_at: String,
-    /// Why the last one failed; empty if it did not.
+    /// Why the last backup failed; empty if it succeeded.
     pub error: String,
 }
 
@@ -55,10 +55,11 @@ impl Default for Run {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "BackupVerified"))]
 #[serde(default)]
 pub struct Verified {
+    /// Time of the trial.
     pub at: String,
-    /// What was restored.
+    /// The backup that was restored.
     pub backup: String,
-    /// Why that failed; empty if it did not.
+    /// Why the restore failed; empty if it succeeded.
     pub error: String,
 }
 
@@ -80,7 +81,7 @@ pub struct Post {
 #[serde(default)]
 pub struct StoredBackup {
     pub id: String,
-    /// The same for all backups of one instance or volume, and for no others.
+    /// Identifies the instance or volume: the same for all of its backups, and for no others.
     pub series: String,
     /// The member that has the volume, or had it at its last backup. Empty for instances, and if it is not known.
     pub location: String,
@@ -92,9 +93,9 @@ pub struct StoredBackup {
     pub kind: String,
     /// Its storage pool.
     pub pool: String,
-    /// The moment that the backup is of.
+    /// The point in time that the backup captures.
     pub created_at: String,
-    /// Bytes that it takes in the target, without the backup that it builds on.
+    /// Size in the target in bytes, without the backup that it is based on.
     pub size: u64,
     /// Whether it builds on another backup.
     pub incremental: bool,
@@ -109,7 +110,7 @@ pub struct StoredBackup {
     pub verified_at: String,
 }
 
-/// `POST …/backups`: makes one now.
+/// `POST …/backups`: creates a backup immediately.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "BackupRunPost"))]
 #[serde(default)]
@@ -121,7 +122,7 @@ pub struct RunPost {
     pub pool: String,
 }
 
-/// `POST …/backups/{backup}`: makes an instance or a volume of it.
+/// `POST …/backups/{backup}`: restores the backup as a new instance or volume.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "BackupRestorePost"))]
 #[serde(default)]
@@ -134,7 +135,7 @@ pub struct RestorePost {
     /// Restores an instance without the storage volumes in its backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub instance_only: bool,
-    /// Empty for the pool of the same name as the old one, or else that of the default profile.
+    /// Empty for the pool with the original name, or else the default profile's pool.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pool: String,
 }
@@ -146,7 +147,7 @@ pub struct RestorePost {
 pub struct VerifyPost {
     /// Id of the backup; empty for the newest one of any instance or volume.
     pub backup: String,
-    /// Storage pool for the trial; empty as for a restore.
+    /// Storage pool for the trial restore; if empty, it is chosen as for a restore.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pool: String,
 }

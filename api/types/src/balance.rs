@@ -14,7 +14,7 @@ pub struct ForwardPort {
     pub description: String,
     /// `tcp` or `udp`.
     pub protocol: String,
-    /// `80,90-99`.
+    /// Ports and ranges, such as `80,90-99`.
     pub listen_port: String,
     /// As many ports as `listen_port` has, one port for all, or empty for the same ports.
     pub target_port: String,

@@ -44,7 +44,7 @@ pub struct Put {
     pub server_address: String,
     /// The complete join token.
     pub cluster_token: String,
-    /// The same under the name that LXD clients use.
+    /// The join token, under the name that LXD clients use.
     pub cluster_password: String,
 }
 
@@ -75,7 +75,7 @@ pub struct MemberName {
 pub struct Member {
     pub server_name: String,
     pub url: String,
-    /// Whether the member votes.
+    /// Whether the member is a Raft voter.
     pub database: bool,
     /// `Online`, `Offline` or `Evacuated`; `Unknown` if the member that answers has no quorum.
     pub status: String,
@@ -136,7 +136,8 @@ pub struct SysInfo {
 pub struct PoolState {
     pub space: Usage,
     pub inodes: Usage,
-    /// The same for all pools and members that report the same space, such as two `dir` pools on one file system.
+    /// Identifies the underlying storage: the same for all pools and members that report the same space, such as two
+    /// `dir` pools on one file system.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub disk: String,
 }
@@ -150,7 +151,8 @@ pub struct MemberStatePost {
     pub action: String,
     /// `auto`, `migrate`, `stop` or `force-stop`; empty to follow `cluster.evacuate` of each instance.
     pub mode: String,
-    /// Carries out this result of `POST …/plan`, or does nothing if it is out of date. Without it, targets are chosen now.
+    /// A result of `POST …/plan` to carry out. Nothing is done if it is out of date. Without a plan, the server chooses
+    /// the targets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<Vec<super::migration::Plan>>,
 }
@@ -160,7 +162,7 @@ pub struct MemberStatePost {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RebalancePost {
-    /// Makes exactly these moves, as `GET` has returned them. Without this field, they are chosen now.
+    /// The moves to make, as `GET` returned them. Without a plan, the server chooses the moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<Vec<super::migration::Plan>>,
 }
@@ -173,7 +175,7 @@ pub struct Group {
     pub name: String,
     pub description: String,
     pub members: Vec<String>,
-    /// Responses always have it.
+    /// Always present in responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<Map>,
 }
@@ -185,7 +187,7 @@ pub struct Group {
 pub struct GroupPut {
     pub description: Option<String>,
     pub members: Option<Vec<String>>,
-    /// Also kept by a `PUT` without it, which is what clients of LXD send.
+    /// If absent, the configuration is kept even by `PUT`, because LXD clients omit it.
     pub config: Option<Map>,
 }
 

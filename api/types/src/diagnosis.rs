@@ -70,8 +70,8 @@ pub struct HostPort {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkTrace"))]
 #[serde(default)]
 pub struct Trace {
-    /// `delivered`, `left`, `asks` (a router asks for the MAC address of the next hop), `answered`, `dropped` or
-    /// `rejected`.
+    /// `delivered`, `left` (through the uplink), `asks` (a router asks for the MAC address of the next hop),
+    /// `answered`, `dropped` or `rejected`.
     pub outcome: String,
     /// Description of the outcome.
     pub end: String,
@@ -87,6 +87,8 @@ pub struct Trace {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkTraceStep"))]
 #[serde(default)]
 pub struct Step {
+    /// The component that the packet has reached.
     pub at: String,
+    /// What happens to the packet there.
     pub what: String,
 }

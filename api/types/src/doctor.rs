@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::Finding;
 
+/// The severities of findings.
 pub const ERROR: &str = "error";
 pub const WARNING: &str = "warning";
 pub const NOTE: &str = "note";
@@ -13,7 +14,7 @@ pub const NOTE: &str = "note";
 /// Width of a report, in characters.
 const REPORT_WIDTH: usize = 100;
 
-/// `GET /1.0/doctor`.
+/// The result of the checks: `GET /1.0/doctor`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -33,11 +34,11 @@ pub struct Checkup {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ExaminedHost"))]
 #[serde(default)]
 pub struct Examined {
-    /// Its clock when it began its checks, in microseconds since 1970.
+    /// The member's clock when it began its checks, in microseconds since 1970.
     pub began: u64,
-    /// Its clock when it had finished.
+    /// The member's clock when it had finished, in microseconds since 1970.
     pub ended: u64,
-    /// Its connections to the other members, by name.
+    /// The member's connections to the other members, by name.
     pub links: BTreeMap<String, Link>,
 }
 
@@ -66,10 +67,14 @@ pub struct Bundle {
 
 impl Finding {
     /// Returns a finding that concerns no member in particular.
-    pub fn new(severity: &str, check: &str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let severity = severity.to_owned();
-        let station = check.to_owned();
-        Finding { severity, station, location: String::new(), what: what.into(), remedy: remedy.into() }
+    pub fn new(severity: &str, check: &str, description: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Finding {
+            severity: severity.to_owned(),
+            station: check.to_owned(),
+            location: String::new(),
+            what: description.into(),
+            remedy: remedy.into(),
+        }
     }
 
     /// Returns the same finding about a member.
@@ -79,9 +84,9 @@ impl Finding {
 
     /// Formats the finding as text, with the remedy below it, in lines of at most `columns` characters.
     pub fn text(&self, columns: usize) -> String {
-        let at = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
-        let head = format!("{} [{}]{at}: {}", self.severity, self.station, self.what);
-        wrap_text(&head, "", "  ", columns) + &wrap_text(&self.remedy, "    ", "    ", columns)
+        let location_suffix = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
+        let summary = format!("{} [{}]{location_suffix}: {}", self.severity, self.station, self.what);
+        wrap_text(&summary, "", "  ", columns) + &wrap_text(&self.remedy, "    ", "    ", columns)
     }
 }
 
@@ -94,7 +99,8 @@ impl Checkup {
 
     /// Sorts the findings, and derives `healthy` and `passed` from them.
     pub fn conclude(&mut self) {
-        self.findings.sort_by_key(|finding| [ERROR, WARNING, NOTE].iter().position(|one| *one == finding.severity));
+        self.findings
+            .sort_by_key(|finding| [ERROR, WARNING, NOTE].iter().position(|severity| *severity == finding.severity));
         self.healthy = self.findings.iter().all(|finding| finding.severity != ERROR);
         for finding in &self.findings {
             self.passed.remove(&finding.station);
@@ -108,26 +114,32 @@ impl Checkup {
             text.push('\n');
         }
         if !self.passed.is_empty() {
-            let passed: Vec<&str> = self.passed.iter().map(String::as_str).collect();
-            text.push_str(&wrap_text(&format!("Passed: {}", passed.join(", ")), "", "  ", REPORT_WIDTH));
+            let passed_checks: Vec<&str> = self.passed.iter().map(String::as_str).collect();
+            text.push_str(&wrap_text(&format!("Passed: {}", passed_checks.join(", ")), "", "  ", REPORT_WIDTH));
         }
-        let count = |severity: &str| self.findings.iter().filter(|finding| finding.severity == severity).count();
-        let hosts = self.hosts.len();
-        let errors = count(ERROR);
-        let warnings = count(WARNING);
-        let notes = count(NOTE);
-        text + &format!("Hosts checked: {hosts}, errors: {errors}, warnings: {warnings}, notes: {notes}\n")
+        let count_findings =
+            |severity: &str| self.findings.iter().filter(|finding| finding.severity == severity).count();
+        let host_count = self.hosts.len();
+        let error_count = count_findings(ERROR);
+        let warning_count = count_findings(WARNING);
+        let note_count = count_findings(NOTE);
+        text + &format!(
+            "Hosts checked: {host_count}, errors: {error_count}, warnings: {warning_count}, notes: {note_count}\n"
+        )
     }
 }
 
 /// Breaks a text at spaces. The first line has the first indent. A command in backticks stays on one line if it fits.
 fn wrap_text(text: &str, first_indent: &str, indent: &str, columns: usize) -> String {
-    let width = |text: &str| text.chars().count();
+    let char_count = |text: &str| text.chars().count();
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match words.last_mut() {
-            Some(open) if open.matches('`').count() == 1 && indent.len() + width(open) + width(word) < columns => {
-                *open += &format!(" {word}");
+            Some(last_word)
+                if last_word.matches('`').count() == 1
+                    && indent.len() + char_count(last_word) + char_count(word) < columns =>
+            {
+                *last_word += &format!(" {word}");
             }
             _ => words.push(word.to_owned()),
         }
@@ -135,7 +147,7 @@ fn wrap_text(text: &str, first_indent: &str, indent: &str, columns: usize) -> St
     let mut lines: Vec<String> = Vec::new();
     for word in words {
         match lines.last_mut() {
-            Some(line) if width(line) + width(&word) < columns => *line += &format!(" {word}"),
+            Some(line) if char_count(line) + char_count(&word) < columns => *line += &format!(" {word}"),
             Some(_) => lines.push(format!("{indent}{word}")),
             None => lines.push(format!("{first_indent}{word}")),
         }
