@@ -73,7 +73,7 @@ impl Client {
     ) -> Result<()> {
         let (response, action) = self.start_download(source_path, name).await?;
         let (mut chunks, connection) = body_chunks(response, 0, action, progress);
-        let io_error = |source| Error::Io { doing: "write the backup".into(), source };
+        let io_error = |source| Error::Io { action: "write the backup".into(), source };
         while let Some(bytes) = chunks.next().await {
             writer.write_all(&bytes?).await.map_err(io_error)?;
         }

@@ -26,18 +26,18 @@ pub enum Error {
     /// No connection to `target`.
     #[error("cannot connect to {target}")]
     Connect { target: String, source: io::Error },
-    /// The connection failed during the request `doing`. It is unknown whether the member executed it.
-    #[error("{doing}: the connection failed")]
-    Transport { doing: String, source: Cause },
+    /// The connection failed during the request `action`. It is unknown whether the member executed it.
+    #[error("{action}: the connection failed")]
+    Transport { action: String, source: Cause },
     /// No response in time. It is unknown whether the member executed the request.
-    #[error("{doing}: no response within {} s", after.as_secs())]
-    Deadline { doing: String, after: Duration },
+    #[error("{action}: no response within {} s", timeout.as_secs())]
+    Deadline { action: String, timeout: Duration },
     /// The response does not conform to the API.
-    #[error("{doing}: unexpected response: {detail}")]
-    Protocol { doing: String, detail: String },
+    #[error("{action}: unexpected response: {detail}")]
+    Protocol { action: String, detail: String },
     /// A local file or stream failed.
-    #[error("{doing}")]
-    Io { doing: String, source: io::Error },
+    #[error("{action}")]
+    Io { action: String, source: io::Error },
     /// An argument (an address, a token, a certificate) is malformed.
     #[error("{0}")]
     Invalid(String),
@@ -52,11 +52,11 @@ fn operation_text(operation: &Operation) -> String {
 }
 
 impl Error {
-    pub(crate) fn protocol(doing: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self::Protocol { doing: doing.into(), detail: detail.into() }
+    pub(crate) fn protocol(action: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self::Protocol { action: action.into(), detail: detail.into() }
     }
 
-    pub(crate) fn transport(doing: impl Into<String>, source: impl Into<Cause>) -> Self {
+    pub(crate) fn transport(action: impl Into<String>, source: impl Into<Cause>) -> Self {
         let source: Cause = source.into();
         // Replace the TLS library's message for an unexpected EOF, which is written for programmers.
         let source: Cause = if is_unexpected_eof(&*source) {
@@ -64,7 +64,7 @@ impl Error {
         } else {
             source
         };
-        Self::Transport { doing: doing.into(), source }
+        Self::Transport { action: action.into(), source }
     }
 
     /// The HTTP status code, when the member returned an error.

@@ -55,7 +55,7 @@ impl<T: DeserializeOwned> Events<T> {
         loop {
             let message = match tokio::time::timeout(IDLE_TIMEOUT, self.socket.next()).await {
                 Ok(message) => message?,
-                Err(_) => return Some(Err(Error::Deadline { doing: "events".to_owned(), after: IDLE_TIMEOUT })),
+                Err(_) => return Some(Err(Error::Deadline { action: "events".to_owned(), timeout: IDLE_TIMEOUT })),
             };
             match message {
                 Ok(Message::Text(text)) => {

@@ -33,7 +33,7 @@ pub enum Tree {
     },
     /// A snapshot of an instance or a storage volume. Read-only.
     Snapshot {
-        of: Box<Tree>,
+        parent: Box<Tree>,
         name: String,
     },
     /// A backup in a backup target. Read-only.
@@ -93,7 +93,7 @@ impl Download {
     /// # Errors
     /// When the transfer fails or ends early, or when `writer` fails.
     pub async fn write_to<W: AsyncWrite + Unpin>(mut self, mut writer: W, mut progress: Progress) -> Result<()> {
-        let io_error = |source| Error::Io { doing: "write the downloaded file".into(), source };
+        let io_error = |source| Error::Io { action: "write the downloaded file".into(), source };
         let mut received_bytes = 0;
         while let Some(bytes) = self.chunks.next().await {
             let bytes = bytes?;
@@ -177,7 +177,7 @@ fn tree_path(tree: &Tree) -> Path {
     match tree {
         Tree::Instance(name) => Path::of("instances").segment(name),
         Tree::Volume { pool, name } => Path::volumes(pool).segment(name),
-        Tree::Snapshot { of, name } => tree_path(of).segment("snapshots").segment(name),
+        Tree::Snapshot { parent, name } => tree_path(parent).segment("snapshots").segment(name),
         Tree::Backup { target, id } => Path::of("backup-targets").segment(target).segment("backups").segment(id),
     }
 }

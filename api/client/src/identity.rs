@@ -91,7 +91,7 @@ impl Identity {
 }
 
 fn io_error(verb: &str, path: &Path, source: io::Error) -> Error {
-    Error::Io { doing: format!("{verb} {}", path.display()), source }
+    Error::Io { action: format!("{verb} {}", path.display()), source }
 }
 
 fn write_private(path: &Path, text: &str) -> io::Result<()> {

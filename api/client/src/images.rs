@@ -50,7 +50,7 @@ impl ImageSource {
         };
         let mut hash = Sha256::new();
         for path in files {
-            let io_error = |source| Error::Io { doing: format!("read {}", path.display()), source };
+            let io_error = |source| Error::Io { action: format!("read {}", path.display()), source };
             let mut file = File::open(path).map_err(io_error)?;
             let mut buffer = vec![0; 1 << 20];
             loop {
@@ -337,5 +337,5 @@ impl Drop for PartialFile {
 }
 
 fn write_error(path: &FilePath, source: std::io::Error) -> Error {
-    Error::Io { doing: format!("write {}", path.display()), source }
+    Error::Io { action: format!("write {}", path.display()), source }
 }

@@ -47,8 +47,10 @@ impl Control {
 pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) -> Result<()> {
     let mut buffer = vec![0; MAX_FRAME_SIZE];
     loop {
-        let length =
-            input.read(&mut buffer).await.map_err(|source| Error::Io { doing: "read the input".to_owned(), source })?;
+        let length = input
+            .read(&mut buffer)
+            .await
+            .map_err(|source| Error::Io { action: "read the input".to_owned(), source })?;
         let is_end = length == 0;
         let message =
             if is_end { Message::text("") } else { Message::binary(bytes::Bytes::copy_from_slice(&buffer[..length])) };
@@ -60,7 +62,7 @@ pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) ->
 
 /// Writes received data to `output` until the end marker or the end of the connection.
 pub(crate) async fn receive<O: AsyncWrite + Unpin>(source: &mut Source, mut output: O) -> Result<()> {
-    let io_error = |source| Error::Io { doing: "write the output".to_owned(), source };
+    let io_error = |source| Error::Io { action: "write the output".to_owned(), source };
     while let Some(message) = source.next().await {
         match message.map_err(|e| Error::transport("stream of a running program", e))? {
             Message::Binary(bytes) => {

@@ -86,7 +86,7 @@ impl Screen {
             tokio::select! {
                 () = &mut control_closed => return Ok(()),
                 accept_result = accept() => {
-                    let accept_result = accept_result.map_err(|source| Error::Io { doing: "accept a viewer".to_owned(), source });
+                    let accept_result = accept_result.map_err(|source| Error::Io { action: "accept a viewer".to_owned(), source });
                     connections.push(relay_connection(client.clone(), path.clone(), accept_result?));
                 }
                 Some(relay_result) = connections.next() => {

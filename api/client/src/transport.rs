@@ -185,9 +185,7 @@ impl Transport {
             self.return_to_pool(connection);
             Ok(RawResponse { status: head.status, headers: head.headers, body })
         };
-        tokio::time::timeout(deadline, exchange)
-            .await
-            .unwrap_or(Err(Error::Deadline { doing: action, after: deadline }))
+        tokio::time::timeout(deadline, exchange).await.unwrap_or(Err(Error::Deadline { action, timeout: deadline }))
     }
 
     /// Sends `call` and returns when the headers of the response have arrived, within the deadline. An error status is
@@ -197,7 +195,7 @@ impl Transport {
         let deadline = call.deadline;
         let send_result = tokio::time::timeout(deadline, self.send(&mut call)).await;
         let (response, connection) =
-            send_result.unwrap_or_else(|_| Err(Error::Deadline { doing: action.clone(), after: deadline }))?;
+            send_result.unwrap_or_else(|_| Err(Error::Deadline { action: action.clone(), timeout: deadline }))?;
         let (head, body) = response.into_parts();
         if head.status.is_success() {
             return Ok(StreamedResponse { headers: head.headers, body, connection });
@@ -205,7 +203,7 @@ impl Transport {
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect();
         let body = tokio::time::timeout(deadline, body)
             .await
-            .map_err(|_| Error::Deadline { doing: action.clone(), after: deadline })?
+            .map_err(|_| Error::Deadline { action: action.clone(), timeout: deadline })?
             .map_err(|e| Error::transport(action.clone(), e))?;
         Err(envelope::response_error(&action, head.status, &body.to_bytes()))
     }
@@ -297,7 +295,7 @@ impl Transport {
                 Err(error) => Err(Error::transport(action.clone(), error)),
             }
         };
-        let timeout_error = Error::Deadline { doing: action.clone(), after: DEFAULT_DEADLINE };
+        let timeout_error = Error::Deadline { action: action.clone(), timeout: DEFAULT_DEADLINE };
         tokio::time::timeout(DEFAULT_DEADLINE, handshake).await.unwrap_or(Err(timeout_error))
     }
 }

@@ -30,7 +30,7 @@ impl Tunnel {
         loop {
             let accept_result = listener.accept().await;
             let (mut local_stream, _) =
-                accept_result.map_err(|source| Error::Io { doing: "accept a connection".into(), source })?;
+                accept_result.map_err(|source| Error::Io { action: "accept a connection".into(), source })?;
             let endpoint = self.0.clone();
             while connections.try_join_next().is_some() {}
             // The browser sees any failure as a closed connection, and reports it.

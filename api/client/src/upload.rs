@@ -54,7 +54,7 @@ impl BodyBuilder {
 
     /// Adds a range of a file, or all of it.
     pub(crate) fn file_range(self, path: &Path, range: Option<Range<u64>>) -> Result<Self> {
-        let io_error = |source| Error::Io { doing: format!("read {}", path.display()), source };
+        let io_error = |source| Error::Io { action: format!("read {}", path.display()), source };
         let mut file = File::open(path).map_err(io_error)?;
         let metadata = file.metadata().map_err(io_error)?;
         if !metadata.is_file() {

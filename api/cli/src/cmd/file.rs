@@ -111,7 +111,9 @@ pub(crate) struct SnapshotArgs {
 impl SnapshotArgs {
     pub(crate) fn apply_to(&self, remote_path: RemotePath) -> RemotePath {
         match self.snapshot.clone() {
-            Some(name) => RemotePath { tree: Tree::Snapshot { of: Box::new(remote_path.tree), name }, ..remote_path },
+            Some(name) => {
+                RemotePath { tree: Tree::Snapshot { parent: Box::new(remote_path.tree), name }, ..remote_path }
+            }
             None => remote_path,
         }
     }
@@ -183,7 +185,7 @@ impl RemotePath {
         if may_name_snapshot && remote_file.as_ref().is_err_and(|error| error.is_not_found()) {
             let path = self.path.trim_start_matches('/');
             let (name, path) = path.split_once('/').unwrap_or((path, ""));
-            let tree = Tree::Snapshot { of: Box::new(self.tree.clone()), name: name.to_owned() };
+            let tree = Tree::Snapshot { parent: Box::new(self.tree.clone()), name: name.to_owned() };
             let path = format!("/{path}");
             if let Ok(remote_file) = client.read_file(&tree, &path, links).await {
                 return Ok((Self { tree, path }, remote_file));
@@ -203,7 +205,7 @@ impl std::fmt::Display for RemotePath {
         let path = &file_name::display(&self.path);
         match &self.tree {
             Tree::Instance(name) | Tree::Volume { name, .. } => write!(f, "{name}{path}"),
-            Tree::Snapshot { of: parent, name } => {
+            Tree::Snapshot { parent, name } => {
                 write!(f, "{}", Self { tree: (**parent).clone(), path: format!("/{name}{path}") })
             }
             Tree::Backup { .. } => f.write_str(path),
