@@ -1,4 +1,4 @@
-//! Images: list, get, update, refresh, delete.
+//! Requests that list, show, update, refresh and delete images.
 
 pub mod alias;
 pub mod catalog;
@@ -64,27 +64,27 @@ fn render(view: &StateView, image: &Image) -> wire::Image {
 }
 
 impl Call {
-    /// Returns the project's image whose fingerprint starts with `text`, if it is the only one and the caller may see
+    /// Returns the project's image whose fingerprint starts with `prefix`, if it is the only one and the caller may see
     /// it.
     ///
     /// # Errors
     /// No image matches, or more than one does.
-    pub(crate) fn find_image(&self, text: &str) -> Result<Image, Error> {
-        let missing = || Error::NotFound("Image".into());
-        if text.is_empty() {
-            return Err(missing());
+    pub(crate) fn find_image(&self, prefix: &str) -> Result<Image, Error> {
+        let not_found = || Error::NotFound("Image".into());
+        if prefix.is_empty() {
+            return Err(not_found());
         }
         if self.parameters.can_write {
             // Callers that cannot see the project may read its public images, but not change them.
             self.project()?;
         }
         let scope = self.image_scope()?;
-        let visible = |image: &&Image| scope.includes(image) && image.fingerprint.as_str().starts_with(text);
-        let mut matching = self.view.images.values().filter(visible);
-        match (matching.next(), matching.next()) {
-            (Some(only), None) => Ok(only.clone()),
-            (Some(_), Some(_)) => Err(Error::invalid("fingerprint", format!("{text:?} matches more than one image"))),
-            (None, _) => Err(missing()),
+        let is_match = |image: &&Image| scope.includes(image) && image.fingerprint.as_str().starts_with(prefix);
+        let mut matches = self.view.images.values().filter(is_match);
+        match (matches.next(), matches.next()) {
+            (Some(image), None) => Ok(image.clone()),
+            (Some(_), Some(_)) => Err(Error::invalid("fingerprint", format!("{prefix:?} matches more than one image"))),
+            (None, _) => Err(not_found()),
         }
     }
 }
@@ -106,32 +106,32 @@ fn compute_etag(image: &Image) -> String {
 }
 
 /// Parses the profiles of an image, which must exist in the caller's project.
-pub fn parse_profiles(call: &Call, given: Option<&[String]>) -> Result<Option<Vec<ProfileName>>, Error> {
-    parse_profiles_in(&call.view, &call.project()?, given)
+pub fn parse_profiles(call: &Call, names: Option<&[String]>) -> Result<Option<Vec<ProfileName>>, Error> {
+    parse_profiles_in(&call.view, &call.project()?, names)
 }
 
 pub fn parse_profiles_in(
     view: &StateView,
     project: &ProjectName,
-    given: Option<&[String]>,
+    names: Option<&[String]>,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
-    let given = given.filter(|given| *given != ["default"]);
-    given.map(|given| spec::resolve_profiles(view, project, given)).transpose()
+    let names = names.filter(|names| *names != ["default"]);
+    names.map(|names| spec::resolve_profiles(view, project, names)).transpose()
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Image> {
     let scope = call.image_list_scope()?;
-    let visible = call.view.images.values().filter(|i| scope.includes(i));
-    filter.select(visible.map(|i| (url(&i.fingerprint) + &i.project.query_suffix(), render(&call.view, i))))
+    let visible_images = call.view.images.values().filter(|i| scope.includes(i));
+    filter.select(visible_images.map(|i| (url(&i.fingerprint) + &i.project.query_suffix(), render(&call.view, i))))
 }
 
-pub async fn get(call: Call, text: String) -> ObjectResult<wire::Image> {
-    let image = call.find_readable_image(&text)?;
+pub async fn get(call: Call, fingerprint: String) -> ObjectResult<wire::Image> {
+    let image = call.find_readable_image(&fingerprint)?;
     outcome::with_etag(render(&call.view, &image), &compute_etag(&image))
 }
 
-pub async fn put(call: Call, text: String, body: wire::Put) -> Outcome {
-    let image = call.find_image(&text)?;
+pub async fn put(call: Call, fingerprint: String, body: wire::Put) -> Outcome {
+    let image = call.find_image(&fingerprint)?;
     let edit = Edit {
         public: body.public.unwrap_or_default(),
         auto_update: body.auto_update.unwrap_or_default(),
@@ -143,15 +143,15 @@ pub async fn put(call: Call, text: String, body: wire::Put) -> Outcome {
     update(&call, &image, edit).await
 }
 
-pub async fn patch(call: Call, text: String, body: wire::Put) -> Outcome {
-    let image = call.find_image(&text)?;
+pub async fn patch(call: Call, fingerprint: String, body: wire::Put) -> Outcome {
+    let image = call.find_image(&fingerprint)?;
     let edit = Edit {
         public: body.public.unwrap_or(image.public),
         auto_update: body.auto_update.unwrap_or(image.auto_update),
         properties: spec::config_after_patch(&image.properties, body.properties.unwrap_or_default()),
         profiles: match &body.profiles {
             None => image.profiles.clone(),
-            given => parse_profiles(&call, given.as_deref())?,
+            names => parse_profiles(&call, names.as_deref())?,
         },
         expires_at: parse_expiry(&image, body.expires_at.as_deref())?,
         ..editable_fields(&image)
@@ -159,8 +159,8 @@ pub async fn patch(call: Call, text: String, body: wire::Put) -> Outcome {
     update(&call, &image, edit).await
 }
 
-fn parse_expiry(image: &Image, given: Option<&str>) -> Result<Timestamp, Error> {
-    match given {
+fn parse_expiry(image: &Image, expiry_text: Option<&str>) -> Result<Timestamp, Error> {
+    match expiry_text {
         None => Ok(image.expires_at),
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e)),
     }
@@ -179,39 +179,39 @@ async fn update(call: &Call, image: &Image, edit: Edit) -> Outcome {
 }
 
 /// Looks for a newer version of an image at its source.
-pub async fn refresh(call: Call, text: String) -> Outcome {
-    let image = call.find_image(&text)?;
+pub async fn refresh(call: Call, fingerprint_prefix: String) -> Outcome {
+    let image = call.find_image(&fingerprint_prefix)?;
     let location = url(&image.fingerprint);
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Refreshing image",
         resources: vec![("images", location.clone())],
         project: Some(call.project()?),
         may_cancel: true,
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |call, handle| async move {
-        let newer = pull::refresh(&call.tasks, &image, &handle).await?;
+    call.continue_in_operation(spec, |call, handle| async move {
+        let new_fingerprint = pull::refresh(&call.tasks, &image, &handle).await?;
         call.publish_project_event("image-refreshed", location, &image.project);
         let mut metadata = Map::new();
-        metadata.insert("refreshed".into(), newer.is_some().into());
-        if let Some(fingerprint) = newer {
+        metadata.insert("refreshed".into(), new_fingerprint.is_some().into());
+        if let Some(fingerprint) = new_fingerprint {
             metadata.insert("fingerprint".into(), fingerprint.to_string().into());
         }
         Ok(metadata)
     })
 }
 
-pub async fn delete(call: Call, text: String) -> Outcome {
-    let image = call.find_image(&text)?;
+pub async fn delete(call: Call, fingerprint: String) -> Outcome {
+    let image = call.find_image(&fingerprint)?;
     call.propose(Command::Image(ImageCommand::Remove(image.id()))).await?;
     let url = url(&image.fingerprint);
     call.publish_project_event("image-deleted", url.clone(), &image.project);
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Deleting image",
         resources: vec![("images", url)],
         project: Some(call.project()?),
         ..OperationSpec::default()
     };
-    // The image is already deleted with its record; its holders remove the files on their own.
-    call.completed_operation(new)
+    // The deletion is complete once the record is removed. The members that have the files remove them by themselves.
+    call.completed_operation(spec)
 }

@@ -1,5 +1,5 @@
-//! Refuses an image that exceeds its project's quota before it takes the space. The state machine makes the final
-//! decision.
+//! Refuses an image that exceeds its project's quota early, before it takes the space. The state machine makes the
+//! final decision.
 
 use basalt_model::quota::{self, Resource};
 use basalt_model::{ClusterState, ProjectName};
@@ -17,9 +17,10 @@ pub struct ImageQuota {
 
 impl ImageQuota {
     pub(crate) fn for_project(state: &ClusterState, project: &ProjectName) -> Self {
-        let limits = [Resource::Disk, Resource::Images].into_iter();
-        let left = limits.filter_map(|resource| Some((quota::remaining(state, project, &resource)?, resource))).min();
-        ImageQuota { project: project.clone(), tightest_limit: left, counted_bytes: 0 }
+        let resources = [Resource::Disk, Resource::Images].into_iter();
+        let tightest_limit =
+            resources.filter_map(|resource| Some((quota::remaining(state, project, &resource)?, resource))).min();
+        ImageQuota { project: project.clone(), tightest_limit, counted_bytes: 0 }
     }
 
     /// Counts more bytes of the image.
@@ -28,12 +29,14 @@ impl ImageQuota {
     /// The image exceeds a limit, which the error names.
     pub fn count_bytes(&mut self, bytes: u64) -> Result<(), Error> {
         self.counted_bytes = self.counted_bytes.saturating_add(bytes);
-        let Some((left, resource)) = self.tightest_limit.as_ref().filter(|(left, _)| self.counted_bytes > *left) else {
+        let Some((remaining_bytes, resource)) =
+            self.tightest_limit.as_ref().filter(|(remaining_bytes, _)| self.counted_bytes > *remaining_bytes)
+        else {
             return Ok(());
         };
         let project = self.project.as_str();
         let why = format!(
-            "the image is larger than the {left} bytes that project {project:?} has left: delete unused images, or \
+            "the image is larger than the {remaining_bytes} bytes that project {project:?} has left: delete unused images, or \
              raise the limit"
         );
         Err(Error::invalid(resource.key(), why))

@@ -1,9 +1,9 @@
 //! Keeps a client from deleting an original right after another server has received an incomplete copy of it.
 //!
-//! `lxc move` and `incus move` make the requests of a copy, and then delete the source. So the first deletion that follows
-//! such a copy is refused, and the second one is carried out. The omission is recorded as a warning with the ID of the
-//! volume, so that every member knows it, also after a restart. The warning is open while the transfer runs, because the
-//! target may report its end first, and is resolved when the transfer ends.
+//! `lxc move` and `incus move` make the requests of a copy, and then delete the source. So the first deletion that
+//! follows an incomplete copy is refused, and a second deletion is carried out. What the copy lacks is recorded as a
+//! warning with the ID of the volume, so that every member knows it, also after a restart. The warning is open while
+//! the transfer runs, because the other server may report completion first, and is resolved when the transfer ends.
 
 use std::sync::Arc;
 
@@ -45,10 +45,11 @@ async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) ->
         entity: volume.path(),
         node: volume.owner().map(|(owner, _)| owner),
     };
-    // The volume had another name or member at an earlier copy, or another volume had its name.
+    // Remove warnings that match only in id or only in cause: the volume had another name or member at an earlier copy,
+    // or another volume had its name.
     let is_outdated = |warning: &&Warning| (warning.id == id) != (warning.cause == cause);
-    let outdated: Vec<WarningId> = view.warnings.values().filter(is_outdated).map(|warning| warning.id).collect();
-    for outdated_id in outdated {
+    let outdated_ids: Vec<WarningId> = view.warnings.values().filter(is_outdated).map(|warning| warning.id).collect();
+    for outdated_id in outdated_ids {
         tasks.propose(Command::Warning(WarningCommand::Remove(outdated_id))).await?;
     }
     let message = format!("the copy that was sent to LXD or Incus lacks {omission}");
@@ -78,7 +79,8 @@ pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Erro
          ACLs. If the copy is good enough, delete the original again",
         warning.message
     );
-    // If this fails, the next deletion is refused, too. An error without the reason would invite a blind retry.
+    // An error here is ignored, and only means that the next deletion is refused too. Returning it instead of the
+    // refusal would invite a blind retry.
     let _ = call.tasks.propose(Command::Warning(WarningCommand::Remove(warning.id))).await;
     Err(Error::Refused(refusal))
 }

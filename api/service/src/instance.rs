@@ -1,4 +1,4 @@
-//! Instances: list, get, update, rename, delete.
+//! Requests that update, rename and move instances. The submodules handle the other requests about instances.
 
 mod adapt;
 mod address;
@@ -51,11 +51,11 @@ impl Call {
     /// The project has no instance of that name, or the caller may not see it.
     pub fn find_instance(&self, name: &str) -> Result<Instance, Error> {
         let project = self.project()?;
-        let missing = || Error::NotFound("Instance".into());
-        let valid = InstanceName::new(name).map_err(|_| missing())?;
-        let found =
-            self.view.instance(&project, &valid).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
-        let instance = found.ok_or_else(missing)?;
+        let not_found = || Error::NotFound("Instance".into());
+        let valid_name = InstanceName::new(name).map_err(|_| not_found())?;
+        let matching_instance =
+            self.view.instance(&project, &valid_name).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
+        let instance = matching_instance.ok_or_else(not_found)?;
         crate::host_access::check_instance(&self.caller, &self.view, instance)?;
         Ok(instance.clone())
     }
@@ -77,42 +77,41 @@ pub async fn put(mut call: Call, name: String, body: Put) -> Outcome {
         return restore::restore(&call, &instance, snapshot, body.stateful.unwrap_or_default()).await;
     }
     call.require_right(Need::Edit, &instance.project)?;
-    let mut given = body.config.unwrap_or_default();
+    let mut requested_config = body.config.unwrap_or_default();
     let mut devices = body.devices.unwrap_or_default();
-    let warning = volatile::strip_volatile_keys(&call, &instance, &mut given, &mut devices)?;
-    let changed = Spec {
+    let warning = volatile::strip_volatile_keys(&call, &instance, &mut requested_config, &mut devices)?;
+    let new_spec = Spec {
         architecture: match body.architecture.as_deref() {
             Some("") | None => instance.spec.architecture.clone(),
             Some(text) => spec::parse_architecture(text)?,
         },
         description: body.description.unwrap_or_default(),
         ephemeral: body.ephemeral.unwrap_or_default(),
-        config: spec::validate_config(&call.view, spec::config_after_put(&instance.spec.config, given))?,
+        config: spec::validate_config(&call.view, spec::config_after_put(&instance.spec.config, requested_config))?,
         devices: spec::validate_edited_devices(&call.view, devices, &instance.spec.devices)?,
         profiles: match &body.profiles {
             Some(names) => spec::resolve_profiles(&call.view, &instance.project, names)?,
-
             None => spec::resolve_profiles(&call.view, &instance.project, &["default".to_owned()])?,
         },
         ..instance.spec.clone()
     };
-    let (guest_change, warnings) = update(&call, &instance, changed).await?;
-    let mut new = call.instance_operation("Updating instance", &instance);
-    new.metadata.extend(warning.clone().map(|warning| ("warning".to_owned(), Value::from(warning))));
-    let operation = call.continue_in_operation(new, |call, _| async move {
-        let Some(generation) = guest_change else { return Ok(Map::new()) };
+    let (generation_to_await, warnings) = update(&call, &instance, new_spec).await?;
+    let mut operation_spec = call.instance_operation("Updating instance", &instance);
+    operation_spec.metadata.extend(warning.clone().map(|warning| ("warning".to_owned(), Value::from(warning))));
+    let operation = call.continue_in_operation(operation_spec, |call, _| async move {
+        let Some(generation) = generation_to_await else { return Ok(Map::new()) };
         let pending_reason = call.await_instance_or_revert(instance, generation).await?;
-        let all = pending_reason
+        let combined_warning = pending_reason
             .map(|pending_reason| warning.into_iter().chain([pending_reason]).collect::<Vec<_>>().join("; "));
-        Ok(all.map(|warnings| ("warning".to_owned(), json!(warnings))).into_iter().collect())
+        Ok(combined_warning.map(|warnings| ("warning".to_owned(), json!(warnings))).into_iter().collect())
     });
     outcome::with_warnings(operation, warnings)
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
     let instance = call.find_instance(&name)?;
-    let (guest_change, warnings) = update(&call, &instance, patched_spec(&call, &instance, body)?).await?;
-    let pending_reason = match guest_change {
+    let (generation_to_await, warnings) = update(&call, &instance, patched_spec(&call, &instance, body)?).await?;
+    let pending_reason = match generation_to_await {
         Some(generation) => call.await_instance_or_revert(instance, generation).await?,
         None => None,
     };
@@ -120,46 +119,46 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
 }
 
 fn patched_spec(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
-    let current = &instance.spec;
-    let mut devices = current.devices.clone();
+    let current_spec = &instance.spec;
+    let mut devices = current_spec.devices.clone();
     devices.extend(body.devices.unwrap_or_default());
-    let mut given = body.config.unwrap_or_default();
-    spec::check_plain_text("config", &given)?;
-    volatile::check_patch(&current.config, &given)?;
-    given.retain(|key, _| keys::instance::is_editable(key));
-    let merged = spec::config_after_patch(&current.config, given);
+    let mut requested_config = body.config.unwrap_or_default();
+    spec::check_plain_text("config", &requested_config)?;
+    volatile::check_patch(&current_spec.config, &requested_config)?;
+    requested_config.retain(|key, _| keys::instance::is_editable(key));
+    let merged_config = spec::config_after_patch(&current_spec.config, requested_config);
     Ok(Spec {
         architecture: match body.architecture.as_deref() {
-            Some("") | None => current.architecture.clone(),
+            Some("") | None => current_spec.architecture.clone(),
             Some(text) => spec::parse_architecture(text)?,
         },
-        description: body.description.unwrap_or_else(|| current.description.clone()),
-        ephemeral: body.ephemeral.unwrap_or(current.ephemeral),
-        config: spec::validate_config(&call.view, spec::ConfigInput::replacing(&current.config, merged))?,
-        devices: spec::validate_edited_devices(&call.view, devices, &current.devices)?,
+        description: body.description.unwrap_or_else(|| current_spec.description.clone()),
+        ephemeral: body.ephemeral.unwrap_or(current_spec.ephemeral),
+        config: spec::validate_config(&call.view, spec::ConfigInput::replacing(&current_spec.config, merged_config))?,
+        devices: spec::validate_edited_devices(&call.view, devices, &current_spec.devices)?,
         profiles: match &body.profiles {
             Some(names) => spec::resolve_profiles(&call.view, &instance.project, names)?,
-            None => current.profiles.clone(),
+            None => current_spec.profiles.clone(),
         },
-        ..current.clone()
+        ..current_spec.clone()
     })
 }
 
 /// Stores the new configuration. Returns its generation if the change affects the guest, and warnings for the user.
-async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
+async fn update(call: &Call, instance: &Instance, new_spec: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
     call.check_etag(|| volatile::compute_etag(instance))?;
-    let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
-    spec::unfulfilled::check(&call.view, &instance.project, &changed, Some(&instance.spec))?;
-    let expect = call.expected_generation(instance.generation);
-    let guest_change = !changed.is_same_for_guest(&instance.spec);
-    let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
-    let template_withdrawal = volatile::template_withdrawal_command(instance, &changed);
-    let may_resize = changed.devices != instance.spec.devices || changed.profiles != instance.spec.profiles;
+    let new_spec = spec::complete(&call.view, &instance.project, new_spec, Some(&instance.spec))?;
+    spec::unfulfilled::check(&call.view, &instance.project, &new_spec, Some(&instance.spec))?;
+    let expected_generation = call.expected_generation(instance.generation);
+    let affects_guest = !new_spec.is_same_for_guest(&instance.spec);
+    let warnings = spec::warnings(&call.view, &instance.project, &new_spec, Some(instance));
+    let template_withdrawal = volatile::template_withdrawal_command(instance, &new_spec);
+    let may_resize = new_spec.devices != instance.spec.devices || new_spec.profiles != instance.spec.profiles;
     if may_resize {
-        spec::check_ineffective_settings(&call.view, &instance.project, &changed, Some(instance))?;
+        spec::check_ineffective_settings(&call.view, &instance.project, &new_spec, Some(instance))?;
     }
-    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, changed));
-    let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect, spec });
+    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, new_spec));
+    let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect: expected_generation, spec });
     if may_resize {
         crate::root_size::check_content_fits(call, &update, &[instance]).await?;
     }
@@ -167,8 +166,8 @@ async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Opti
         call.propose(command).await?;
     }
     call.publish_instance_event("instance-updated", instance);
-    let updated = call.latest_view().instances.get(&instance.id).map(|updated| updated.generation);
-    Ok((if guest_change { updated } else { None }, warnings))
+    let new_generation = call.latest_view().instances.get(&instance.id).map(|record| record.generation);
+    Ok((if affects_guest { new_generation } else { None }, warnings))
 }
 
 /// Renames or moves an instance, or sends it to another server.
@@ -180,12 +179,14 @@ pub async fn post(call: Call, name: String, body: Rename) -> Outcome {
     if migrate::is_move(&call, &body) {
         return migrate::relocate(call, instance, body).await;
     }
-    let to = InstanceName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let rename = Command::Instance(InstanceCommand::Rename { id: instance.id, name: to.clone() });
+    let new_name = InstanceName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let rename = Command::Instance(InstanceCommand::Rename { id: instance.id, name: new_name.clone() });
     stopped::require_stopped(&call, &instance, &rename, "Renaming of running instance not allowed")?;
     call.propose(rename).await?;
-    call.publish_event("instance-renamed", format!("/1.0/instances/{to}"), Some(&instance.project));
-    let new =
-        OperationSpec { resources: instance_resources(&to), ..call.instance_operation("Renaming instance", &instance) };
-    call.completed_operation(new)
+    call.publish_event("instance-renamed", format!("/1.0/instances/{new_name}"), Some(&instance.project));
+    let operation_spec = OperationSpec {
+        resources: instance_resources(&new_name),
+        ..call.instance_operation("Renaming instance", &instance)
+    };
+    call.completed_operation(operation_spec)
 }

@@ -1,4 +1,5 @@
-//! Ends streams together with the rights of their callers: a request is checked once, but its stream may last for days.
+//! Ends a stream, such as a console or an event listener, when its caller loses its rights: a request is checked once,
+//! but its stream may last for days.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time that a quorum may take to confirm the caller's rights.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rights that a stream depends on.
+/// The rights that a stream depends on. The lease ends when the caller loses them; it is unrelated to a member's lease
+/// for failover.
 #[derive(Debug, Clone)]
 pub struct RightsLease {
     cluster: Arc<dyn Cluster>,
@@ -30,12 +32,12 @@ pub struct RightsLease {
 }
 
 impl RightsLease {
-    pub fn new(cluster: Arc<dyn Cluster>, who: &Identity) -> Self {
+    pub fn new(cluster: Arc<dyn Cluster>, caller: &Identity) -> Self {
         RightsLease {
             cluster,
-            caller: who.principal.clone(),
-            need: who.required_right,
-            local_login: who.local_login.clone(),
+            caller: caller.principal.clone(),
+            need: caller.required_right,
+            local_login: caller.local_login.clone(),
             opened_at: Instant::now(),
         }
     }
@@ -44,7 +46,7 @@ impl RightsLease {
     /// or disabled, its login has ended, its credential has expired, or it has lost the required right in a project. A
     /// stream that is not read-only also ends when this member is isolated and cannot learn of such changes.
     pub async fn wait_until_ended(&self) {
-        // The state has no credential of callers on the host itself, and untrusted ones have no rights.
+        // Callers on the host itself have no credential in the state, and untrusted callers have no rights to lose.
         let is_on_unix_socket = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
         if is_on_unix_socket || self.caller.access == Trust::Untrusted {
             return local_login::wait_until_ended(self.local_login.clone()).await;
@@ -62,13 +64,16 @@ impl RightsLease {
     async fn wait_until_revoked(&self) {
         let mut view = self.cluster.view();
         if self.remaining_validity(&view).is_none() {
-            // The member that checked the request may be ahead of this one.
-            let Ok(Ok(confirmed)) = timeout(CONFIRMATION_TIMEOUT, self.cluster.linearizable()).await else { return };
-            view = confirmed;
+            // Check with a quorum first: the member that authorized the request may have a newer state than this
+            // member.
+            let Ok(Ok(confirmed_view)) = timeout(CONFIRMATION_TIMEOUT, self.cluster.linearizable()).await else {
+                return;
+            };
+            view = confirmed_view;
         }
         // Parsing the certificate is too slow for every change of the state.
         let mut next_certificate_check = Instant::now();
-        while let Some(remaining) = self.remaining_validity(&view) {
+        while let Some(remaining_time) = self.remaining_validity(&view) {
             if Instant::now() >= next_certificate_check {
                 if self.caller.has_expired_certificate(&view) {
                     return;
@@ -77,8 +82,8 @@ impl RightsLease {
             }
             // Both arms are cancel-safe.
             tokio::select! {
-                next = self.cluster.settings_changed_since(view.version) => view = next,
-                () = sleep(remaining.min(EXPIRY_CHECK_INTERVAL)) => {}
+                changed_view = self.cluster.settings_changed_since(view.version) => view = changed_view,
+                () = sleep(remaining_time.min(EXPIRY_CHECK_INTERVAL)) => {}
             }
         }
     }
@@ -96,20 +101,23 @@ impl RightsLease {
     /// Returns how long the caller keeps its rights unless the state changes; `None` if it has lost them.
     fn remaining_validity(&self, view: &StateView) -> Option<Duration> {
         let (trust, rights) = self.caller.trust_and_rights(self.need, view);
-        let remaining = rights.until.map(|until| Duration::from_micros(until.0.saturating_sub(clock::now().0)));
-        let mut remaining = remaining.unwrap_or(Duration::MAX);
-        // The provider does not report that it has removed a user, so a stream lasts no longer than a login would.
+        let remaining_time =
+            rights.until.map(|expires_at| Duration::from_micros(expires_at.0.saturating_sub(clock::now().0)));
+        let mut remaining_time = remaining_time.unwrap_or(Duration::MAX);
+        // The OpenID Connect provider does not report that it has removed a user, so a stream lasts no longer than a
+        // login would.
         if self.caller.protocol == Protocol::Oidc && self.caller.login.is_none() {
             let lifetime = Duration::from_secs(AUTH_LOGIN_EXPIRY.of(&view.config));
-            remaining = remaining.min(lifetime.checked_sub(self.opened_at.elapsed())?);
+            remaining_time = remaining_time.min(lifetime.checked_sub(self.opened_at.elapsed())?);
         }
-        self.caller.keeps_trust(&trust, view).then_some(remaining)
+        self.caller.keeps_trust(&trust, view).then_some(remaining_time)
     }
 }
 
 impl Principal {
     pub(super) fn has_expired_certificate(&self, view: &StateView) -> bool {
-        let valid = |pem: &str| crate::token::pem_to_der(pem).is_some_and(|der| super::check_certificate(&der).is_ok());
-        self.certificate(view).is_some_and(|known| !valid(&known.certificate))
+        let is_valid =
+            |pem: &str| crate::token::pem_to_der(pem).is_some_and(|der| super::check_certificate(&der).is_ok());
+        self.certificate(view).is_some_and(|record| !is_valid(&record.certificate))
     }
 }

@@ -1,4 +1,5 @@
-//! Logins that exist only in this member's memory. The replicated state does not show their end.
+//! Logins that exist only in this member's memory. Because they are not in the replicated state, a channel signals
+//! their end.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ pub struct LocalLogin {
     pub expires_at: Timestamp,
 }
 
-/// Waits until the login is ended or has expired; for ever if there is none.
+/// Waits until the login is ended or has expired. Without a login, it never returns.
 pub async fn wait_until_ended(login: Option<LocalLogin>) {
-    let Some(LocalLogin { end_signal: mut open, expires_at }) = login else { return std::future::pending().await };
-    let remaining = Duration::from_micros(expires_at.0.saturating_sub(clock::now().0));
-    let _ = tokio::time::timeout(remaining, open.changed()).await;
+    let Some(LocalLogin { mut end_signal, expires_at }) = login else { return std::future::pending().await };
+    let remaining_time = Duration::from_micros(expires_at.0.saturating_sub(clock::now().0));
+    let _ = tokio::time::timeout(remaining_time, end_signal.changed()).await;
 }

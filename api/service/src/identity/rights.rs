@@ -1,4 +1,5 @@
-//! Derives a caller's rights from its identity, the replicated state, and the right that its request needs.
+//! Derives a caller's rights from its identity and the replicated state. A `Need` is the right that a request requires,
+//! and a `Trust` is the scope in which the caller has that right: the whole server, or some projects.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::{Identity, Principal, Protocol, Trust};
 use crate::error::Error;
 
 impl Trust {
-    /// Returns where `rights` grant `need`. Without a need, only administrators are fully trusted.
+    /// Returns the scope in which `rights` grant `need`. For `Need::Nothing`, only administrators are fully trusted.
     fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
         let (need_for_full_trust, need) =
             if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
@@ -35,12 +36,14 @@ impl Trust {
         }
     }
 
-    /// Whether this trust includes all of `earlier`, apart from the projects that are `is_deleted`.
-    pub(super) fn includes(&self, earlier: &Trust, is_deleted: impl Fn(&ProjectName) -> bool) -> bool {
-        match (self, earlier) {
+    /// Whether this trust includes all of `earlier_trust`, apart from deleted projects.
+    pub(super) fn includes(&self, earlier_trust: &Trust, is_deleted: impl Fn(&ProjectName) -> bool) -> bool {
+        match (self, earlier_trust) {
             (Trust::Full, _) | (_, Trust::Untrusted) => true,
-            (Trust::Projects(now), Trust::Projects(then)) => then.difference(now).all(is_deleted),
-            (Trust::Projects(_) | Trust::Metrics | Trust::Untrusted, _) => self == earlier,
+            (Trust::Projects(current_projects), Trust::Projects(earlier_projects)) => {
+                earlier_projects.difference(current_projects).all(is_deleted)
+            }
+            (Trust::Projects(_) | Trust::Metrics | Trust::Untrusted, _) => self == earlier_trust,
         }
     }
 }
@@ -63,8 +66,8 @@ impl Principal {
         super::certificate(view, &self.id()?)
     }
 
-    /// Returns the rights that the state grants the caller now; `None` if it is no longer authenticated. Its
-    /// certificate may have expired.
+    /// Returns the rights that the state grants the caller; `None` if the state does not authenticate it. The expiry of
+    /// its certificate is not checked.
     pub fn rights(&self, view: &StateView) -> Option<Rights> {
         let Some(id) = self.id() else {
             return view.member_with_certificate(&self.username).map(|_| Rights::admin());
@@ -79,7 +82,8 @@ impl Principal {
 
     /// Returns the caller's trust for a need, and its rights.
     pub(super) fn trust_and_rights(&self, need: Need, view: &StateView) -> (Trust, Rights) {
-        let is_metrics_certificate = self.certificate(view).is_some_and(|known| known.kind == CertificateKind::Metrics);
+        let is_metrics_certificate =
+            self.certificate(view).is_some_and(|certificate| certificate.kind == CertificateKind::Metrics);
         match self.rights(view) {
             None => (Trust::Untrusted, Rights::default()),
             Some(_) if is_metrics_certificate => (Trust::Metrics, Rights::default()),
@@ -87,10 +91,12 @@ impl Principal {
         }
     }
 
-    /// Whether `current` includes the trust that the caller was admitted with. A project manager reaches all tenants, and
-    /// its requests must survive the deletion of any of them.
-    pub(super) fn keeps_trust(&self, current: &Trust, view: &StateView) -> bool {
-        current.includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
+    /// Whether `current_trust` includes the trust that the caller's request was authorized with. Deleted projects are
+    /// ignored: a project manager has rights on all tenants' projects, and its requests must survive the deletion of
+    /// any of them.
+    pub(super) fn keeps_trust(&self, current_trust: &Trust, view: &StateView) -> bool {
+        current_trust
+            .includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
     }
 }
 
@@ -99,30 +105,34 @@ impl Identity {
     #[must_use]
     pub fn with_rights_for(mut self, need: Need, view: &StateView) -> Self {
         self.required_right = need;
-        let seen = &mut self.principal;
+        let principal = &mut self.principal;
         // Rights are read from the state only for callers whose trust does not describe them fully.
-        let has_record = !self.is_from_member && seen.id().is_some_and(|id| view.access.identities.contains_key(&id));
-        let is_described_by_trust =
-            matches!(seen.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster) && seen.login.is_none();
-        if seen.checked_at.is_some() || seen.access != Trust::Untrusted && (has_record || !is_described_by_trust) {
-            let (trust, rights) = seen.trust_and_rights(need, view);
-            seen.checked_at = (trust != Trust::Untrusted).then_some(view.version);
-            seen.access = trust;
+        let has_record =
+            !self.is_from_member && principal.id().is_some_and(|id| view.access.identities.contains_key(&id));
+        let is_described_by_trust = matches!(principal.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster)
+            && principal.login.is_none();
+        if principal.checked_at.is_some()
+            || principal.access != Trust::Untrusted && (has_record || !is_described_by_trust)
+        {
+            let (trust, rights) = principal.trust_and_rights(need, view);
+            principal.checked_at = (trust != Trust::Untrusted).then_some(view.version);
+            principal.access = trust;
             self.rights = Arc::new(rights);
         }
         self
     }
 
-    /// Checks that a newer state still grants the rights that the caller was admitted with, and adopts its rights.
+    /// Checks that a newer state still grants the rights that the request was authorized with, and updates the caller's
+    /// rights from that state.
     ///
     /// # Errors
     /// The caller has lost a right, or is no longer authenticated.
-    pub fn revalidate(&mut self, newer: &StateView) -> Result<(), Error> {
+    pub fn revalidate(&mut self, newer_view: &StateView) -> Result<(), Error> {
         if !self.is_revocable() {
             return Ok(());
         }
-        let (trust, rights) = self.principal.trust_and_rights(self.required_right, newer);
-        if !self.principal.keeps_trust(&trust, newer) {
+        let (trust, rights) = self.principal.trust_and_rights(self.required_right, newer_view);
+        if !self.principal.keeps_trust(&trust, newer_view) {
             return Err(Error::NotTrusted);
         }
         if self.principal.checked_at.is_some() {
@@ -130,7 +140,7 @@ impl Identity {
                 return Err(Error::NotTrusted);
             }
             self.principal.access = trust;
-            self.principal.checked_at = Some(newer.version);
+            self.principal.checked_at = Some(newer_view.version);
             self.rights = Arc::new(rights);
         }
         Ok(())

@@ -28,11 +28,11 @@ fn is_visible(call: &Call, scope: &ImageScope, alias: &Alias) -> bool {
 }
 
 fn find(call: &Call, name: &str) -> Result<Alias, Error> {
-    let missing = || Error::NotFound("Image alias".into());
-    let name = AliasName::new(name).map_err(|_| missing())?;
+    let not_found = || Error::NotFound("Image alias".into());
+    let name = AliasName::new(name).map_err(|_| not_found())?;
     let scope = call.image_scope()?;
-    let mut named = call.view.aliases.values().filter(|alias| alias.name == name);
-    named.find(|alias| is_visible(call, &scope, alias)).cloned().ok_or_else(missing)
+    let mut aliases = call.view.aliases.values().filter(|alias| alias.name == name);
+    aliases.find(|alias| is_visible(call, &scope, alias)).cloned().ok_or_else(not_found)
 }
 
 fn compute_etag(alias: &Alias) -> String {
@@ -99,11 +99,11 @@ async fn update(call: &Call, mut alias: Alias, old_alias: &Alias, target: Option
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let alias = find(&call, &name)?;
-    let to = AliasName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    call.propose(Command::Image(ImageCommand::RenameAlias { name: alias.id(), to: to.clone() })).await?;
-    let renamed = AliasKey { project: alias.project, name: to };
-    call.publish_project_event("image-alias-renamed", url(&renamed.name), &renamed.project);
-    outcome::created(&url_with_project(&renamed))
+    let new_name = AliasName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    call.propose(Command::Image(ImageCommand::RenameAlias { name: alias.id(), to: new_name.clone() })).await?;
+    let new_key = AliasKey { project: alias.project, name: new_name };
+    call.publish_project_event("image-alias-renamed", url(&new_key.name), &new_key.project);
+    outcome::created(&url_with_project(&new_key))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {

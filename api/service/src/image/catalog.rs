@@ -20,7 +20,7 @@ pub async fn list(call: &Call, server: &str) -> Result<Vec<wire::Image>, Error> 
 
 fn render(image: ListedImage) -> wire::Image {
     let size = image.offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add);
-    let alias = |name: String| wire::ImageAlias { name, description: String::new() };
+    let to_alias = |name: String| wire::ImageAlias { name, description: String::new() };
     wire::Image {
         fingerprint: image.offer.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default(),
         filename: image.offer.filename,
@@ -29,7 +29,7 @@ fn render(image: ListedImage) -> wire::Image {
         architecture: image.architecture,
         public: image.offer.public,
         properties: image.offer.properties,
-        aliases: image.aliases.into_iter().map(alias).collect(),
+        aliases: image.aliases.into_iter().map(to_alias).collect(),
         created_at: clock::text(image.built_at),
         uploaded_at: clock::text(image.built_at),
         expires_at: clock::text(image.offer.expires_at),

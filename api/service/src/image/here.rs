@@ -13,17 +13,17 @@ use crate::outcome::Outcome;
 use crate::secret::SecretPurpose;
 use crate::{pull, token};
 
-/// Returns the image that `source` names if its server is this cluster, which alone can present the certificate. The
-/// image must be public, or the secret must be for it, as for a download.
+/// Returns the image that `source` names if its server is this cluster, which is recognized by its API certificate. As
+/// for a download, the image must be public, or the secret must be for it.
 pub(crate) fn find_local_source(call: &Call, source: &PostSource) -> Option<Image> {
-    let own_fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate)?;
-    if token::pem_fingerprint(&source.certificate)? != own_fingerprint {
+    let cluster_fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate)?;
+    if token::pem_fingerprint(&source.certificate)? != cluster_fingerprint {
         return None;
     }
     let fingerprint = Fingerprint::new(source.fingerprint.as_str()).ok()?;
     let image = match call.image_secrets.peek(&source.secret) {
         Some(SecretPurpose::Download(key)) => call.view.images.get(&key),
-        // Another member may have issued the secret: then the image is downloaded from there.
+        // Another member may have issued the secret. A private image is then downloaded from that member.
         Some(SecretPurpose::Upload(..)) | None => {
             let project = ProjectName::new(source.project.as_str()).unwrap_or_else(|_| ProjectName::default_project());
             let key = call.view.image_key(&project, &fingerprint);
@@ -36,13 +36,13 @@ pub(crate) fn find_local_source(call: &Call, source: &PostSource) -> Option<Imag
 /// Adds the image that [`find_local_source`] has returned to the project of the request.
 pub(crate) fn copy_to_project(call: Call, post: &Post, secret: &str, image: Image) -> Outcome {
     let options = register::parse_options(&call, post, None)?;
-    let new =
+    let spec =
         OperationSpec { description: "Copying image", project: Some(call.project()?), ..OperationSpec::default() };
     // The secret is valid once, and somebody else may have used it meanwhile.
     if !image.public && call.image_secrets.redeem(secret).is_none() {
         return Err(Error::NotFound("Image".into()));
     }
-    call.continue_in_operation(new, |call, _| async move {
+    call.continue_in_operation(spec, |call, _| async move {
         pull::add_from_other_project(&call.tasks, &image, &options).await?;
         call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
         register::apply_options(&call, &image.fingerprint, &options).await

@@ -47,12 +47,12 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         snapshot,
         compression,
         // Without properties in the request, the image keeps those of the image that the instance was created from.
-        properties: Some(options.properties.clone()).filter(|given| !given.is_empty()),
+        properties: Some(options.properties.clone()).filter(|properties| !properties.is_empty()),
         created_at: clock::now(),
         expires_at: options.expires_at.unwrap_or_default(),
     };
-    let new = OperationSpec { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
-    call.continue_in_operation(new, |call, handle| async move {
+    let spec = OperationSpec { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
+    call.continue_in_operation(spec, |call, handle| async move {
         let report_progress =
             |bytes: u64| handle.set_progress(PROGRESS_KEY, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
         register::register_stored_image(&call, call.tasks.images.publish(request, &report_progress).await?, &options)
@@ -64,8 +64,8 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
 /// Confirms the state with a quorum before refusing, because this member may not know yet that an alias was removed.
 async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(), Error> {
     let find_taken_alias = |view: &StateView| {
-        let key = |name: &AliasName| AliasKey { project: options.project.clone(), name: name.clone() };
-        options.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
+        let alias_key = |name: &AliasName| AliasKey { project: options.project.clone(), name: name.clone() };
+        options.aliases.iter().find(|name| view.aliases.contains_key(&alias_key(name)))
     };
     if find_taken_alias(&call.view).is_none() {
         return Ok(());
@@ -96,10 +96,10 @@ fn find_source(call: &Call, source: &PostSource) -> Result<(Instance, Option<Sna
     if kind.is_some_and(|kind| kind != instance.spec.kind) {
         return Err(Error::invalid("source.type", format!("the instance is a {}", instance.spec.kind.as_str())));
     }
-    let missing = || Error::NotFound("Instance snapshot".into());
+    let not_found = || Error::NotFound("Instance snapshot".into());
     let snapshot = snapshot.map(|name| {
-        let name = SnapshotName::new(name).map_err(|_| missing())?;
-        call.view.snapshot_named(instance.id, &name).map(|found| found.id).ok_or_else(missing)
+        let name = SnapshotName::new(name).map_err(|_| not_found())?;
+        call.view.snapshot_named(instance.id, &name).map(|record| record.id).ok_or_else(not_found)
     });
     Ok((instance, snapshot.transpose()?))
 }

@@ -19,7 +19,7 @@ use crate::{image, spec};
 pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
     call.check_may_add_images()?;
     spec::check_plain_text("properties", &post.properties)?;
-    let alias =
+    let parse_alias =
         |a: &basalt_types::image::ImageAlias| AliasName::new(a.name.as_str()).map_err(|e| Error::invalid("aliases", e));
     let expires_at =
         post.expires_at.as_deref().map(clock::parse).transpose().map_err(|e| Error::invalid("expires_at", e))?;
@@ -29,9 +29,9 @@ pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSour
         auto_update: post.auto_update,
         cached: false,
         properties: post.properties.clone(),
-        aliases: post.aliases.iter().map(alias).collect::<Result<_, _>>()?,
+        aliases: post.aliases.iter().map(parse_alias).collect::<Result<_, _>>()?,
         profiles: image::parse_profiles(call, post.profiles.as_deref())?,
-        expires_at: expires_at.filter(|at| *at != basalt_model::Timestamp::NEVER),
+        expires_at: expires_at.filter(|time| *time != basalt_model::Timestamp::NEVER),
         source: source.cloned(),
         ..call.default_image_options()?
     })
@@ -40,15 +40,17 @@ pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSour
 /// Applies the options of the request to an image that is now in the project. Returns the metadata of the operation.
 pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, options: &ImageOptions) -> OperationResult {
     let view = call.latest_view();
-    let existing = view.images.get(&options.image_key(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
-    // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
+    let existing_image =
+        view.images.get(&options.image_key(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
+    // The project may have had the image already, perhaps only cached for an instance. Merge the request's options into
+    // it.
     if !options.cached
-        && let Some(edit) = merged_edit(call, existing, options)
+        && let Some(edit) = merged_edit(call, existing_image, options)
     {
-        let edit = ImageCommand::Edit { image: existing.id(), edit: Box::new(edit) };
+        let edit = ImageCommand::Edit { image: existing_image.id(), edit: Box::new(edit) };
         call.propose(Command::Image(edit)).await?;
     }
-    add_aliases_and_publish(call, fingerprint, existing.size, options).await
+    add_aliases_and_publish(call, fingerprint, existing_image.size, options).await
 }
 
 /// Adds an image whose files this member has stored. Returns the metadata of the operation.
@@ -71,8 +73,8 @@ async fn add_aliases_and_publish(
 }
 
 /// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
-/// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
-/// fingerprint.
+/// caller that may not change the image only clears its `cached` flag, so that it does not expire. Other changes are
+/// ignored, because another server could claim any fingerprint.
 fn merged_edit(call: &Call, image: &Image, options: &ImageOptions) -> Option<Edit> {
     let mut edit = Edit { cached: false, ..image::editable_fields(image) };
     if call.may_change_images_of(&image.project) {

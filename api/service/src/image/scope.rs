@@ -21,7 +21,7 @@ pub(crate) struct ImageScope {
 impl ImageScope {
     /// Whether the request covers an image and the caller may see it.
     pub(crate) fn includes(&self, image: &Image) -> bool {
-        let is_in_project = self.project.as_ref().is_none_or(|of| *of == image.project);
+        let is_in_project = self.project.as_ref().is_none_or(|project| *project == image.project);
         is_in_project && (image.public || self.fully_visible_projects.contains(&image.project))
     }
 }
@@ -35,7 +35,7 @@ impl Call {
     }
 
     /// Whether the caller may only cache downloads, because its project shares the images of the default project. Other
-    /// tenants would trust whatever else it added there.
+    /// tenants would trust any other image that the caller added there.
     pub(crate) fn may_only_cache_images(&self) -> Result<bool, Error> {
         Ok(!self.caller.is_allowed_in(&self.image_project()?))
     }
@@ -52,8 +52,9 @@ impl Call {
         ))
     }
 
-    /// Returns the images of the request's project. A caller that may not see the project gets only its public images.
-    /// To such a caller, a project that does not exist looks like one that shares the images of the default project.
+    /// Returns the scope for the images of the request's project. A caller that may not see the project gets only its
+    /// public images. To such a caller, a project that does not exist looks like a project that shares the images of
+    /// the default project.
     ///
     /// # Errors
     /// The project does not exist, and the caller may know that.
@@ -61,13 +62,15 @@ impl Call {
         match self.project() {
             Ok(project) => {
                 let image_project = self.view.image_project(&project);
-                let open = self.caller.is_trusted().then(|| image_project.clone()).into_iter().collect();
-                Ok(ImageScope { project: Some(image_project), fully_visible_projects: open })
+                let fully_visible_projects =
+                    self.caller.is_trusted().then(|| image_project.clone()).into_iter().collect();
+                Ok(ImageScope { project: Some(image_project), fully_visible_projects })
             }
             Err(error) if self.caller.has_full_access() => Err(error),
             Err(_) => {
-                let named = self.parameters.project.as_deref().and_then(|name| ProjectName::new(name).ok());
-                let image_project = self.view.image_project(&named.unwrap_or_else(ProjectName::default_project));
+                let requested_project = self.parameters.project.as_deref().and_then(|name| ProjectName::new(name).ok());
+                let image_project =
+                    self.view.image_project(&requested_project.unwrap_or_else(ProjectName::default_project));
                 Ok(ImageScope { project: Some(image_project), fully_visible_projects: BTreeSet::new() })
             }
         }

@@ -17,21 +17,21 @@ use crate::pull;
 use crate::secret::{self, SecretPurpose};
 
 impl Call {
-    /// Returns the image whose fingerprint starts with `text`, if the caller is trusted, the image is public, or a secret
-    /// allows it. Only the member that issued a secret can check it.
-    pub fn find_readable_image(&self, text: &str) -> Result<Image, Error> {
+    /// Returns the image whose fingerprint starts with `prefix`, if the caller is trusted, the image is public, or a
+    /// secret allows it. Only the member that issued a secret can check it.
+    pub fn find_readable_image(&self, prefix: &str) -> Result<Image, Error> {
         if self.caller.is_trusted() {
-            return self.find_image(text);
+            return self.find_image(prefix);
         }
         let Some(secret) = self.parameters.secret.as_deref() else {
-            return self.find_image(text);
+            return self.find_image(prefix);
         };
         self.forward_to_secret_issuer(secret)?;
         match self.image_secrets.peek(secret) {
-            Some(SecretPurpose::Download(id)) if id.name.as_str().starts_with(text) => {
+            Some(SecretPurpose::Download(id)) if id.name.as_str().starts_with(prefix) => {
                 self.view.images.get(&id).cloned().ok_or_else(|| Error::NotFound("Image".into()))
             }
-            Some(_) | None => self.find_image(text),
+            Some(_) | None => self.find_image(prefix),
         }
     }
 
@@ -63,8 +63,8 @@ impl Call {
 }
 
 /// Creates a secret that lets an untrusted client download the image once.
-pub async fn create(call: Call, text: String) -> Outcome {
-    let image = call.find_image(&text)?;
+pub async fn create(call: Call, fingerprint: String) -> Outcome {
+    let image = call.find_image(&fingerprint)?;
     call.check_download(&image)?;
     call.publish_project_event("image-secret-created", pull::url(&image.fingerprint), &image.project);
     let purpose = SecretPurpose::Download(image.id());
@@ -83,8 +83,8 @@ pub(crate) fn announce_upload(call: &Call, post: &Post, source: &PostSource) -> 
 }
 
 fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: SecretPurpose) -> Outcome {
-    let pending = call.image_secrets.issue(call.local_member_id(), purpose)?;
-    let new = OperationSpec {
+    let pending_secret = call.image_secrets.issue(call.local_member_id(), purpose)?;
+    let spec = OperationSpec {
         class: Class::Token,
         description: "Image download token",
         resources: vec![("images", pull::url(fingerprint))],
@@ -92,20 +92,20 @@ fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: Secret
         may_cancel: true,
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |_, handle| {
-        handle.set_private_metadata("secret", pending.text.clone().into());
+    call.continue_in_operation(spec, |_, handle| {
+        handle.set_private_metadata("secret", pending_secret.text.clone().into());
         async move {
-            pending.wait_until_used().await?;
+            pending_secret.wait_until_used().await?;
             Ok(Map::new())
         }
     })
 }
 
 /// Sends the image to another server, which has issued a secret for it.
-pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
+pub async fn push(call: Call, fingerprint: String, body: ExportPost) -> Outcome {
     let profiles = body.profiles.into_iter().map(ProfileName::new).collect::<Result<Vec<_>, _>>();
     let profiles = profiles.map_err(|e| Error::invalid("profiles", e))?;
-    let image = Image { profiles: Some(profiles).filter(|names| !names.is_empty()), ..call.find_image(&text)? };
+    let image = Image { profiles: Some(profiles).filter(|names| !names.is_empty()), ..call.find_image(&fingerprint)? };
     if body.target.is_empty() {
         return Err(Error::invalid("target", "is missing"));
     }
@@ -120,15 +120,15 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
         project: body.project,
         policy: call.server_policy()?,
     };
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Sending image",
         resources: vec![("images", pull::url(&image.fingerprint))],
         project: Some(call.project()?),
         may_cancel: true,
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |call, handle| async move {
-        let notify = |text: String| handle.set_progress("upload_progress", text);
+    call.continue_in_operation(spec, |call, handle| async move {
+        let notify = |fingerprint: String| handle.set_progress("upload_progress", fingerprint);
         call.tasks.remotes.push(&image, &target, &notify).await?;
         call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
         Ok(Map::new())
@@ -152,7 +152,7 @@ pub fn authorize_upload(
     call.forward_to_secret_issuer(secret)?;
     match call.image_secrets.peek(secret) {
         Some(SecretPurpose::Upload(fingerprint, options)) if fingerprint.as_str() == claimed_fingerprint => {
-            // Redeemed now: two uploads for one announcement would only get in each other's way.
+            // Redeem the secret at once, so that it allows only one upload.
             call.image_secrets.redeem(secret);
             Ok(UploadAuthorization::Secret(secret.to_owned(), options))
         }

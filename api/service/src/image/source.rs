@@ -99,7 +99,7 @@ fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, 
     if name.is_empty() {
         return Err(Error::invalid("source", "specifies neither an alias nor a fingerprint"));
     }
-    // The rule for our own aliases applies to those of other servers too, because they become part of URLs.
+    // The naming rules for local aliases apply to the aliases of other servers too, because they become part of URLs.
     let field = if source.fingerprint.is_empty() { "source.alias" } else { "source.fingerprint" };
     AliasName::new(name.as_str()).map_err(|e| Error::invalid(field, e))?;
     if !source.project.is_empty() {
@@ -109,7 +109,7 @@ fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, 
         return Err(Error::invalid("source.certificate", "is too large for a certificate"));
     }
     let alias = if source.alias.is_empty() { name } else { &source.alias };
-    let update = UpdateSource {
+    let update_source = UpdateSource {
         server,
         protocol,
         certificate: basalt_model::pem::without_private_keys(&source.certificate),
@@ -117,14 +117,19 @@ fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, 
         kind: parse_image_type(&source.image_type)?,
         project: source.project.clone(),
     };
-    Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone(), policy: call.server_policy()? })
+    Ok(RemoteImage {
+        source: update_source,
+        name: name.clone(),
+        secret: source.secret.clone(),
+        policy: call.server_policy()?,
+    })
 }
 
 fn parse_url_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     if !source.fingerprint.is_empty() {
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
     }
-    let update = UpdateSource {
+    let update_source = UpdateSource {
         server: parse_url(call, "source.url", &source.url)?,
         protocol: Protocol::Direct,
         certificate: String::new(),
@@ -133,7 +138,7 @@ fn parse_url_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Err
         project: String::new(),
     };
     Ok(RemoteImage {
-        source: update,
+        source: update_source,
         name: source.fingerprint.clone(),
         secret: String::new(),
         policy: call.server_policy()?,
@@ -157,18 +162,18 @@ fn parse_image_type(text: &str) -> Result<Option<Kind>, Error> {
 
 fn start_download(call: Call, post: Post, remote_image: RemoteImage) -> Outcome {
     let options = if call.may_only_cache_images()? && post.aliases.is_empty() && !post.public {
-        let cached = cache_options(&call, &remote_image)?;
-        ImageOptions { auto_update: cached.auto_update && post.auto_update, ..cached }
+        let default_options = cache_options(&call, &remote_image)?;
+        ImageOptions { auto_update: default_options.auto_update && post.auto_update, ..default_options }
     } else {
         parse_options(&call, &post, Some(&remote_image.source))?
     };
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Downloading image",
         project: Some(call.project()?),
         may_cancel: true,
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |call, handle| async move {
+    call.continue_in_operation(spec, |call, handle| async move {
         let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
         apply_options(&call, &fingerprint, &options).await
     })

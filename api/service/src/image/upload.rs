@@ -22,13 +22,13 @@ pub fn register_upload(
         UploadAuthorization::Secret(secret, _) => Some(secret),
         UploadAuthorization::Trusted => call.check_may_add_images().map(|()| None)?,
     };
-    let new = OperationSpec {
+    let spec = OperationSpec {
         description: "Downloading image",
         project: Some(project),
         wait_secret: secret.clone(),
         ..OperationSpec::default()
     };
-    call.continue_in_operation(new, |call, handle| {
+    call.continue_in_operation(spec, |call, handle| {
         if let Some(secret) = secret {
             handle.set_private_metadata("secret", secret.into());
         }

@@ -1,4 +1,4 @@
-//! Adapts a stored configuration to the profiles and devices that exist now.
+//! Adapts a stored configuration, such as a snapshot's, to the profiles and other objects that currently exist.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use basalt_model::instance::Spec;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ProfileName, ProjectName, StateView};
 
-/// Gives `spec` the root disk of `current`: the instance has since moved to another pool, or `spec` does not have the
-/// profile that provided the disk.
-pub(crate) fn keep_root_disk(view: &StateView, project: &ProjectName, current: &Spec, spec: &mut Spec) {
-    if let Some((old, _)) = view.root_device(project, spec) {
-        spec.devices.remove(&old);
+/// Gives `spec` the root disk of `current_spec`. This is needed if the instance has since moved to another pool, or if
+/// `spec` lacks the profile that provided the disk.
+pub(crate) fn keep_root_disk(view: &StateView, project: &ProjectName, current_spec: &Spec, spec: &mut Spec) {
+    if let Some((old_name, _)) = view.root_device(project, spec) {
+        spec.devices.remove(&old_name);
     }
-    if let Some((name, properties)) = view.root_device(project, current) {
-        spec.devices.insert(name, properties);
+    if let Some((name, device_config)) = view.root_device(project, current_spec) {
+        spec.devices.insert(name, device_config);
     }
 }
 
@@ -24,12 +24,16 @@ pub(crate) fn devices_with_deleted_targets(
     project: &ProjectName,
     spec: &Spec,
 ) -> BTreeMap<String, String> {
-    let describe_missing = |properties| {
-        let device = device::parse(properties).ok()?;
-        let missing = device.references().into_iter().find(|reference| !reference_exists(view, project, *reference));
-        missing.map(|missing| missing.to_string())
+    let describe_missing = |device_config| {
+        let device = device::parse(device_config).ok()?;
+        let missing_reference =
+            device.references().into_iter().find(|reference| !reference_exists(view, project, *reference));
+        missing_reference.map(|missing_reference| missing_reference.to_string())
     };
-    spec.devices.iter().filter_map(|(name, properties)| Some((name.clone(), describe_missing(properties)?))).collect()
+    spec.devices
+        .iter()
+        .filter_map(|(name, device_config)| Some((name.clone(), describe_missing(device_config)?)))
+        .collect()
 }
 
 /// Returns the profiles of a snapshot that were deleted since.
@@ -40,7 +44,7 @@ pub(crate) fn deleted_profiles(view: &StateView, project: &ProjectName, spec: &S
 /// Describes the omitted profiles and devices.
 pub(crate) fn describe_omissions(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
     let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
-    let devices = devices.iter().map(|(name, missing)| format!("device {name}, which needs {missing}"));
+    let devices = devices.iter().map(|(name, missing_object)| format!("device {name}, which needs {missing_object}"));
     profiles.chain(devices).collect()
 }
 

@@ -1,5 +1,5 @@
-//! Fixed addresses of interfaces. They must be unique on a network, but the LXD and Incus clients send the addresses of
-//! the source when they copy or refresh an instance.
+//! Handles the fixed addresses of network interfaces in copies. They must be unique on a network, but the LXD and Incus
+//! clients send the addresses of the source when they copy or refresh an instance.
 
 use basalt_model::device::{self, Parent};
 use basalt_model::instance::Devices;
@@ -18,72 +18,86 @@ const FIXED_ADDRESS_KEYS: [&str; 5] = [
 /// Value that disables an address. Any number of interfaces may have it.
 const NO_ADDRESS: &str = "none";
 
-/// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own address in
-/// `current` keeps it, unless it is an IP address and the interface moves to another network. Returns a warning for
-/// each removed address.
-pub(crate) fn remove_source_addresses(given: &mut Devices, source: &Devices, current: &Devices) -> Vec<String> {
+/// Removes the fixed addresses of `source_devices` from the interfaces in `requested_devices`. An interface that has
+/// its own address in `current_devices` keeps it, unless it is an IP address and the interface moves to another
+/// network. Returns a warning for each removed address.
+pub(crate) fn remove_source_addresses(
+    requested_devices: &mut Devices,
+    source_devices: &Devices,
+    current_devices: &Devices,
+) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (name, properties) in given {
-        let Some(source_properties) = source.get(name) else { continue };
-        let own = current.get(name);
-        let has_same_parent = own.is_some_and(|own| nic_parent(own) == nic_parent(properties));
+    for (name, device) in requested_devices {
+        let Some(source_device) = source_devices.get(name) else { continue };
+        let current_device = current_devices.get(name);
+        let has_same_parent =
+            current_device.is_some_and(|current_device| nic_parent(current_device) == nic_parent(device));
         for key in FIXED_ADDRESS_KEYS {
-            let own =
-                if has_same_parent || key == nic::HWADDR.name() { own.and_then(|own| own.get(key)) } else { None };
-            let is_source_address =
-                |sent: &&String| *sent != NO_ADDRESS && source_properties.get(key) == Some(*sent) && own != Some(*sent);
-            let Some(sent) = properties.get(key).filter(is_source_address) else { continue };
-            let effect = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
-            warnings.push(format!("devices.{name}.{key} {effect}: {sent} belongs to another instance or subnet"));
-            match own {
-                Some(own) => properties.insert(key.to_owned(), own.clone()),
-                None => properties.remove(key),
+            let current_address = if has_same_parent || key == nic::HWADDR.name() {
+                current_device.and_then(|device| device.get(key))
+            } else {
+                None
+            };
+            let is_source_address = |address: &&String| {
+                *address != NO_ADDRESS && source_device.get(key) == Some(*address) && current_address != Some(*address)
+            };
+            let Some(requested_address) = device.get(key).filter(is_source_address) else { continue };
+            let effect = current_address.map_or_else(|| "is left out".to_owned(), |address| format!("stays {address}"));
+            warnings.push(format!(
+                "devices.{name}.{key} {effect}: {requested_address} belongs to another instance or subnet"
+            ));
+            match current_address {
+                Some(address) => device.insert(key.to_owned(), address.clone()),
+                None => device.remove(key),
             };
         }
     }
     warnings
 }
 
-/// Like [`remove_source_addresses`], for a copy that is refreshed: it also keeps the addresses that its source does not
-/// fix.
-pub(crate) fn keep_own_addresses(given: &mut Devices, source: &Devices, current: &Devices) {
-    remove_source_addresses(given, source, current);
-    for (name, properties) in given {
-        let Some(own) =
-            current.get(name).filter(|own| nic_parent(own).is_some() && nic_parent(own) == nic_parent(properties))
-        else {
+/// Like [`remove_source_addresses`], for a copy that is refreshed. The copy also keeps its fixed addresses for which
+/// the request has no value.
+pub(crate) fn keep_own_addresses(requested_devices: &mut Devices, source_devices: &Devices, current_devices: &Devices) {
+    remove_source_addresses(requested_devices, source_devices, current_devices);
+    for (name, device) in requested_devices {
+        let Some(current_device) = current_devices.get(name).filter(|current_device| {
+            nic_parent(current_device).is_some() && nic_parent(current_device) == nic_parent(device)
+        }) else {
             continue;
         };
-        for (key, value) in
-            own.iter().filter(|(key, value)| FIXED_ADDRESS_KEYS.contains(&key.as_str()) && *value != NO_ADDRESS)
+        for (key, value) in current_device
+            .iter()
+            .filter(|(key, value)| FIXED_ADDRESS_KEYS.contains(&key.as_str()) && *value != NO_ADDRESS)
         {
-            properties.entry(key.clone()).or_insert_with(|| value.clone());
+            device.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
 }
 
 /// Returns the fixed addresses of `devices` that a new instance of `project` cannot have, by device.
 pub(crate) fn unavailable_addresses(state: &ClusterState, project: &ProjectName, devices: &Devices) -> Devices {
-    let unavailable_in = |properties: &Map| -> Map {
+    let unavailable_in = |device: &Map| -> Map {
         let is_free = |key: &str| {
-            state.can_keep_fixed_address(project, properties, key) && state.can_keep_routes(project, properties, key)
+            state.can_keep_fixed_address(project, device, key) && state.can_keep_routes(project, device, key)
         };
         let is_taken = |key: &str| FIXED_ADDRESS_KEYS.contains(&key) && !is_free(key);
-        properties.iter().filter(|(key, _)| is_taken(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
+        device.iter().filter(|(key, _)| is_taken(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
     };
-    devices.iter().map(|(name, properties)| (name.clone(), unavailable_in(properties))).collect()
+    devices.iter().map(|(name, device)| (name.clone(), unavailable_in(device))).collect()
 }
 
-/// Describes the addresses that are [`unavailable_addresses`].
-pub(crate) fn describe_unavailable(taken: &Devices) -> Vec<String> {
-    let all = taken.iter().flat_map(|(name, addresses)| addresses.iter().map(move |address| (name, address)));
-    all.map(|(name, (key, address))| format!("devices.{name}.{key}: {address} is not available on its network"))
+/// Describes each address in a result of [`unavailable_addresses`].
+pub(crate) fn describe_unavailable(addresses_by_device: &Devices) -> Vec<String> {
+    let entries =
+        addresses_by_device.iter().flat_map(|(name, addresses)| addresses.iter().map(move |address| (name, address)));
+    entries
+        .map(|(name, (key, address))| format!("devices.{name}.{key}: {address} is not available on its network"))
         .collect()
 }
 
 /// Returns what an interface is attached to.
-fn nic_parent(properties: &Map) -> Option<Parent> {
-    device::parse(properties).ok()?.nic().map(|nic| nic.parent.clone())
+fn nic_parent(device_config: &Map) -> Option<Parent> {
+    device::parse(device_config).ok()?.nic().map(|nic| nic.parent.clone())
 }
 
 #[cfg(test)]
