@@ -31,9 +31,10 @@ const SUCCESS_EXIT_CODE: i32 = (42 << 1) | 1;
 /// The result of a test, with the boot of the host that it belongs to.
 #[derive(Debug, Serialize, Deserialize)]
 struct TestResult {
+    /// The host's boot id.
     boot: String,
     works: bool,
-    /// Seconds since 1970.
+    /// The time of the test, in seconds since 1970.
     at: u64,
 }
 

@@ -81,7 +81,7 @@ struct Host {
     cgroup_prefix: String,
     runner: Arc<dyn CommandRunner>,
     cgroup_layout: Layout,
-    /// Guests whose agents must not be called until `contact` has reached them.
+    /// The guests whose agents must not be called until the module `contact` has reached them.
     pending_contacts: PendingContacts,
     agent_calls: AgentCalls,
     /// Notified when the migration of any VM changes its state, or begins another round.
@@ -224,25 +224,28 @@ impl QemuDriver {
             None => (State::Stopped, None),
             Some(process) => self.query_state(stamp.id, process).await,
         };
-        let hangs = problem.as_ref().is_some_and(|problem| problem.cause == Cause::Unresponsive);
-        let responds = state != State::Stopped && !hangs;
-        let lacks_device = responds && self.has_device_drift(stamp.id).await;
-        let last = discovered.last_start.as_ref();
-        let crash = || crash::read_reason(&self.directory(stamp.id)).map(|why| Problem::new(Cause::Crashed, why));
-        let failure = match last {
-            Some(last) if state == State::Stopped => self.read_exit_failure(stamp.id, last).await?.map(Problem::other),
-            Some(_) => problem.or_else(crash),
+        let is_unresponsive = problem.as_ref().is_some_and(|problem| problem.cause == Cause::Unresponsive);
+        let is_responsive = state != State::Stopped && !is_unresponsive;
+        let lacks_device = is_responsive && self.has_device_drift(stamp.id).await;
+        let last_start = discovered.last_start.as_ref();
+        let crash_problem =
+            || crash::read_reason(&self.directory(stamp.id)).map(|reason| Problem::new(Cause::Crashed, reason));
+        let failure = match last_start {
+            Some(last_start) if state == State::Stopped => {
+                self.read_exit_failure(stamp.id, last_start).await?.map(Problem::other)
+            }
+            Some(_) => problem.or_else(crash_problem),
             None => problem,
         };
         Ok(GuestStatus {
             id: stamp.id,
             epoch: stamp.epoch,
             state,
-            start: last.map_or(0, |last| last.start),
+            start: last_start.map_or(0, |last_start| last_start.start),
             generation: if lacks_device { Generation::default() } else { stamp.generation },
             pid: if state == State::Stopped { None } else { discovered.process.map(|process| process.pid) },
-            started_at: last.map(|last| last.at),
-            started_in_this_boot: last.is_some_and(|last| last.boot == self.boot_id),
+            started_at: last_start.map(|last_start| last_start.at),
+            started_in_this_boot: last_start.is_some_and(|last_start| last_start.boot == self.boot_id),
             failure,
         })
     }
@@ -298,11 +301,11 @@ impl InstanceDriver for QemuDriver {
     }
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for stamp in list_stamps(&self.host.engine_directory, &self.locks)? {
-            all.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
+            statuses.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {

@@ -1,4 +1,4 @@
-//! The first serial port: a byte stream for the attached client, and a log file of everything the guest prints.
+//! The first serial port of a VM: a byte stream for the attached client, and a log file of everything the guest prints.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 /// How much of the log is returned, in bytes.
 const MAX_LOG_SIZE: u64 = 1 << 20;
 /// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
-const ROTATE_AT: u64 = 2 * MAX_LOG_SIZE;
+const ROTATION_SIZE: u64 = 2 * MAX_LOG_SIZE;
 /// How many console lines are reported, and how much of each.
 const REPORTED_LINES: usize = 5;
 const MAX_LINE_LENGTH: usize = 200;
@@ -28,10 +28,10 @@ pub fn panic_reason(directory: &Directory) -> String {
 }
 
 /// Adds the last lines of the console to a reason.
-pub fn with_console_tail(directory: &Directory, why: String) -> String {
+pub fn with_console_tail(directory: &Directory, reason: String) -> String {
     match console_tail(&log(directory).unwrap_or_default()) {
-        words if words.is_empty() => why,
-        words => format!("{why}. Its console ended with: {words}"),
+        tail if tail.is_empty() => reason,
+        tail => format!("{reason}. Its console ended with: {tail}"),
     }
 }
 
@@ -45,8 +45,9 @@ fn console_tail(log: &[u8]) -> String {
 
 /// Escapes control characters: a guest could print sequences that manipulate the reader's terminal.
 fn escaped(line: &str) -> String {
-    let escape =
-        |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() };
+    let escape = |character: char| {
+        if character.is_control() { character.escape_default().to_string() } else { character.to_string() }
+    };
     line.chars().take(MAX_LINE_LENGTH).map(escape).collect()
 }
 
@@ -62,8 +63,8 @@ pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
 /// Clears the log by truncation: the engine has the files open in append mode.
 pub fn clear(directory: &Directory) -> io::Result<()> {
     block_in_place(|| {
-        let empty = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
-        ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(empty(name)))
+        let truncate = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
+        ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(truncate(name)))
     })
 }
 
@@ -71,13 +72,13 @@ pub fn clear(directory: &Directory) -> io::Result<()> {
 pub fn rotate(directory: &Directory) -> io::Result<()> {
     let path = directory.file("console.log");
     match std::fs::metadata(&path) {
-        Ok(file) if file.len() > ROTATE_AT => {}
+        Ok(file) if file.len() > ROTATION_SIZE => {}
         Ok(_) => return Ok(()),
         Err(error) => return ignore_missing(Err(error)),
     }
-    let mut old =
+    let mut old_log =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(directory.file("console.old"))?;
-    old.write_all(&read_tail(&path)?)?;
+    old_log.write_all(&read_tail(&path)?)?;
     File::options().write(true).open(path)?.set_len(0)
 }
 
@@ -85,18 +86,18 @@ fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
     block_in_place(|| {
         let mut file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other?,
+            result => result?,
         };
-        let from = file.metadata()?.len().saturating_sub(MAX_LOG_SIZE);
-        file.seek(SeekFrom::Start(from))?;
+        let offset = file.metadata()?.len().saturating_sub(MAX_LOG_SIZE);
+        file.seek(SeekFrom::Start(offset))?;
         let mut tail = Vec::new();
         file.take(MAX_LOG_SIZE).read_to_end(&mut tail)?;
         Ok(tail)
     })
 }
 
-/// Attaches to the serial port of a running VM. Its engine serves one client at a time: the next one gets the guest's
-/// output when that one has left.
+/// Attaches to the serial port of a running VM. Its engine serves one client at a time: a second client gets the
+/// guest's output only after the first has left.
 pub async fn attach(
     id: InstanceId,
     directory: &Directory,
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(log(&directory).unwrap(), b"");
         rotate(&directory).unwrap();
         let file = File::create(directory.file("console.log")).unwrap();
-        file.write_all_at(b"last words", ROTATE_AT).unwrap();
+        file.write_all_at(b"last words", ROTATION_SIZE).unwrap();
         rotate(&directory).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 0);
         file.write_all_at(b", and more", 0).unwrap();

@@ -9,8 +9,8 @@ pub fn serial(device: &str) -> String {
     name(device, 14)
 }
 
-/// The name of a device. It is replaced by its hash if it has more than the `max_length` number of characters, or any that
-/// QEMU refuses in an identifier.
+/// The name of a device in the guest. The device's name is replaced by its hash if it has more than `max_length`
+/// characters, or any character that QEMU refuses in an identifier.
 pub fn name(device: &str, max_length: usize) -> String {
     if device.len() <= max_length && !device.contains(['/', ':']) {
         return format!("incus_{device}");

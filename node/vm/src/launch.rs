@@ -30,17 +30,17 @@ pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
     shell.into_iter().chain([file.to_string_lossy().into_owned()]).chain(command).collect()
 }
 
-/// Why a program failed, from its exit status file; `None` if it did not, or if that is unknown.
+/// Why a program failed, from its exit status file; `None` if it did not fail, or if its status is unknown.
 pub fn failure_reason(program: &str, status: &Path, log: &Path) -> Option<String> {
     let status: u8 = fs::read_to_string(status).ok()?.trim().parse().ok()?;
-    let why = match status {
+    let reason = match status {
         0 => return None,
         137 => format!("{program} was killed (signal 9); check the kernel log for an out-of-memory kill"),
         129.. => format!("{program} was killed by signal {}", status - 128),
         _ => format!("{program} failed with status {status}"),
     };
     let output = log_tail(log);
-    Some(if output.is_empty() { why } else { format!("{why}. Its last output: {output}") })
+    Some(if output.is_empty() { reason } else { format!("{reason}. Its last output: {output}") })
 }
 
 /// Waits until a program listens on its socket.
@@ -57,8 +57,8 @@ pub async fn wait_for_socket(program: &str, socket: &Path, log: &Path) -> Result
 }
 
 /// Maps an error of a host command to [`Error::Step`].
-pub fn command_error(id: InstanceId, doing: &'static str) -> impl FnOnce(ExecError) -> Error {
-    move |error| Error::Step { id, doing, detail: chain(&error), source: Some(Box::new(error)) }
+pub fn command_error(id: InstanceId, action: &'static str) -> impl FnOnce(ExecError) -> Error {
+    move |error| Error::Step { id, doing: action, detail: chain(&error), source: Some(Box::new(error)) }
 }
 
 /// The end of a program's log.
@@ -72,11 +72,11 @@ pub fn log_tail(log: &Path) -> String {
 /// A program to start in a session of its own.
 #[derive(Debug)]
 pub struct Launch<'a> {
-    /// Files through which it enters its control groups.
+    /// The `cgroup.procs` files through which the program enters its control groups.
     pub cgroup_files: &'a [PathBuf],
-    /// Receives its output.
+    /// The file that receives the program's output.
     pub log: &'a Path,
-    /// Its descriptor 3.
+    /// The socket that becomes the program's descriptor 3.
     pub socket: OwnedFd,
     pub command: Vec<String>,
 }
@@ -84,18 +84,18 @@ pub struct Launch<'a> {
 impl Launch<'_> {
     /// Returns once the program has been started. Whether it works shows on its socket and in its log.
     pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
-        let failed = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
-        let log =
-            block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log)).map_err(failed)?;
-        let errors = log.try_clone().map_err(failed)?;
-        let groups = self.cgroup_files.iter().map(|path| path.to_string_lossy().into_owned());
+        let to_error = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
+        let log = block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log))
+            .map_err(to_error)?;
+        let stderr_log = log.try_clone().map_err(to_error)?;
+        let cgroup_files = self.cgroup_files.iter().map(|path| path.to_string_lossy().into_owned());
         let invocation = Invocation::new("setsid")
             .args(["--fork", "/bin/sh", "-c", ENTER_CGROUPS_SCRIPT, "sh"])
-            .args(groups)
+            .args(cgroup_files)
             .arg("--")
             .args(self.command)
             .directory("/");
-        runner.attach(invocation, [self.socket, log.into(), errors.into()]).await?.wait().await.map(drop)
+        runner.attach(invocation, [self.socket, log.into(), stderr_log.into()]).await?.wait().await.map(drop)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Code shared by the two VM engines, QEMU and `basalt-vmm`.
 //!
 //! ```text
-//!   qemu  --.     the agent in the guest, and the share that it starts from     agent, share
-//!   micro --+-->  the engine's process and its serial port                      launch, process, console
-//!                 taps, and names of disks                                      tap, disk
+//!   qemu  --.     the guest agent, and the share that it starts from     agent, share
+//!   micro --+-->  the engine's process and the VM's serial port          launch, process, console
+//!                 taps, and names of disks                               tap, disk
 //! ```
 
 pub mod agent;
@@ -25,7 +25,7 @@ use basalt_runtime::{CommandRunner, Supervisor};
 pub struct Options {
     /// Parent of the engine's directory, which holds the runtime directories.
     pub state_dir: PathBuf,
-    /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
+    /// The node's own cgroup, e.g. `basalt/node1`. Two nodes on one host must use different prefixes.
     pub cgroup_prefix: String,
     /// Runs the engine and the host's programs.
     pub runner: Arc<dyn CommandRunner>,

@@ -20,26 +20,26 @@ pub fn engine_user(id: InstanceId) -> u32 {
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
 
-/// The process that wrote its pid into the directory, if it is still the same one.
+/// The process that wrote its pid into the directory, unless the pid has been reused.
 pub fn process_of(directory: &Directory) -> Option<Process> {
     let path = directory.file("pid");
     let process = Process::find(fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
     has_argument(process, &path).then_some(process)
 }
 
-/// Whether `path` is one of the process's arguments, as it is for the engine and the shell above it.
+/// Whether `path` is one of the process's arguments, as it is for the engine and its parent shell.
 fn has_argument(process: Process, path: &Path) -> bool {
     let line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let path = path.to_string_lossy();
     line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
 }
 
-/// The record of a start in this `boot` of the host, which has just succeeded.
+/// The record of start number `start`, which has just succeeded. `boot` is the host's boot id.
 pub fn start_record(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));
     let monitor = process.parent().filter(|parent| has_argument(*parent, &directory.file("pid")));
-    Started { start, boot: boot.to_owned(), monitor, init: Some(process), at }
+    Started { start, boot: boot.to_owned(), monitor, init: Some(process), at: started_at }
 }
 
 /// Kills the engine of a guest, and waits for its end.
@@ -55,13 +55,13 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
 /// Returns the time in nanoseconds that a VM's vCPUs have waited for a host CPU. `threads` is the engine's
 /// `/proc/PID/task`.
 pub fn steal_time_ns(threads: &Path) -> u64 {
-    let waited = |thread: std::fs::DirEntry| {
-        let read = |name| fs::read_to_string(thread.path().join(name)).ok();
+    let vcpu_wait_ns = |thread: std::fs::DirEntry| {
+        let read_file = |name| fs::read_to_string(thread.path().join(name)).ok();
         // As in `CPU 0/KVM`.
-        read("comm").filter(|name| name.starts_with("CPU "))?;
-        read("schedstat")?.split_whitespace().nth(1)?.parse::<u64>().ok()
+        read_file("comm").filter(|name| name.starts_with("CPU "))?;
+        read_file("schedstat")?.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
-    fs::read_dir(threads).into_iter().flatten().flatten().filter_map(waited).sum()
+    fs::read_dir(threads).into_iter().flatten().flatten().filter_map(vcpu_wait_ns).sum()
 }
 
 #[cfg(test)]

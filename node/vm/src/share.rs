@@ -1,4 +1,4 @@
-//! Prepares the share for a guest's agent, before each start.
+//! Prepares the share, the directory from which a VM starts its guest agent, before each start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +11,12 @@ use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
 use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, find_agent_program};
 use crate::process::engine_user;
 
-/// Fills the directory that the guest mounts. Its agent then `mounts` directories of the host.
-/// Without an agent on the host it stays empty, and `probe` reports that.
+/// Fills the directory that the guest mounts. `mounts` are the host directories that the guest agent then mounts. If
+/// the host has no guest agent installed, the directory stays empty, and the driver's `probe` reports that.
 pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<Mount>) -> Result<(), Error> {
-    let copy = guest.clone();
-    let written = spawn_blocking("write the share", move || write(&copy, &mounts)).await;
-    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| prepare_error(guest.id, error))?;
+    let spec = guest.clone();
+    let result = spawn_blocking("write the share", move || write(&spec, &mounts)).await;
+    result.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| prepare_error(guest.id, error))?;
     write_cd(runner, guest).await
 }
 
@@ -42,9 +42,9 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
         return Ok(());
     };
     let keys = Keys::load_or_make(&vm.state_directory)?;
-    let mut rendered = read_rendered_templates(&vm.rendered_templates)?;
-    let metadata = rendered.remove(METADATA);
-    let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
+    let mut rendered_templates = read_rendered_templates(&vm.rendered_templates)?;
+    let metadata = rendered_templates.remove(METADATA);
+    let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered_templates });
     let interfaces: Vec<NamedInterface> =
         if vm.names_interfaces { guest.nics.iter().map(named_interface).collect() } else { Vec::new() };
     let interfaces = &interfaces;
@@ -63,7 +63,7 @@ fn named_interface(nic: &Nic) -> NamedInterface {
 fn read_rendered_templates(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        other => other?,
+        result => result?,
     };
     let mut files = BTreeMap::new();
     for entry in entries {

@@ -26,22 +26,22 @@ pub struct Tap {
 impl Tap {
     /// Fails for interface types that only containers support.
     pub fn from_nic(nic: &Nic) -> Result<Self, Error> {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+        let is_allowed_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         let host_name = nic.host_name.clone();
-        if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(plain) {
+        if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(is_allowed_byte) {
             return Err(Error::Unsupported(format!("device {}: interface name {host_name:?}", nic.device)));
         }
         let mut vlans = Vlans::default();
         let (bridge, registration) = match &nic.attachment {
             Attachment::Bridge(bridge) => (Some(bridge.clone()), Vec::new()),
             Attachment::Kernel | Attachment::Unattached => (None, Vec::new()),
-            Attachment::Vlans(bridge, own) => {
-                vlans = own.clone();
+            Attachment::Vlans(bridge, port_vlans) => {
+                vlans = port_vlans.clone();
                 (Some(bridge.clone()), Vec::new())
             }
             Attachment::Ipvlan(..) | Attachment::Macvlan(_) | Attachment::Physical(_) | Attachment::Routed(_) => {
-                let why = "only containers can have such an interface; use a port of a bridge";
-                return Err(Error::Unsupported(format!("device {}: {why}", nic.device)));
+                let reason = "only containers can have such an interface; use a port of a bridge";
+                return Err(Error::Unsupported(format!("device {}: {reason}", nic.device)));
             }
             Attachment::Userspace(port) => (None, registration_commands(&host_name, port)),
         };
@@ -50,13 +50,14 @@ impl Tap {
 
     /// Makes the tap for an engine that runs as `user`. It stays until [`Self::remove`].
     pub async fn create(&self, runner: &dyn CommandRunner, user: u32) -> Result<(), ExecError> {
-        // A tap's owner controls access to it, so udev makes the device world-accessible. A host without udev may not.
+        // A tap's owner controls access to it, so udev makes `/dev/net/tun` accessible to all users. A host without
+        // udev may not have done so.
         if let Err(error) = runner.run(Invocation::new("chmod").args(["a+rw", "/dev/net/tun"])).await {
             tracing::debug!(%error, "cannot make the tun device accessible to all users");
         }
         let user = user.to_string();
-        let add = ["tuntap", "add", "dev", &self.host_name, "mode", "tap", "user", &user];
-        runner.run(Invocation::new("ip").args(add)).await.map(drop)
+        let arguments = ["tuntap", "add", "dev", &self.host_name, "mode", "tap", "user", &user];
+        runner.run(Invocation::new("ip").args(arguments)).await.map(drop)
     }
 
     /// Removes the tap if it still exists.
@@ -67,14 +68,14 @@ impl Tap {
         }
         match runner.run(Invocation::new("ip").args(["link", "delete", "dev", name])).await {
             Err(_) if !interface_exists(name) => Ok(()),
-            other => other.map(drop),
+            result => result.map(drop),
         }
     }
 
     /// Attaches the tap, which exists and is down, to its network.
     pub async fn attach(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         self.register(runner).await;
-        // Last: a switch that took the interface may have brought it down.
+        // This comes last, because a switch that attached the interface may have brought it down.
         self.bring_up(runner).await
     }
 
@@ -98,32 +99,32 @@ impl Tap {
                 runner.run(command).await?;
             }
         }
-        let mut set = vec!["link", "set", "dev", &self.host_name];
+        let mut arguments = vec!["link", "set", "dev", &self.host_name];
         let mtu = self.mtu.map(|mtu| mtu.to_string());
         if let Some(mtu) = &mtu {
-            set.extend(["mtu", mtu]);
+            arguments.extend(["mtu", mtu]);
         }
         if let Some(bridge) = &self.bridge {
-            set.extend(["master", bridge]);
+            arguments.extend(["master", bridge]);
         }
-        set.push("up");
-        runner.run(Invocation::new("ip").args(set)).await.map(drop)
+        arguments.push("up");
+        runner.run(Invocation::new("ip").args(arguments)).await.map(drop)
     }
 
-    /// Returns the commands that make the tap a new port in its VLANs. It is down meanwhile, as the bridge first puts it
-    /// into the VLAN `default`.
-    fn vlan_commands(&self, bridge: &str, default: Option<u16>) -> Vec<Invocation> {
+    /// Returns the commands that make the tap a new port in its VLANs. The tap is down meanwhile, because the bridge
+    /// first puts it into `default_vlan_id`.
+    fn vlan_commands(&self, bridge: &str, default_vlan_id: Option<u16>) -> Vec<Invocation> {
         let name = self.host_name.as_str();
-        let link = |change: [&str; 2]| Invocation::new("ip").args(["link", "set", "dev", name]).args(change);
-        let vlan = |verb: &str, id: u16| {
+        let link_command = |change: [&str; 2]| Invocation::new("ip").args(["link", "set", "dev", name]).args(change);
+        let vlan_command = |verb: &str, id: u16| {
             Invocation::new("bridge").args(["vlan", verb, "dev", name, "vid"]).arg(id.to_string())
         };
-        let mut commands = vec![link(["down", "nomaster"]), link(["master", bridge])];
-        if let Some(own) = self.vlans.untagged {
-            commands.extend(default.map(|id| vlan("del", id)));
-            commands.push(vlan("add", own).args(["pvid", "untagged"]));
+        let mut commands = vec![link_command(["down", "nomaster"]), link_command(["master", bridge])];
+        if let Some(untagged_vlan) = self.vlans.untagged {
+            commands.extend(default_vlan_id.map(|id| vlan_command("del", id)));
+            commands.push(vlan_command("add", untagged_vlan).args(["pvid", "untagged"]));
         }
-        commands.extend(self.vlans.tagged.iter().map(|id| vlan("add", *id)));
+        commands.extend(self.vlans.tagged.iter().map(|id| vlan_command("add", *id)));
         commands
     }
 
@@ -131,20 +132,20 @@ impl Tap {
     pub fn guest_link(&self, name: &str, mac: Mac) -> Link {
         let directory = Path::new("/sys/class/net").join(&self.host_name);
         let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
-        let number = |name: String| read(&name).trim().parse().unwrap_or(0);
+        let read_number = |name: String| read(&name).trim().parse().unwrap_or(0);
         let traffic = |direction: &str| {
-            let count = |what: &str| number(format!("statistics/{direction}_{what}"));
+            let read_counter = |counter: &str| read_number(format!("statistics/{direction}_{counter}"));
             Traffic {
-                bytes: count("bytes"),
-                packets: count("packets"),
-                errors: count("errors"),
-                dropped: count("dropped"),
+                bytes: read_counter("bytes"),
+                packets: read_counter("packets"),
+                errors: read_counter("errors"),
+                dropped: read_counter("dropped"),
             }
         };
         Link {
             name: name.to_owned(),
             mac: Some(mac),
-            mtu: u32::try_from(number("mtu".to_owned())).unwrap_or(0),
+            mtu: u32::try_from(read_number("mtu".to_owned())).unwrap_or(0),
             // A working tap may report the state `unknown`.
             up: matches!(read("operstate").trim(), "up" | "unknown"),
             addresses: Vec::new(),
@@ -163,20 +164,22 @@ fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
     let settings = Path::new("/sys/class/net").join(bridge).join("bridge");
     let read = |name: &str| fs::read_to_string(settings.join(name)).ok()?.trim().parse::<u16>().ok();
     if read("vlan_filtering") != Some(1) {
-        let why = format!("{bridge} does not filter VLANs: set vlan_filtering=1 on it");
-        return Err(ExecError::Io { program: "bridge".into(), source: std::io::Error::other(why) });
+        let reason = format!("{bridge} does not filter VLANs: set vlan_filtering=1 on it");
+        return Err(ExecError::Io { program: "bridge".into(), source: std::io::Error::other(reason) });
     }
     Ok(read("default_pvid").filter(|id| *id != 0))
 }
 
 /// Registers a new interface with a userspace switch, in two transactions: within one, the switch would see no change.
-fn registration_commands(interface: &str, to: &SwitchPort) -> Vec<Vec<String>> {
-    let switch = || {
-        Invocation::new("ovs-vsctl").args(["--timeout=10".to_owned(), format!("--db=unix:{}", to.database.display())])
+fn registration_commands(interface: &str, switch_port: &SwitchPort) -> Vec<Vec<String>> {
+    let vsctl = || {
+        Invocation::new("ovs-vsctl")
+            .args(["--timeout=10".to_owned(), format!("--db=unix:{}", switch_port.database.display())])
     };
-    let ids = to.keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", to.port));
-    let add = ["--may-exist", "add-port", &to.bridge, interface, "--", "set", "interface", interface];
-    let commands = [switch().args(["--if-exists", "del-port", interface]), switch().args(add).args(ids)];
+    let ids = switch_port.keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", switch_port.port));
+    let add_arguments =
+        ["--may-exist", "add-port", &switch_port.bridge, interface, "--", "set", "interface", interface];
+    let commands = [vsctl().args(["--if-exists", "del-port", interface]), vsctl().args(add_arguments).args(ids)];
     commands.iter().map(Invocation::argv).collect()
 }
 

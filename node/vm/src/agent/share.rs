@@ -1,12 +1,15 @@
-//! The share for the agent: the directory that a guest mounts as `config`, laid out as images for Incus and LXD expect it.
+//! Writes the share for the guest agent: the directory that a VM mounts as `config`, laid out as images for Incus and
+//! LXD expect it.
 //!
 //! ```text
-//!   incus-agent, lxd-agent     the host's agent, and a link to it with the other name
-//!   agent.crt, agent.key       its certificate            server.crt     ours, the only one that it accepts
-//!   agent.conf                 what it may ask of its host
-//!   agent-mounts.json          directories of the host        files/         rendered templates of the image
-//!   nics/                      names for its interfaces
-//!   install.sh, systemd/, udev/    for images that do not know of agents
+//!   incus-agent, lxd-agent         the guest agent from the host's package, and a link to it with the other name
+//!   agent.crt, agent.key           the guest agent's certificate and key
+//!   server.crt                     the host's certificate, the only one that the guest agent accepts
+//!   agent.conf                     the settings of the guest API
+//!   agent-mounts.json              the host directories to mount
+//!   files/                         the rendered templates of the image
+//!   nics/                          the names for the guest's interfaces
+//!   install.sh, systemd/, udev/    for images that do not start a guest agent themselves
 //! ```
 //! Unchanged files are not written again, so that snapshots of the volume below stay small.
 
@@ -100,7 +103,7 @@ pub struct NamedInterface {
 /// Contents of the share.
 #[derive(Debug, Clone, Copy)]
 pub struct Share<'a> {
-    /// From [`program`].
+    /// The path of the guest agent on the host, from `find_agent_program`.
     pub program: &'a Path,
     pub keys: &'a Keys,
     pub templates: Option<Templates<'a>>,
@@ -128,8 +131,8 @@ impl Share<'_> {
         root.write_mounts(self.mounts)?;
         for (path, mode, text) in INSTALLER {
             let path = Path::new(path);
-            let within = root.make_subdirectory(path.parent().unwrap_or(Path::new("")))?;
-            within.write_file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
+            let subdirectory = root.make_subdirectory(path.parent().unwrap_or(Path::new("")))?;
+            subdirectory.write_file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
         }
         self.write_interfaces(&root.make_subdirectory(Path::new("nics"))?)?;
         self.write_templates(&root.make_subdirectory(Path::new("files"))?)
@@ -137,49 +140,50 @@ impl Share<'_> {
 
     fn write_interfaces(&self, directory: &Directory) -> Result<(), ShareError> {
         let file_name = |interface: &NamedInterface| format!("{}.json", interface.device_name.replace('/', "%2F"));
-        let wanted: BTreeMap<String, &NamedInterface> =
+        let interfaces_by_file: BTreeMap<String, &NamedInterface> =
             self.interfaces.iter().map(|interface| (file_name(interface), interface)).collect();
-        directory.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, interface)| directory.write_json(name, interface))
+        directory.keep_only(&interfaces_by_file.keys().map(String::as_str).collect())?;
+        interfaces_by_file.iter().try_for_each(|(name, interface)| directory.write_json(name, interface))
     }
 
     /// Replaces the templates of the last start by those due at this one.
     fn write_templates(&self, files: &Directory) -> Result<(), ShareError> {
-        let mut wanted = BTreeMap::new();
+        let mut contents_by_file = BTreeMap::new();
         if let Some(templates) = self.templates {
-            wanted.insert(METADATA.to_owned(), templates.metadata);
+            contents_by_file.insert(METADATA.to_owned(), templates.metadata);
             for (name, rendered) in templates.rendered {
                 let mut parts = Path::new(name).components();
                 let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
                     return Err(ShareError::Name(name.clone()));
                 };
-                wanted.insert(format!("{name}.out"), rendered);
+                contents_by_file.insert(format!("{name}.out"), rendered);
             }
         }
-        files.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, content)| files.write_file(name, MODE_READ_ONLY, content))
+        files.keep_only(&contents_by_file.keys().map(String::as_str).collect())?;
+        contents_by_file.iter().try_for_each(|(name, content)| files.write_file(name, MODE_READ_ONLY, content))
     }
 }
 
-/// Properties of an image are text as written: the release `22.10` is not the number 22.1.
+/// The properties of an image, read as text so that they stay as written: the release `22.10` is not the number 22.1.
 #[derive(Deserialize)]
 struct TextProperties {
     properties: Option<BTreeMap<String, Option<String>>>,
 }
 
 /// Updates the share when the guest reboots from inside, because its agent then finds this start's templates again. If
-/// the agent had started serving (`has_started_serving`), it has written them, and must now write only missing files.
-/// That always applies to cloud-init's files: after writing them, the agent reboots the guest before it starts serving.
+/// the guest agent had started serving (`has_started_serving`), it has written the templates, and must write only
+/// missing files after the reboot. That always applies to cloud-init's files: after writing them, the guest agent
+/// reboots the guest before it starts serving.
 pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result<(), ShareError> {
     let path = share.join("files");
-    let failed = |source| ShareError::File { path: path.join(METADATA), source };
+    let to_error = |source| ShareError::File { path: path.join(METADATA), source };
     let text = match fs::read_text(&path.join(METADATA)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other.map_err(failed)?,
+        result => result.map_err(to_error)?,
     };
-    let invalid = |error: serde_saphyr::Error| failed(io::Error::other(error));
-    let mut metadata: Value = serde_saphyr::from_str(&text).map_err(invalid)?;
-    let texts: TextProperties = serde_saphyr::from_str(&text).map_err(invalid)?;
+    let yaml_error = |error: serde_saphyr::Error| to_error(io::Error::other(error));
+    let mut metadata: Value = serde_saphyr::from_str(&text).map_err(yaml_error)?;
+    let texts: TextProperties = serde_saphyr::from_str(&text).map_err(yaml_error)?;
     if let Some(properties) = texts.properties {
         metadata["properties"] = properties.into_iter().collect();
     }
@@ -188,7 +192,7 @@ pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result
             template["create_only"] = true.into();
         }
     }
-    let owner = path.metadata().map_err(failed)?;
+    let owner = path.metadata().map_err(to_error)?;
     // JSON is valid YAML.
     let files = Directory { path: path.clone(), owner: (owner.uid(), owner.gid()) };
     files.write_file(METADATA, MODE_READ_ONLY, metadata.to_string().as_bytes())
@@ -216,10 +220,10 @@ struct Directory {
 }
 
 impl Directory {
-    /// A share that exists.
+    /// Opens an existing share, and takes the owner from its directory.
     fn open(share: &Path) -> Result<Self, ShareError> {
-        let failed = |source| ShareError::File { path: share.to_owned(), source };
-        let owner = fs::metadata(share).map_err(failed)?;
+        let to_error = |source| ShareError::File { path: share.to_owned(), source };
+        let owner = fs::metadata(share).map_err(to_error)?;
         Ok(Directory { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
     }
 
@@ -236,8 +240,8 @@ impl Directory {
     }
 
     fn make(&self) -> Result<(), ShareError> {
-        let made = fs::create_dir_all(&self.path).and_then(|()| self.set_owner_and_mode(&self.path, MODE_DIRECTORY));
-        made.map_err(self.error_for(""))
+        let result = fs::create_dir_all(&self.path).and_then(|()| self.set_owner_and_mode(&self.path, MODE_DIRECTORY));
+        result.map_err(self.error_for(""))
     }
 
     fn make_subdirectory(&self, name: &Path) -> Result<Directory, ShareError> {
@@ -249,7 +253,7 @@ impl Directory {
     fn write_file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {
         let path = self.path.join(name);
         let write = || {
-            if fs::read(&path).is_ok_and(|old| old == content) {
+            if fs::read(&path).is_ok_and(|old_content| old_content == content) {
                 return self.set_owner_and_mode(&path, mode);
             }
             remove(&path)?;
@@ -274,25 +278,27 @@ impl Directory {
 
     /// Copies the agent if it has changed, by size and time: it is too large to compare.
     fn copy_program(&self, from: &Path) -> Result<(), ShareError> {
-        let own = from.file_name().and_then(|name| name.to_str()).unwrap_or(PROGRAM_NAMES[0]);
-        let (name, link) = if own == PROGRAM_NAMES[1] {
+        let source_name = from.file_name().and_then(|name| name.to_str()).unwrap_or(PROGRAM_NAMES[0]);
+        let (name, link) = if source_name == PROGRAM_NAMES[1] {
             (PROGRAM_NAMES[1], PROGRAM_NAMES[0])
         } else {
             (PROGRAM_NAMES[0], PROGRAM_NAMES[1])
         };
         let path = self.path.join(name);
         let copy = || {
-            let new = from.metadata()?;
-            let old = path.symlink_metadata();
-            let modified = new.modified()?;
-            let same = |old: std::fs::Metadata| {
-                old.is_file() && old.len() == new.len() && old.modified().is_ok_and(|at| at == modified)
+            let source_metadata = from.metadata()?;
+            let copy_metadata = path.symlink_metadata();
+            let modified_at = source_metadata.modified()?;
+            let is_up_to_date = |metadata: std::fs::Metadata| {
+                metadata.is_file()
+                    && metadata.len() == source_metadata.len()
+                    && metadata.modified().is_ok_and(|time| time == modified_at)
             };
-            if !old.is_ok_and(same) {
+            if !copy_metadata.is_ok_and(is_up_to_date) {
                 remove(&path)?;
                 std::fs::copy(from, &path)?;
-                // Set last, so that an incomplete copy counts as changed.
-                File::options().write(true).open(&path)?.set_modified(modified)?;
+                // The time is set last, so that an incomplete copy counts as changed.
+                File::options().write(true).open(&path)?.set_modified(modified_at)?;
             }
             self.set_owner_and_mode(&path, MODE_EXECUTABLE)?;
             let link = self.path.join(link);
@@ -306,7 +312,7 @@ impl Directory {
     }
 
     fn keep_only(&self, names: &BTreeSet<&str>) -> Result<(), ShareError> {
-        let clean = || {
+        let remove_other_files = || {
             for entry in fs::read_dir(&self.path)? {
                 let entry = entry?;
                 if !entry.file_name().to_str().is_some_and(|name| names.contains(name)) {
@@ -315,7 +321,7 @@ impl Directory {
             }
             Ok(())
         };
-        clean().map_err(self.error_for(""))
+        remove_other_files().map_err(self.error_for(""))
     }
 }
 

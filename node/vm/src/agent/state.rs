@@ -1,4 +1,4 @@
-//! The agent's reports about its guest. Fields that an agent omits, or sets to null, are empty.
+//! The guest agent's reports about its VM, as it sends them. Fields that an agent omits, or sets to null, are empty.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct Server {
 }
 
 impl<'de> Deserialize<'de> for Server {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Wire {
             environment: Environment,
@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Server {
             server_version: String,
             kernel_version: String,
         }
-        let Environment { server, server_version, kernel_version } = Wire::deserialize(from)?.environment;
+        let Environment { server, server_version, kernel_version } = Wire::deserialize(deserializer)?.environment;
         Ok(Self { name: server, version: server_version, kernel: kernel_version })
     }
 }
@@ -52,7 +52,7 @@ pub struct Cpu {
     pub usage: i64,
 }
 
-/// Bytes.
+/// Memory usage in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Memory {
@@ -151,21 +151,21 @@ pub struct FileSystem {
     pub filesystem_size_bytes: u64,
 }
 
-fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
+fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// `incus-agent` lists CPUs, disks and file systems, each with its name. `lxd-agent` has a map, whose keys are the names.
-fn list_or_map<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
-    let named = |(name, mut item): (String, Value)| {
+fn list_or_map<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    let add_name = |(name, mut item): (String, Value)| {
         if let Some(fields) = item.as_object_mut() {
             fields.insert("device".to_owned(), name.into());
         }
         item
     };
-    let list = match Value::deserialize(from)? {
-        Value::Object(map) => map.into_iter().map(named).collect(),
-        other => other,
+    let list = match Value::deserialize(deserializer)? {
+        Value::Object(map) => map.into_iter().map(add_name).collect(),
+        value => value,
     };
     or_empty(list).map_err(serde::de::Error::custom)
 }
