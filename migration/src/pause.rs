@@ -185,7 +185,7 @@ async fn writing_instances<'a>(
     for id in volumes {
         writers.extend(view.instances.get(&InstanceId(id.0)));
         if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
-            writers.extend(view.instances_using(volume).filter(|user| can_write_to(view, user, volume)));
+            writers.extend(view.instances_using(volume).filter(|guest| can_write_to(view, guest, volume)));
             writers.extend(ctx.transfers.volume_sender.writing_vms(view, *id).await?);
         }
     }
