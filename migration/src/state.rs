@@ -1,4 +1,5 @@
-//! In-memory state of the migrations and guarded guests of this member. The modules that use it have its methods.
+//! In-memory state of this member's migrations, and of the guests that its lease guard watches. The methods of these
+//! types are in the modules that use them.
 
 use crate::vm_transport::{Line, OutgoingId};
 use basalt_driver::ByteStream;
@@ -10,33 +11,37 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// Guests that are being moved here, from the moment they must stop on their source members.
+/// The timeline of each guest that is being moved here, from the time at which it must stop on its source member.
 #[derive(Debug, Default)]
 pub struct Downtimes(pub(super) Mutex<BTreeMap<InstanceId, Timeline>>);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timeline {
+    /// When the source was about to stop or pause the guest.
     pub(super) started_at: Instant,
-    /// A VM that is only paused is never down, and nothing is copied after that.
+    /// When the source had stopped the guest. `None` for a VM that is only paused.
     pub(super) stopped_at: Option<Instant>,
+    /// When the last changes of the guest's volumes had arrived. `None` for a VM that is only paused.
     pub(super) copied_at: Option<Instant>,
 }
 
-/// Instances whose volumes are complete here and that wait for the rest of their groups, with the epochs of their moves.
+/// Incoming instances whose volumes are complete and that wait for the rest of their instance group, each with the
+/// target epoch of its move.
 #[derive(Debug, Default)]
 pub struct ArrivedInstances(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 
-/// Guests that the guard process has received in its latest order.
+/// The guests in the latest list that was sent to the lease guard.
 #[derive(Debug, Default)]
 pub struct GuardedGuests {
     pub(super) guests: Mutex<BTreeSet<InstanceId>>,
-    /// Whether the agent works on instances: it waits for a quorum first.
+    /// Whether the agent has begun to manage instances. It waits for a quorum first.
     pub(super) has_begun: AtomicBool,
 }
 
+/// The connections that the target has opened for one live migration, by their purpose.
 pub(super) type ConnectedLines = BTreeMap<Line, Box<dyn ByteStream>>;
 
-/// Connections of VMs whose other connections are still missing.
+/// Outgoing live migrations for which the target has not opened all connections yet.
 #[derive(Default)]
 pub struct OutgoingMigrations(pub(super) Mutex<BTreeMap<OutgoingId, ConnectedLines>>);
 

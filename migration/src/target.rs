@@ -1,12 +1,12 @@
-//! Target of an instance move: fetches the volume and commits the move. Only then is it the owner. The volume of a
-//! running guest is copied repeatedly, until the remainder is small enough to stop or pause the guest for it: see
-//! `vm`. Its storage volumes are transferred in the same steps: see `volumes`.
+//! The target side of an instance move: fetches the root volume and commits the move. Only then does this member become
+//! the owner. The volume of a running guest is copied in rounds, until the remaining changes are small enough to stop
+//! or pause the guest for them: see `vm`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
-//! Volumes that stay in a shared pool are not fetched. Their driver claims them after the commit.
+//! Volumes that stay in a shared pool are not fetched. Their storage driver takes them over after the commit.
 //!
-//! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
-//! epoch is the requested one, and receives anything that is missing; any other is recreated. If the volume cannot be
-//! fetched, the move is aborted, and the source remains the owner.
+//! **Failure.** If the agent is killed at any point, the next agent starts over. It reuses a complete volume that has
+//! the move's target epoch, and fetches only what that volume lacks. Any other volume is recreated. If the volume
+//! cannot be fetched, the move is aborted, and the source remains the owner.
 
 mod group;
 mod vm;
@@ -38,54 +38,55 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs one pass for an instance that is being moved here.
-pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
+pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, current_move: &Move) -> Pass {
     let ctx = agent.migration_context();
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
-    // Another instance of its group may commit at any time after that.
-    let has_arrived = ctx.arrived.contains(instance.id, moving.target_epoch);
-    let received = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, moving).await };
-    let command = match received {
-        Ok(()) if !ctx.arrived.record_and_check_group(view, instance, moving.target_epoch) => return Pass::Done,
-        Ok(()) if moving.stage() == Some(LiveStage::Lost) => {
-            match takeover::completion_command(ctx, view, instance, moving).await {
+    // Do not receive an instance again once it has arrived, because another instance of its group may commit the move
+    // at any time.
+    let has_arrived = ctx.arrived.contains(instance.id, current_move.target_epoch);
+    let receive_result = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, current_move).await };
+    let command = match receive_result {
+        Ok(()) if !ctx.arrived.record_and_check_group(view, instance, current_move.target_epoch) => return Pass::Done,
+        Ok(()) if current_move.stage() == Some(LiveStage::Lost) => {
+            match takeover::completion_command(ctx, view, instance, current_move).await {
                 Ok(command) => Command::Failover(command),
-                Err(why) => return Pass::Later(why),
+                Err(error) => return Pass::Later(error),
             }
         }
         Ok(()) => {
             let id = instance.id;
-            let target_epoch = moving.target_epoch;
-            let at = ctx.clock.now();
-            Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at })
+            let target_epoch = current_move.target_epoch;
+            let committed_at = ctx.clock.now();
+            Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at: committed_at })
         }
         Err(StepError::Superseded) => {
             ctx.downtimes.forget(instance.id);
             return Pass::Again;
         }
         // It is unknown whether the guest was asked to stop.
-        Err(why @ StepError::NoQuorum(_)) => return Pass::Later(why),
-        Err(why) => {
+        Err(error @ StepError::NoQuorum(_)) => return Pass::Later(error),
+        Err(error) => {
             ctx.downtimes.forget(instance.id);
-            tracing::warn!(instance = %instance.name, reason = why.to_string(), "cannot complete the move; aborting it");
+            tracing::warn!(instance = %instance.name, reason = error.to_string(), "cannot complete the move; aborting it");
             ctx.metrics.failures.inc();
-            let reason = recorded_reason(view, instance.id, ctx.me, &why.problems());
+            let reason = recorded_reason(view, instance.id, ctx.me, &error.problems());
             let id = instance.id;
-            let target_epoch = moving.target_epoch;
+            let target_epoch = current_move.target_epoch;
             Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
     };
     let outcome = ctx.cluster.propose(command).await;
     if matches!(outcome, Err(ProposeError::Rejected(_))) {
-        // Otherwise the next guest that starts here would have been down since then.
+        // Otherwise the next start of this guest here would be counted as the end of this downtime.
         ctx.downtimes.forget(instance.id);
     }
     match outcome {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Pass::Again,
         // The instance is not allowed in its new form, for example because of a limit of its new project.
-        Err(ProposeError::Rejected(why)) => {
+        Err(ProposeError::Rejected(rejection)) => {
             let id = instance.id;
-            let target_epoch = moving.target_epoch;
-            let abort = InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() };
+            let target_epoch = current_move.target_epoch;
+            let abort = InstanceCommand::AbortMove { id, target_epoch, reason: rejection.to_string().into() };
             match ctx.cluster.propose(Command::Instance(abort)).await {
                 Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
                 Err(error) => Pass::Later(error.into()),
@@ -99,73 +100,74 @@ async fn receive_instance(
     agent: &Arc<dyn Agent>,
     view: &StateView,
     instance: &Instance,
-    moving: &Move,
+    current_move: &Move,
 ) -> Result<(), StepError> {
     let ctx = agent.migration_context();
-    match moving.stage() {
+    match current_move.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
         Some(LiveStage::Paused) => return Err("the agent of the target member was restarted".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
-    let root = layout::root_disk_for_spec(view, &moving.plan.project, &moving.plan.spec)?;
+    let root = layout::root_disk_for_spec(view, &current_move.plan.project, &current_move.plan.spec)?;
     let store = ctx.pools.get(&root.pool)?;
-    if instance.spec.kind == Kind::VirtualMachine && moving.from != ctx.me {
-        vm::discard_leftover_vm(ctx, instance, moving).await?;
+    if instance.spec.kind == Kind::VirtualMachine && current_move.from != ctx.me {
+        vm::discard_leftover_vm(ctx, instance, current_move).await?;
         // A lost owner does not answer. In that case, the check happens when the VM starts.
-        if moving.stage() != Some(LiveStage::Lost) {
-            vm::check_hardware(ctx, instance, moving).await?;
+        if current_move.stage() != Some(LiveStage::Lost) {
+            vm::check_hardware(ctx, instance, current_move).await?;
         }
     }
     let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
-    if moving.from == ctx.me && old_pool == root.pool {
+    if current_move.from == ctx.me && old_pool == root.pool {
         // The steps below would remove the volume as a leftover.
         return Err("its root volume is already in this storage pool".into());
     }
-    let is_shared = view.keeps_shared_root(instance, moving);
+    let is_shared = view.keeps_shared_root(instance, current_move);
     if is_shared {
         // A member that cannot reach the pool must not become the owner.
         store.volumes.space().await?;
     }
-    let has_copy = is_shared || keep_or_remove_root(ctx, view, instance, moving, &store).await?;
-    let mut moving_volumes = MovingVolumes::find(&**agent, view, instance, moving).await?;
+    let has_copy = is_shared || keep_or_remove_root(ctx, view, instance, current_move, &store).await?;
+    let mut moving_volumes = MovingVolumes::find(&**agent, view, instance, current_move).await?;
     if !(has_copy && moving_volumes.have_copies())
-        && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
+        && matches!(current_move.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
     {
         // The guest would be down for the whole transfer.
         return Err(Problem::new(Cause::TargetRestarted, TARGET_RESTARTED).into());
     }
     moving_volumes.seed(view, instance).await?;
-    if moving.stage() != Some(LiveStage::Lost) {
+    if current_move.stage() != Some(LiveStage::Lost) {
         moving_volumes.check_space().await?;
     }
-    tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
+    tracing::info!(instance = %instance.name, from = %current_move.from, "moving here");
     let source = Source {
-        node: moving.from,
+        node: current_move.from,
         pool: old_pool,
         volume: instance.id.into(),
-        epoch: moving.epoch,
+        epoch: current_move.epoch,
         selection: Selection { point: Point::Now, snapshots: snapshots_to_copy(view, instance.id.into()) },
         is_guest_running: false,
     };
-    let to = layout::root_volume(view, instance, moving.target_epoch, &root);
+    let new_volume = layout::root_volume(view, instance, current_move.target_epoch, &root);
     // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
     // snapshots.
-    let to = NewVolume { is_idle: source.selection.snapshots.is_empty(), ..to };
-    let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &to).await?;
-    if moving.stage() == Some(LiveStage::Lost) {
+    let new_volume = NewVolume { is_idle: source.selection.snapshots.is_empty(), ..new_volume };
+    let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &new_volume).await?;
+    if current_move.stage() == Some(LiveStage::Lost) {
         return if has_copy && moving_volumes.have_copies() {
             Ok(())
         } else {
             Err("its standby copy on this member is incomplete".into())
         };
     }
-    let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to, is_shared };
-    let has_copy = match moving.live {
+    let incoming_volume =
+        IncomingVolume { ctx, current_move, store: &store, pool: &root.pool, new_volume: &new_volume, is_shared };
+    let has_copy = match current_move.live {
         Some(live) if live.stage == LiveStage::Copying => {
             // Check this first, so that nothing is copied in vain.
-            let keeps_memory = keeps_memory(ctx, instance, moving, live).await?;
-            // The source's engine tracks changes to a VM's disk, so one round here is enough.
-            let engine_tracks_changes = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
+            let keeps_memory = keeps_memory(ctx, instance, current_move, live).await?;
+            // QEMU on the source tracks the changes to a VM's disk, so one round here is enough.
+            let engine_tracks_changes = keeps_memory && ctx.vms.rounds(current_move.from, instance.id).await.is_some();
             let budget = if keeps_memory { None } else { live.budget_ms.map(Duration::from_millis) };
             let rounds = incoming_volume
                 .precopy(
@@ -177,15 +179,16 @@ async fn receive_instance(
                 )
                 .await?;
             if keeps_memory && incoming_volume.stage() == Some(LiveStage::Copying) {
-                vm::receive_vm(agent, instance, moving, incoming_volume.watch_cutover(rounds)).await?;
-                let settled = async {
+                vm::receive_vm(agent, instance, current_move, incoming_volume.watch_cutover(rounds)).await?;
+                let completion = async {
                     incoming_volume.until_source_is_done().await?;
                     vm::settle(ctx, instance).await
                 };
-                let all = tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.publish_total_rounds(rounds));
-                let (settled, all) = tokio::join!(settled, all);
-                settled?;
-                record_round_count(ctx, all.unwrap_or(rounds));
+                let total_rounds =
+                    tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.publish_total_rounds(rounds));
+                let (result, total_rounds) = tokio::join!(completion, total_rounds);
+                result?;
+                record_round_count(ctx, total_rounds.unwrap_or(rounds));
                 return Ok(());
             }
             record_round_count(ctx, rounds);
@@ -202,13 +205,14 @@ async fn keep_or_remove_root(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    moving: &Move,
+    current_move: &Move,
     store: &Store,
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
-        Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(true),
-        // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
-        Some(found) if found.epoch > moving.target_epoch => {
+        Some(volume) if volume.complete && volume.epoch == current_move.target_epoch => Ok(true),
+        // Either this view is older than the state that the member saw before a restart, or a recovery has missed this
+        // copy.
+        Some(volume) if volume.epoch > current_move.target_epoch => {
             Err("this member has a newer copy of its root volume and keeps it".into())
         }
         // Left by an earlier attempt or placement: the valid volume is on the current owner.
@@ -221,33 +225,34 @@ async fn keep_or_remove_root(
     }
 }
 
-/// Whether the guest can resume here with its memory state. All others are stopped and restarted.
-async fn keeps_memory(ctx: &Context, instance: &Instance, moving: &Move, live: Live) -> Result<bool, StepError> {
+/// Whether the guest can resume here with its memory state. Any other guest is stopped and restarted.
+async fn keeps_memory(ctx: &Context, instance: &Instance, current_move: &Move, live: Live) -> Result<bool, StepError> {
     if instance.spec.kind == Kind::Container {
         return Ok(false);
     }
-    match vm::fetch_checked_description(ctx, instance, moving).await {
+    match vm::fetch_checked_description(ctx, instance, current_move).await {
         Ok(_) => Ok(true),
-        Err(why) if live.may_restart && !why.is_transient() => {
-            tracing::info!(instance = %instance.name, %why, "the move will restart the VM");
+        Err(error) if live.may_restart && !error.is_transient() => {
+            tracing::info!(instance = %instance.name, why = %error, "the move will restart the VM");
             Ok(false)
         }
-        Err(why) => Err(why),
+        Err(error) => Err(error),
     }
 }
 
-/// Counts the rounds of a move whose guest is now paused, or about to be stopped.
+/// Records the number of precopy rounds in the metrics, once the guest is paused or about to be stopped.
 fn record_round_count(ctx: &Context, rounds: u64) {
     ctx.metrics.move_rounds.observe(rounds as f64);
 }
 
-/// An incoming volume.
+/// The root volume of an instance that is being moved here.
 struct IncomingVolume<'a> {
     ctx: &'a Context,
-    moving: &'a Move,
+    current_move: &'a Move,
     store: &'a Store,
     pool: &'a PoolName,
-    to: &'a NewVolume,
+    new_volume: &'a NewVolume,
+    /// Whether the volume stays in a shared pool, so that it is not copied.
     is_shared: bool,
 }
 
@@ -265,7 +270,7 @@ impl IncomingVolume<'_> {
     ) -> Result<(), StepError> {
         let ctx = self.ctx;
         let progress = Progress::new();
-        let all = async {
+        let fetch_all = async {
             if !self.is_shared {
                 volume::copy_or_fetch(&ctx.transfers, source, self.store, self.pool, self.to, has_copy, &progress)
                     .await?;
@@ -273,43 +278,45 @@ impl IncomingVolume<'_> {
             moving_volumes.fetch(source.is_guest_running).await
         };
         tokio::select! {
-            brought = all => brought,
-            // The source is lost, for example. A transfer alone would wait minutes for it.
+            result = fetch_all => result,
+            // The move can end early, for example if the source is lost. The transfer itself would wait minutes for the
+            // source.
             () = until_move_ends(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Superseded),
         }
     }
 
-    /// Copies the volume of a running guest until the rest is small, or only `once`. Returns the number of rounds.
+    /// Copies the volume of a running guest until few changes remain, or only once if `is_single_round` is set. Returns
+    /// the number of rounds.
     async fn precopy(
         &self,
         source: Source,
         budget: Option<Duration>,
-        once: bool,
+        is_single_round: bool,
         mut has_copy: bool,
         moving_volumes: &mut MovingVolumes<'_>,
     ) -> Result<u64, StepError> {
-        let mut copying = Precopy::begin(self.ctx, self.to.id, budget);
+        let mut precopy = Precopy::begin(self.ctx, self.to.id, budget);
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.fetch(&source, has_copy, &mut *moving_volumes).await?;
             has_copy = true;
-            if copying.is_ready_for_cutover(begun.elapsed())? || once {
-                return Ok(copying.count());
+            if precopy.is_ready_for_cutover(started_at.elapsed())? || is_single_round {
+                return Ok(precopy.count());
             }
         }
     }
 
-    /// Adds the rounds in which the source copies changes to a VM's disk, and shows the total.
+    /// Adds the source's disk rounds to the `local_rounds` made here, and publishes and returns the total.
     async fn publish_total_rounds(&self, local_rounds: u64) -> u64 {
         let ctx = self.ctx;
         let source_rounds =
             ctx.vms.rounds(self.moving.from, self.id()).await.filter(|source_rounds| source_rounds.count > 0);
-        let Some(Rounds { count, last_duration: last }) = source_rounds else { return local_rounds };
-        ctx.pools.transfers.record_rounds(self.to.id, Rounds { count: local_rounds + count, last_duration: last });
+        let Some(Rounds { count, last_duration }) = source_rounds else { return local_rounds };
+        ctx.pools.transfers.record_rounds(self.to.id, Rounds { count: local_rounds + count, last_duration });
         local_rounds + count
     }
 
-    /// Fetches what is left once the guest is down.
+    /// Fetches the remaining changes once the guest is down.
     async fn fetch_last_changes(
         &self,
         source: &Source,
@@ -354,7 +361,7 @@ impl IncomingVolume<'_> {
     async fn watch_cutover(&self, rounds: u64) {
         let ctx = self.ctx;
         let id = self.id();
-        let paused = async {
+        let handle_pause = async {
             let mut view = ctx.cluster.view();
             while self.stage() == Some(LiveStage::Copying) {
                 view = ctx.cluster.changed_since(view.version).await;
@@ -374,9 +381,9 @@ impl IncomingVolume<'_> {
             }
             std::future::pending::<()>().await;
         };
-        let ended = async { tokio::join!(paused, until_move_ends(ctx, id, self.moving.target_epoch)) };
+        let move_ended = async { tokio::join!(handle_pause, until_move_ends(ctx, id, self.moving.target_epoch)) };
         tokio::select! {
-            ((), ()) = ended => {}
+            ((), ()) = move_ended => {}
             () = publish_rounds => {}
         }
     }
@@ -386,8 +393,11 @@ impl IncomingVolume<'_> {
         let cluster = &self.ctx.cluster;
         let mut view = cluster.view();
         loop {
-            let moving = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
-            match moving.filter(|moving| moving.target_epoch == self.moving.target_epoch).map(Move::stage) {
+            let current_move = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
+            match current_move
+                .filter(|current_move| current_move.target_epoch == self.moving.target_epoch)
+                .map(Move::stage)
+            {
                 None => return Err(StepError::Superseded),
                 Some(None) => return Ok(()),
                 Some(Some(stage)) if stage.can_commit() => return Ok(()),

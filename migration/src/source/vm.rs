@@ -1,14 +1,17 @@
-//! Source side of a VM's live migration: sends the VM, and reports progress to the cluster.
+//! The source side of a VM's live migration: sends the VM, and reports progress to the cluster. The target opens one
+//! connection, called a line, for each stream: the memory, each multifd channel, the root disk, and each storage
+//! volume. The stages are:
 //!
 //! ```text
-//!   Copying   the VM runs; its target has copied its disks, and connects
-//!             what has changed on the disks is copied, round by round, until little is left
-//!             the memory is sent, and the rounds continue beside that
-//!   Paused    the last changes of the disks, then the rest of the memory
-//!   Sent      the VM stays paused, whatever happens here: its target may resume it
+//!   Copying   the VM runs; the target has copied its disks, and connects
+//!             the disk changes are copied in rounds, until few remain
+//!             the memory is sent, while the disk rounds continue
+//!   Paused    the last disk changes are sent, then the rest of the memory
+//!   Sent      the VM stays paused here in any case, because the target may resume it
 //! ```
-//! **Failure.** Only this module reports a VM as sent, so until then it may resume here. A restarted agent does not
-//! know what its predecessor reported: it has the migration aborted first, and the next pass resumes the VM.
+//! **Failure.** Only this module reports a VM as sent, so until then the VM may resume here. A restarted agent does not
+//! know what the previous agent reported. It therefore proposes to abort the migration first, and the next pass resumes
+//! the VM.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,26 +41,33 @@ const CUTOVER_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_DISK_BUDGET: Duration = Duration::from_millis(200);
 /// Interval between two copies of the disk changes while the memory is sent.
 const DISK_ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// Attempts to resume a VM. Its engine may be busy, and nothing else would resume it.
+/// Number of attempts to resume a VM. QEMU may be busy, and nothing else would resume the VM.
 const RESUME_ATTEMPTS: usize = 5;
 
-/// Returns the channels that the target has chosen, once it has connected the memory.
-fn chosen_channels(connected: &ConnectedLines) -> Option<Channels> {
-    connected.keys().find_map(|line| if let Line::Memory(channels) = line { Some(*channels) } else { None })
+/// Returns the multifd settings that the target has chosen, once it has opened the memory connection.
+fn chosen_channels(connections: &ConnectedLines) -> Option<Channels> {
+    connections.keys().find_map(|line| if let Line::Memory(channels) = line { Some(*channels) } else { None })
 }
 
-/// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
-fn assemble_lines(mut connected: ConnectedLines, copies_root: bool, volumes: Vec<String>) -> Option<MigrationStreams> {
-    let chosen = chosen_channels(&connected)?;
-    let memory = connected.remove(&Line::Memory(chosen))?;
-    let disk = connected.remove(&Line::Disk);
-    let channels = (0..chosen.count).map(|number| connected.remove(&Line::Channel(number))).collect::<Option<_>>()?;
-    let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
-    let volumes = volumes.into_iter().enumerate().map(line).collect::<Option<_>>()?;
+/// Sorts the connections by their purpose. `volumes` holds the device names of the storage volumes that the VM writes
+/// to. Returns `None` if the target has opened other connections than expected.
+fn assemble_streams(
+    mut connections: ConnectedLines,
+    copies_root: bool,
+    volumes: Vec<String>,
+) -> Option<MigrationStreams> {
+    let channel_settings = chosen_channels(&connections)?;
+    let memory = connections.remove(&Line::Memory(channel_settings))?;
+    let disk = connections.remove(&Line::Disk);
+    let channels =
+        (0..channel_settings.count).map(|number| connections.remove(&Line::Channel(number))).collect::<Option<_>>()?;
+    let take_volume_connection =
+        |(number, device): (usize, String)| Some((device, connections.remove(&Line::Volume(number))?));
+    let volumes = volumes.into_iter().enumerate().map(take_volume_connection).collect::<Option<_>>()?;
     (disk.is_some() == copies_root).then_some(MigrationStreams {
         memory,
         channels,
-        compress: chosen.compress,
+        compress: channel_settings.compress,
         disk,
         volumes,
     })
@@ -66,11 +76,13 @@ fn assemble_lines(mut connected: ConnectedLines, copies_root: bool, volumes: Vec
 /// Finds a VM of this member that is being moved while it runs.
 fn outgoing_move(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<(Instance, Move), StepError> {
     let instance = view.instances.get(&migration_id.id);
-    let moving = instance.and_then(|instance| instance.placement.moving());
-    match instance
-        .zip(moving.filter(|moving| moving.from == ctx.me && moving.target_epoch == migration_id.target_epoch))
-    {
-        Some((instance, moving)) => Ok((instance.clone(), moving.clone())),
+    let current_move = instance.and_then(|instance| instance.placement.moving());
+    match instance.zip(
+        current_move.filter(|current_move| {
+            current_move.from == ctx.me && current_move.target_epoch == migration_id.target_epoch
+        }),
+    ) {
+        Some((instance, current_move)) => Ok((instance.clone(), current_move.clone())),
         None => Err(StepError::Superseded),
     }
 }
@@ -82,85 +94,92 @@ fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn Insta
 /// Describes a VM to the target.
 ///
 /// # Errors
-/// It cannot be moved while it runs.
+/// The VM cannot be live-migrated.
 pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String, StepError> {
-    // This replica may not show the move yet.
+    // This member's copy of the cluster state may not show the move yet.
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
-    // The target is about to read the engine's files from the pool.
+    // The target is about to read the VM's firmware state files from the pool.
     ctx.pools.flush(&view, &instance).await?;
-    let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
+    let migratable_driver = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
     if instance.run.intent == Intent::Frozen {
-        engine.check_paused(instance.id).await?;
+        migratable_driver.check_paused(instance.id).await?;
     }
-    Ok(engine.describe(instance.id).await?)
+    Ok(migratable_driver.describe(instance.id).await?)
 }
 
-/// Returns the hardware that a VM keeps across restarts, for the target. `None` if it keeps none.
+/// Returns the record of the virtual hardware that a VM keeps across restarts, for the target. `None` if the VM has no
+/// such record.
 pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
     let ctx = agent.migration_context();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
-    let Some(engine) = ctx.drivers.hardware_engine(&instance) else { return Ok(None) };
-    let state = agent.vm_state_directory(&view, &instance).await?;
+    let Some(hardware_driver) = ctx.drivers.hardware_engine(&instance) else { return Ok(None) };
+    let state_directory = agent.vm_state_directory(&view, &instance).await?;
     let version = HARDWARE_VERSION.of(&view.expanded_config(&instance.project, &instance.spec));
-    Ok(engine.hardware(&state, version.as_deref()).await?)
+    Ok(hardware_driver.hardware(&state_directory, version.as_deref()).await?)
 }
 
-/// Accepts a connection from the target's engine. The VM is sent once all are established.
+/// Accepts a connection from the target's QEMU. The VM is sent once all connections are established.
 pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
     let ctx = agent.migration_context();
-    let lines = {
-        let mut waiting = ctx.outgoing_migrations.0.lock();
+    let streams = {
+        let mut pending_migrations = ctx.outgoing_migrations.0.lock();
         // Migrations that have ended will never get their remaining connections.
         let view = ctx.cluster.view();
-        waiting.retain(|held, _| *held == migration_id || outgoing_move(&view, ctx, *held).is_ok());
-        let found = outgoing_move(&view, ctx, migration_id);
-        let copies_root = !found.as_ref().is_ok_and(|(instance, moving)| view.keeps_shared_root(instance, moving));
-        let volumes = found.map(|(instance, moving)| written_volumes(&view, &instance, &moving)).unwrap_or_default();
-        let connected = waiting.entry(migration_id).or_default();
-        connected.insert(line, stream);
-        let for_memory = 1 + usize::from(chosen_channels(connected).unwrap_or_default().count);
-        if chosen_channels(connected).is_none()
-            || connected.len() < for_memory + usize::from(copies_root) + volumes.len()
+        pending_migrations
+            .retain(|pending_id, _| *pending_id == migration_id || outgoing_move(&view, ctx, *pending_id).is_ok());
+        let outgoing = outgoing_move(&view, ctx, migration_id);
+        let copies_root =
+            !outgoing.as_ref().is_ok_and(|(instance, current_move)| view.keeps_shared_root(instance, current_move));
+        let volumes = outgoing
+            .map(|(instance, current_move)| written_volumes(&view, &instance, &current_move))
+            .unwrap_or_default();
+        let connections = pending_migrations.entry(migration_id).or_default();
+        connections.insert(line, stream);
+        let memory_connection_count = 1 + usize::from(chosen_channels(connections).unwrap_or_default().count);
+        if chosen_channels(connections).is_none()
+            || connections.len() < memory_connection_count + usize::from(copies_root) + volumes.len()
         {
             return;
         }
-        waiting.remove(&migration_id).and_then(|connected| assemble_lines(connected, copies_root, volumes))
+        pending_migrations
+            .remove(&migration_id)
+            .and_then(|connections| assemble_streams(connections, copies_root, volumes))
     };
-    let Some(lines) = lines else { return };
-    ctx.supervisor.spawn("send VM", OnPanic::Log, run(Arc::clone(&agent), migration_id, lines));
+    let Some(streams) = streams else { return };
+    ctx.supervisor.spawn("send VM", OnPanic::Log, run(Arc::clone(&agent), migration_id, streams));
 }
 
 /// Sends the VM and records the outcome.
-async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: MigrationStreams) {
+async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, streams: MigrationStreams) {
     let ctx = agent.migration_context();
     // The lock makes the instance's own task skip the VM, so that the pause is not reported.
-    let lock = ctx.paused.lock(migration_id.id).await;
-    let sent = tokio::select! {
-        sent = send(ctx, migration_id, lines) => sent,
+    let pause_lock = ctx.paused.lock(migration_id.id).await;
+    let result = tokio::select! {
+        result = send(ctx, migration_id, streams) => result,
         () = until_move_ends(ctx, migration_id.id, migration_id.target_epoch) => Err(SendError::MoveEnded),
         () = ctx.supervisor.shutdown().cancelled() => {
             Err(SendError::Failed("the agent of the source member was stopped".into()))
         }
     };
-    let sent = match sent {
+    let result = match result {
         Ok(()) => report_sent(ctx, migration_id).await,
-        failed => failed,
+        failure => failure,
     };
-    match sent {
+    match result {
         Ok(()) => {}
         // Another member may own the VM already.
         Err(SendError::MoveEnded) => resume_if_aborted(ctx, migration_id).await,
-        Err(SendError::Failed(why)) => {
-            tracing::warn!(instance = %migration_id.id, %why, "live migration failed; the VM stays here");
+        Err(SendError::Failed(error)) => {
+            tracing::warn!(instance = %migration_id.id, why = %error, "live migration failed; the VM stays here");
             ctx.metrics.failures.inc();
-            let why = why.to_string();
+            let reason = error.to_string();
             // Abort at once: the target only sees a closed connection, and would record a less specific reason.
-            tokio::join!(resume_here(ctx, migration_id.id), abort(ctx, migration_id, &why));
+            tokio::join!(resume_here(ctx, migration_id.id), abort(ctx, migration_id, &reason));
         }
     }
-    drop(lock);
+    drop(pause_lock);
     Arc::clone(&agent).wake(migration_id.id);
 }
 
@@ -173,106 +192,108 @@ enum SendError {
 }
 
 impl<E: Into<StepError>> From<E> for SendError {
-    fn from(why: E) -> Self {
-        SendError::Failed(why.into())
+    fn from(error: E) -> Self {
+        SendError::Failed(error.into())
     }
 }
 
 /// Sends the VM. After an error, it may resume here.
-async fn send(ctx: &Context, migration_id: OutgoingId, lines: MigrationStreams) -> Result<(), SendError> {
+async fn send(ctx: &Context, migration_id: OutgoingId, streams: MigrationStreams) -> Result<(), SendError> {
     // Connections that arrive after the move has ended or advanced must not decide where the VM may run.
-    let Ok((instance, moving)) = outgoing_move(&ctx.cluster.view(), ctx, migration_id) else {
+    let Ok((instance, current_move)) = outgoing_move(&ctx.cluster.view(), ctx, migration_id) else {
         return Err(SendError::MoveEnded);
     };
-    if moving.stage() != Some(LiveStage::Copying) {
+    if current_move.stage() != Some(LiveStage::Copying) {
         return Err(SendError::MoveEnded);
     }
-    let pause = moving.live.and_then(|live| live.budget_ms).map(Duration::from_millis);
-    let disk_budget = pause.map(|pause| pause.max(MIN_DISK_BUDGET));
-    let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
-    let vm = engine.send(instance.id, lines, pause).await?;
-    let copying = Precopy::begin(ctx, instance.id.into(), disk_budget);
-    let rate = copy_rate_limit(&ctx.cluster.view(), &instance, &moving);
-    precopy_until_paused(ctx, instance.id, &*vm, copying, rate).await?;
+    let downtime_budget = current_move.live.and_then(|live| live.budget_ms).map(Duration::from_millis);
+    let disk_budget = downtime_budget.map(|downtime_budget| downtime_budget.max(MIN_DISK_BUDGET));
+    let migratable_driver = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
+    let vm = migratable_driver.send(instance.id, streams, downtime_budget).await?;
+    let precopy = Precopy::begin(ctx, instance.id.into(), disk_budget);
+    let rate_limit = copy_rate_limit(&ctx.cluster.view(), &instance, &current_move);
+    precopy_until_paused(ctx, instance.id, &*vm, precopy, rate_limit).await?;
     ctx.cluster.propose(advance_command(migration_id, LiveStage::Paused)).await?;
-    let late = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
+    let timeout_error = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
     // The budget counts twice: for the memory and for the disk.
-    let cutover_limit = CUTOVER_TIMEOUT.saturating_add(pause.unwrap_or_default().saturating_mul(2));
-    timeout(cutover_limit, finish(&*vm, disk_budget)).await.map_err(|_| late())??;
+    let cutover_limit = CUTOVER_TIMEOUT.saturating_add(downtime_budget.unwrap_or_default().saturating_mul(2));
+    timeout(cutover_limit, finish(&*vm, disk_budget)).await.map_err(|_| timeout_error())??;
     Ok(())
 }
 
-/// Returns how many bytes per second may be copied from the VM's storage pool to the one that it gets.
-fn copy_rate_limit(view: &StateView, instance: &Instance, moving: &Move) -> Option<u64> {
-    let plan = &moving.plan;
+/// Returns the limit in bytes per second for copying from the VM's current storage pool to its target pool.
+fn copy_rate_limit(view: &StateView, instance: &Instance, current_move: &Move) -> Option<u64> {
+    let plan = &current_move.plan;
     let pools = [view.root_pool(&instance.project, &instance.spec), view.root_pool(&plan.project, &plan.spec)];
     pools.into_iter().flatten().filter_map(|pool| transfer_rate(&view.pools.get(&pool)?.config)).min()
 }
 
 /// Copies what has changed on the disk. Returns how long that took.
-async fn copy_disk_changes(vm: &dyn Sending, rate: Option<u64>) -> Result<Duration, StepError> {
-    let begun = Instant::now();
-    vm.copy_changes(rate).await?;
-    Ok(begun.elapsed())
+async fn copy_disk_changes(vm: &dyn Sending, rate_limit: Option<u64>) -> Result<Duration, StepError> {
+    let started_at = Instant::now();
+    vm.copy_changes(rate_limit).await?;
+    Ok(started_at.elapsed())
 }
 
-/// Precopies the disk and the memory until the engine pauses the VM for the cutover.
+/// Precopies the disk and the memory until QEMU pauses the VM for the cutover.
 async fn precopy_until_paused(
     ctx: &Context,
     id: InstanceId,
     vm: &dyn Sending,
-    mut copying: Precopy<'_>,
-    rate: Option<u64>,
+    mut precopy: Precopy<'_>,
+    rate_limit: Option<u64>,
 ) -> Result<(), StepError> {
-    while !copying.is_ready_for_cutover(copy_disk_changes(vm, rate).await?)? {}
+    while !precopy.is_ready_for_cutover(copy_disk_changes(vm, rate_limit).await?)? {}
     vm.begin_memory().await?;
     let progress = Progress::new();
-    let _shown = ctx.pools.transfers.publish_progress(id.into(), &progress);
+    let _published_progress = ctx.pools.transfers.publish_progress(id.into(), &progress);
     // The total grows as the guest dirties pages again.
-    let report = |done: u64, left: u64| {
-        progress.set_total(done.saturating_add(left));
-        progress.add(done.saturating_sub(progress.done_and_total().0));
+    let report_progress = |sent_bytes: u64, remaining_bytes: u64| {
+        progress.set_total(sent_bytes.saturating_add(remaining_bytes));
+        progress.add(sent_bytes.saturating_sub(progress.done_and_total().0));
     };
-    let mut paused = vm.wait_until_paused(&report);
+    let mut vm_paused = vm.wait_until_paused(&report_progress);
     loop {
-        let again = async {
+        let next_disk_round = async {
             tokio::time::sleep(DISK_ROUND_INTERVAL).await;
-            copy_disk_changes(vm, rate).await
+            copy_disk_changes(vm, rate_limit).await
         };
         tokio::select! {
-            // Data that an unfinished round has not copied is part of the last changes.
-            paused = &mut paused => return Ok(paused?),
-            took = again => copying.record_round(took?),
-        }
+                    // Data that an unfinished round has not copied is part of the last changes.
+        result = &mut vm_paused => return Ok(result?),
+                    duration = next_disk_round => precopy.record_round(duration?),
+                }
     }
 }
 
-/// Sends the rest of a paused VM. The last changes of its disk may take as long as is `allowed`.
-async fn finish(vm: &dyn Sending, allowed: Option<Duration>) -> Result<(), StepError> {
-    let last = vm.copy_changes(None);
-    match allowed {
-        Some(allowed) => timeout(allowed, last).await.map_err(|_| budget_exceeded_error(allowed))??,
-        None => last.await?,
+/// Sends the rest of a paused VM. Fails if copying the last disk changes takes longer than `disk_budget`.
+async fn finish(vm: &dyn Sending, disk_budget: Option<Duration>) -> Result<(), StepError> {
+    let last_copy = vm.copy_changes(None);
+    match disk_budget {
+        Some(disk_budget) => {
+            timeout(disk_budget, last_copy).await.map_err(|_| budget_exceeded_error(disk_budget))??
+        }
+        None => last_copy.await?,
     }
     Ok(vm.finish().await?)
 }
 
-fn budget_exceeded_error(allowed: Duration) -> StepError {
+fn budget_exceeded_error(disk_budget: Duration) -> StepError {
     StepError::Refused(format!(
         "it has since written so much to its disk that it would be paused for more than {} ms: allow more, or \
          move it when it writes less",
-        allowed.as_millis()
+        disk_budget.as_millis()
     ))
 }
 
-/// Reports to the cluster that the VM was sent. From the first attempt on, the target may be allowed to run it: until
-/// the outcome is known, it is paused on both members.
+/// Reports to the cluster that the VM was sent. From the first attempt on, the target may be allowed to run the VM.
+/// Until the outcome is known, the VM is paused on both members.
 async fn report_sent(ctx: &Context, migration_id: OutgoingId) -> Result<(), SendError> {
     loop {
         match ctx.cluster.propose(advance_command(migration_id, LiveStage::Sent)).await {
             Ok(_) => return Ok(()),
             Err(ProposeError::Rejected(_)) => return Err(SendError::MoveEnded),
-            // The next agent has the move aborted, if that is still possible: see `source::pass`.
+            // The next agent aborts the move, if that is still possible: see `source::pass`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return Ok(()),
             Err(error) => tracing::warn!(instance = %migration_id.id, %error, "waiting for a quorum to finish a move"),
         }
@@ -289,11 +310,15 @@ async fn resume_here(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
     let driver = instance.and_then(|instance| ctx.drivers.for_instance(instance));
-    let Some(engine) = driver.and_then(|driver| driver.migratable()) else { return };
+    let Some(migratable_driver) = driver.and_then(|driver| driver.migratable()) else { return };
     let is_paused = instance.is_some_and(|instance| instance.run.intent == Intent::Frozen);
     for _ in 0..RESUME_ATTEMPTS {
-        let stayed = if is_paused { engine.abort_migration_paused(id).await } else { engine.abort_migration(id).await };
-        match stayed {
+        let result = if is_paused {
+            migratable_driver.abort_migration_paused(id).await
+        } else {
+            migratable_driver.abort_migration(id).await
+        };
+        match result {
             Ok(()) | Err(basalt_driver::Error::NotRunning { .. } | basalt_driver::Error::NotFound { .. }) => return,
             Err(error) => {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after a failed live migration");
@@ -313,18 +338,19 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
         }
     };
     // A later move may have sent the VM already.
-    let supervised = view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
-    let owner = supervised.and_then(|instance| instance.placement.owner());
+    let supervised_instance =
+        view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
+    let owner = supervised_instance.and_then(|instance| instance.placement.owner());
     if owner.is_some_and(|(owner, epoch)| owner == ctx.me && epoch < migration_id.target_epoch) {
         resume_here(ctx, migration_id.id).await;
     }
 }
 
 /// Proposes to abort a move, and retries until the cluster has decided.
-pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
+pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str) {
     let OutgoingId { id, target_epoch } = migration_id;
     loop {
-        let reason = redact_for_record(&ctx.cluster.view(), id, ctx.me, why).into();
+        let reason = redact_for_record(&ctx.cluster.view(), id, ctx.me, message).into();
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
         match ctx.cluster.propose(Command::Instance(abort)).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => return,
@@ -335,10 +361,10 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
     }
 }
 
-/// Ends the migrations that a killed agent has left in the engines. Some have paused a VM that the cluster considers running.
-/// In others, the engine is only still attached to the target.
+/// Ends the migrations that a killed agent has left in QEMU. Some of them have paused a VM that the cluster considers
+/// running. In others, QEMU is merely still connected to the target.
 pub async fn resume_all(ctx: &Context, view: &StateView) {
-    let runs = |instance: &&Instance| {
+    let should_run_here = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
             && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
             && instance.placement.is_supervised()
@@ -347,7 +373,7 @@ pub async fn resume_all(ctx: &Context, view: &StateView) {
                 (Intent::Running, Some(Phase::Running)) | (Intent::Frozen, Some(Phase::Frozen))
             )
     };
-    for instance in view.instances_on_or_moving_to(ctx.me).filter(runs) {
+    for instance in view.instances_on_or_moving_to(ctx.me).filter(should_run_here) {
         let Some(driver) = ctx.drivers.for_instance(instance) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let has_leftover_migration = match guest.state {

@@ -1,4 +1,5 @@
-//! The owner's first step in the round of a group: takes the states of all its volumes in one pause of its guests.
+//! The owner's first step when another member updates the standby copies of an instance group: takes snapshots of all
+//! the group's volumes in one pause of its guests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,29 +11,31 @@ use basalt_transfer::volume::standby::{RoundRequest, copyable_instance, prepare_
 use crate::context::Agent;
 use crate::pause::PreparedSnapshots;
 
-/// How long some volumes stay locked during the wait for the others.
+/// How long to wait for the locks of all volumes. The locks that were already acquired are held meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Takes the requested states. Must not be cancelled: the guests would stay paused.
+/// Takes the requested snapshots. Must not be cancelled, because the guests would stay paused.
 pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
     let ctx = agent.migration_context();
     // Readers such as backups may hold the volumes for hours, so they are not excluded.
-    let prepared = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfers, request)).await;
-    let (stores, _held) = prepared.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
+    let lock_result = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfers, request)).await;
+    let (stores, _locks) = lock_result.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let found = copyable_instance(&view, request.keeper, request.instance)
+    let instance_and_owner = copyable_instance(&view, request.keeper, request.instance)
         .filter(|(_, owner)| *owner == (ctx.me, request.epoch));
-    let (instance, _) = found.ok_or("the instance is being moved, or its disk is being replaced")?;
+    let (instance, _) = instance_and_owner.ok_or("the instance is being moved, or its disk is being replaced")?;
     if request.states.is_empty() {
         return Ok(());
     }
     let mut guests = view.group_of(instance).instances;
-    for wanted in &request.states {
-        guests.extend(ctx.transfers.volume_sender.writing_vms(&view, wanted.volume).await?);
+    for requested_snapshot in &request.states {
+        guests.extend(ctx.transfers.volume_sender.writing_vms(&view, requested_snapshot.volume).await?);
     }
     guests.sort_by_key(|guest| guest.id);
     guests.dedup_by_key(|guest| guest.id);
     let snapshots = stores.into_iter().zip(&request.states);
-    let snapshots = snapshots.map(|(store, wanted)| (store, wanted.volume, wanted.state)).collect();
+    let snapshots = snapshots
+        .map(|(store, requested_snapshot)| (store, requested_snapshot.volume, requested_snapshot.state))
+        .collect();
     PreparedSnapshots::new(ctx, &guests, snapshots, Recurrence::Regular).await?.take(agent, &guests).await
 }

@@ -1,5 +1,6 @@
-//! Tracks whether a round can reach the owner of its volumes. A round that cannot holds no slot, and its wait does not
-//! count as transfer time.
+//! Tracks whether the owner of a volume is reachable during a round, which is one update of a group's standby copies. A
+//! round that waits for the owner does not count towards the limit of concurrent rounds, and the wait does not count as
+//! transfer time.
 //!
 //! The owner's health in the cluster state is unsuitable for this: it changes late, and not at all without a leader.
 
@@ -11,12 +12,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::Context;
 
-/// Interval between two probes, and the time limit of each. Most rounds end before the first.
+/// Interval between two probes, and the time limit of each. Most rounds end before the first probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// After an outage of this length, TCP may take as long again to notice that it is over.
+/// After an outage of this length, TCP's retransmission backoff may delay a transfer by as much again.
 const LONG_OUTAGE: Duration = Duration::from_secs(8);
 
-/// The contact of one round with the owner.
+/// The reachability of the owner during one round.
 #[derive(Debug)]
 pub(super) struct Contact {
     pub(super) owner: NodeId,
@@ -25,7 +26,7 @@ pub(super) struct Contact {
 
 #[derive(Debug, Default)]
 struct Outages {
-    /// Start of the present outage.
+    /// Start of the current outage.
     since: Option<Instant>,
     /// Total length of the earlier outages.
     total: Duration,
@@ -40,35 +41,36 @@ impl Contact {
         self.outages.lock().since.is_some()
     }
 
-    /// How long the round has waited.
+    /// Total time for which the owner was unreachable during the round.
     pub(super) fn outage_time(&self) -> Duration {
         let outages = self.outages.lock();
         outages.total + outages.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Records the result of a probe that began at `asked`. Returns the length of the outage that has ended with it.
-    pub(super) fn record_probe(&self, has_answered: bool, asked: Instant) -> Duration {
+    /// Records the result of a probe that began at `probe_started_at`. Returns the length of the outage that the probe
+    /// has ended, or zero.
+    pub(super) fn record_probe(&self, has_answered: bool, probe_started_at: Instant) -> Duration {
         let mut outages = self.outages.lock();
         if !has_answered {
-            outages.since.get_or_insert(asked);
+            outages.since.get_or_insert(probe_started_at);
             return Duration::ZERO;
         }
-        let ended = outages.since.take().map_or(Duration::ZERO, |since| since.elapsed());
-        outages.total += ended;
-        ended
+        let outage_length = outages.since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        outages.total += outage_length;
+        outage_length
     }
 
     async fn probe(&self, ctx: &Context) -> Duration {
-        let asked = Instant::now();
+        let started_at = Instant::now();
         let link = ctx.transfers.transport.link(self.owner);
-        // The owner sends nothing that a quorum has not confirmed.
+        // Without a leader, the owner counts as unreachable, because it sends nothing that a quorum has not confirmed.
         let has_leader = !ctx.cluster.raft_status().stale;
         let has_answered = has_leader && matches!(timeout(PROBE_INTERVAL, link.open()).await, Ok(Ok(_)));
-        self.record_probe(has_answered, asked)
+        self.record_probe(has_answered, started_at)
     }
 
-    /// Probes the owner during a transfer. Returns if the transfer should rather start over, because a long outage has
-    /// ended and it `may_restart`.
+    /// Probes the owner during a transfer. Returns when the transfer should be restarted: a long outage has ended, and
+    /// `may_restart` is set.
     pub(super) async fn until_restart_is_due(&self, ctx: &Context, may_restart: bool) {
         loop {
             sleep(PROBE_INTERVAL).await;
@@ -78,7 +80,8 @@ impl Contact {
         }
     }
 
-    /// After a failed transfer: waits for the end of an outage. Returns whether there was one, which explains the failure.
+    /// Waits for the end of an outage, after a failed transfer. Returns whether there was an outage, which would
+    /// explain the failure.
     pub(super) async fn wait_out_outage(&self, ctx: &Context) -> bool {
         self.probe(ctx).await;
         while self.is_lost() {

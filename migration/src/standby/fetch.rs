@@ -1,13 +1,13 @@
-//! Chooses how the next state of a standby copy is transferred.
+//! Fetches the next state of a volume for its standby copy, and chooses the format of that transfer.
 //!
 //! ```text
-//!  ZFS     changes since the last state --do not fit--> everything, beside the copy --does not fit--> files are compared
-//!  others  changes since the last state, in any form
+//!  ZFS     incremental stream --incompatible--> full stream into a new copy --incompatible--> files are compared
+//!  others  changes since the last state, in any format
 //! ```
-//! ZFS applies changes only to a state that was received as a ZFS stream: once files were compared, every later state
-//! would need a comparison too. So everything is resent instead, at most once a day and if there is enough space. That
-//! does not help if the instance's snapshots do not form a chain, as after restoring an old one: then files are
-//! compared until those snapshots are deleted. See [`NativeStreamFailure`].
+//! ZFS applies an incremental stream only to a state that was received as a ZFS stream. Once files were compared, every
+//! later state would need a comparison too. So the whole volume is resent instead, at most once a day and if there is
+//! enough space. A resend does not help if the instance's snapshots do not form a chain, as after restoring an old
+//! snapshot. Files are then compared until those snapshots are deleted. See [`NativeStreamFailure`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,8 +28,8 @@ const RESEND_MASK: u64 = 0xff;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether two epochs of a copy differ only in their count of full resends.
-pub(super) fn is_same_history(one: Epoch, other: Epoch) -> bool {
-    one.0 | RESEND_MASK == other.0 | RESEND_MASK
+pub(super) fn is_same_history(first: Epoch, second: Epoch) -> bool {
+    first.0 | RESEND_MASK == second.0 | RESEND_MASK
 }
 
 /// An incoming state of a standby copy.
@@ -37,7 +37,7 @@ pub(super) fn is_same_history(one: Epoch, other: Epoch) -> bool {
 pub(super) struct IncomingState<'a> {
     pub(super) source: &'a Source,
     pub(super) store_and_pool: (&'a Store, &'a PoolName),
-    /// The copy, with the epoch that it has or gets.
+    /// The standby copy, with the epoch that it has or will get.
     pub(super) to: &'a NewVolume,
     /// The existing copy that this state updates.
     pub(super) existing_copy: Option<&'a FoundVolume>,
@@ -45,16 +45,17 @@ pub(super) struct IncomingState<'a> {
     pub(super) snapshots: &'a BTreeSet<SnapshotId>,
 }
 
-/// Returns the epochs for which ZFS streams are tried, in order, and whether they refresh the copy. An incremental
-/// transfer is tried twice: ZFS does not distinguish an incompatible stream from a transient error.
-fn stream_attempts(existing_epoch: Option<Epoch>, to: Epoch, may_resend: bool) -> Vec<(Epoch, bool)> {
-    let mut streams = vec![(existing_epoch.unwrap_or(to), existing_epoch.is_some()); 2];
-    streams.extend(
+/// Returns the attempts to transfer ZFS streams, in order. Each is the epoch of the copy, and whether the existing copy
+/// is updated incrementally. An incremental transfer is tried twice, because ZFS does not distinguish an incompatible
+/// stream from a transient error.
+fn stream_attempts(existing_epoch: Option<Epoch>, new_epoch: Epoch, may_resend: bool) -> Vec<(Epoch, bool)> {
+    let mut attempts = vec![(existing_epoch.unwrap_or(new_epoch), existing_epoch.is_some()); 2];
+    attempts.extend(
         existing_epoch
             .filter(|existing_epoch| may_resend && existing_epoch.0 & RESEND_MASK != RESEND_MASK)
             .map(|existing_epoch| (existing_epoch.next(), false)),
     );
-    streams
+    attempts
 }
 
 /// What was received as ZFS streams.
@@ -67,11 +68,11 @@ enum StreamKind {
 }
 
 impl IncomingState<'_> {
-    /// Fetches the state. `last` and the result record the latest time that ZFS streams could not be applied.
+    /// Fetches the state. `last_failure` and the returned value record when ZFS streams last could not be applied.
     pub(super) async fn receive(
         &self,
         ctx: &Context,
-        last: Option<NativeStreamFailure>,
+        last_failure: Option<NativeStreamFailure>,
     ) -> Result<Option<NativeStreamFailure>, StepError> {
         let (store, pool) = self.store_and_pool;
         let epoch = self.to.epoch;
@@ -82,37 +83,37 @@ impl IncomingState<'_> {
             self.fetch(ctx, epoch, refresh, StreamFormat::Any).await?;
             return Ok(None);
         }
-        let since = ctx.clock.now();
-        let last = last.filter(|last| last.is_likely_to_recur(since, self.snapshots));
-        if last.as_ref().is_some_and(|last| last.is_compared) {
+        let now = ctx.clock.now();
+        let last_failure = last_failure.filter(|last_failure| last_failure.is_likely_to_recur(now, self.snapshots));
+        if last_failure.as_ref().is_some_and(|last_failure| last_failure.is_compared) {
             self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
-            return Ok(last);
+            return Ok(last_failure);
         }
-        match self.fetch_zfs_streams(ctx, last.is_none()).await? {
-            Some(StreamKind::Changes) => Ok(last),
+        match self.fetch_zfs_streams(ctx, last_failure.is_none()).await? {
+            Some(StreamKind::Changes) => Ok(last_failure),
             Some(StreamKind::Full) => {
-                Ok(Some(NativeStreamFailure { since, is_compared: false, snapshots: BTreeSet::new() }))
+                Ok(Some(NativeStreamFailure { since: now, is_compared: false, snapshots: BTreeSet::new() }))
             }
             None => {
                 self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
-                Ok(Some(NativeStreamFailure { since, is_compared: true, snapshots: self.snapshots.clone() }))
+                Ok(Some(NativeStreamFailure { since: now, is_compared: true, snapshots: self.snapshots.clone() }))
             }
         }
     }
 
     /// Fetches the state as ZFS streams. Returns `None` if they cannot be applied. `may_resend` allows a full resend.
     async fn fetch_zfs_streams(&self, ctx: &Context, may_resend: bool) -> Result<Option<StreamKind>, StepError> {
-        for (epoch, refresh) in stream_attempts(self.existing_copy.map(|found| found.epoch), self.to.epoch, may_resend)
-        {
-            let sent = if self.existing_copy.is_some() && !refresh { StreamKind::Full } else { StreamKind::Changes };
-            if sent == StreamKind::Full && !self.has_space_for_resend().await? {
+        for (epoch, refresh) in stream_attempts(self.existing_copy.map(|copy| copy.epoch), self.to.epoch, may_resend) {
+            let stream_kind =
+                if self.existing_copy.is_some() && !refresh { StreamKind::Full } else { StreamKind::Changes };
+            if stream_kind == StreamKind::Full && !self.has_space_for_resend().await? {
                 continue;
             }
             match self.fetch(ctx, epoch, refresh, StreamFormat::Native).await {
-                Ok(()) => return Ok(Some(sent)),
+                Ok(()) => return Ok(Some(stream_kind)),
                 Err(Error::IncompatibleStream) => tokio::time::sleep(RETRY_DELAY).await,
                 // Other volumes have used up the space meanwhile.
-                Err(Error::Store(error)) if sent == StreamKind::Full && error.kind() == ErrorKind::NoSpace => {}
+                Err(Error::Store(error)) if stream_kind == StreamKind::Full && error.kind() == ErrorKind::NoSpace => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -121,20 +122,20 @@ impl IncomingState<'_> {
 
     async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, format: StreamFormat) -> Result<(), Error> {
         let (store, pool) = self.store_and_pool;
-        let to = NewVolume { epoch, ..*self.to };
+        let new_volume = NewVolume { epoch, ..*self.to };
         let store = match format {
             StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
-        let destination = volume::Destination { store: &store, pool, to: &to, refresh, format };
+        let destination = volume::Destination { store: &store, pool, to: &new_volume, refresh, format };
         volume::fetch(&ctx.transfers, self.source, destination, &Progress::new()).await.map(drop)
     }
 
-    /// Whether the pool can hold the copy twice for a while, and then still has as much space left.
+    /// Whether the pool can hold a second copy, and then still has at least the copy's size free.
     async fn has_space_for_resend(&self) -> Result<bool, StepError> {
-        let used = self.existing_copy.and_then(|found| found.bytes_used).unwrap_or(u64::MAX);
+        let used_bytes = self.existing_copy.and_then(|copy| copy.bytes_used).unwrap_or(u64::MAX);
         let space = self.store_and_pool.0.volumes.space().await?;
-        Ok(space.total.saturating_sub(space.used) / 2 > used)
+        Ok(space.total.saturating_sub(space.used) / 2 > used_bytes)
     }
 }
 

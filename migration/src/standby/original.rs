@@ -1,4 +1,4 @@
-//! Root volumes and storage volumes, as the originals of standby copies.
+//! Describes the original of a standby copy: a root volume or a storage volume on its owner.
 
 use basalt_model::instance::Instance;
 use basalt_model::pool::PoolKind;
@@ -7,32 +7,35 @@ use basalt_model::{ClusterState, Epoch, NodeId, PoolName, SnapshotId, VolumeId, 
 use basalt_pools::standby_copies::DiskGeneration;
 use basalt_transfer::volume::standby::copyable_instance;
 
-/// A volume that is copied. A round ends as soon as any of this changes.
+/// A volume that has a standby copy. A running update of the copy is abandoned as soon as any of these fields changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Original {
     pub(super) id: VolumeId,
     /// `None` for a root volume.
     pub(super) name: Option<VolumeName>,
+    /// The member that owns the volume, and the volume's epoch.
     pub(super) owner: (NodeId, Epoch),
     pub(super) pool: PoolName,
     pub(super) kind: PoolKind,
     pub(super) content: Content,
+    /// Changes when the volume's disk is replaced.
     pub(super) disk: DiskGeneration,
     /// Grows with each restore under this owner.
     restore_count: u64,
 }
 
 impl Original {
-    /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to `keeper` now.
-    pub(super) fn all(view: &ClusterState, keeper: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
-        let roots = group.instances.iter().map(|instance| {
-            let (instance, owner) = copyable_instance(view, keeper, instance.id)?;
+    /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to
+    /// `standby_member` now.
+    pub(super) fn all(view: &ClusterState, standby_member: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
+        let root_volumes = group.instances.iter().map(|instance| {
+            let (instance, owner) = copyable_instance(view, standby_member, instance.id)?;
             Self::root(view, instance, owner)
         });
-        let mut all: Vec<Self> =
-            roots.chain(group.volumes.iter().map(|v| Self::custom(view, v))).collect::<Option<_>>()?;
-        all.sort_by_key(|original| original.id);
-        Some(all)
+        let mut originals: Vec<Self> =
+            root_volumes.chain(group.volumes.iter().map(|v| Self::custom(view, v))).collect::<Option<_>>()?;
+        originals.sort_by_key(|original| original.id);
+        Some(originals)
     }
 
     fn root(view: &ClusterState, instance: &Instance, owner: (NodeId, Epoch)) -> Option<Self> {
@@ -63,17 +66,17 @@ impl Original {
         })
     }
 
-    /// Identifies the history that the volume's states belong to. A file system cannot continue from a state of another
-    /// history; a new one begins with each change of owner, rebuild and restore. The last bits are reserved for
-    /// [`super::fetch`].
+    /// Returns the epoch for the standby copy, which identifies the history that the volume's snapshots belong to. A
+    /// new history begins with each change of owner, rebuild and restore, and an incremental stream cannot continue
+    /// from a snapshot of another history. The low 8 bits are reserved for [`super::fetch`].
     pub(super) fn history_epoch(&self) -> Epoch {
         Epoch((self.owner.1.0 << 32) + (self.restore_count << 8))
     }
 }
 
-/// Returns the snapshots of a volume in any stage.
+/// Returns the ids of all snapshots of a volume in the cluster state, whether or not they are ready.
 pub(super) fn recorded_snapshots(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
-    view.snapshots_of_any(id).map(|found| found.id)
+    view.snapshots_of_any(id).map(|snapshot| snapshot.id)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Copies on ZFS that are rolled back before they are updated.
+//! Records when a standby copy on ZFS is rolled back before it is updated.
 //!
-//! An incremental transfer starts from a state that both members have. If the owner has not kept the latest one,
-//! because this member was offline for a long time, that is an older snapshot, and the copy loses all later states
+//! An incremental transfer starts from a snapshot that both members have. If the owner has not kept the latest one,
+//! because this member was offline for a long time, an older snapshot is used. The copy then loses all later snapshots
 //! before the changes arrive. From then on it is as old as that snapshot, whether or not the transfer succeeds.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ struct RewindRecorder {
     native: Arc<dyn Native>,
     pools: Arc<Pools>,
     instance: InstanceId,
-    /// For each snapshot of the instance, the disk that it belongs to and its time.
+    /// For each snapshot of the instance: the generation of the disk that it belongs to, and when it was taken.
     snapshot_times: BTreeMap<SnapshotId, (DiskGeneration, Moment)>,
 }
 
@@ -31,12 +31,12 @@ pub(super) fn with_rewind_recorder(ctx: &Context, instance: InstanceId, store: &
     let view = ctx.cluster.view();
     let now = Moment::now(&ctx.clock);
     let pools = ctx.pools.clone();
-    let taken = view.snapshots_of(instance).filter_map(|snapshot| {
+    let snapshot_times = view.snapshots_of(instance).filter_map(|snapshot| {
         let disk = DiskGeneration::of_snapshot(view.instances.get(&instance)?, snapshot);
         Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
     });
-    let taken = taken.collect();
-    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times: taken }) as Arc<dyn Native>;
+    let snapshot_times = snapshot_times.collect();
+    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times }) as Arc<dyn Native>;
     Store { native: store.native.clone().map(wrap), ..store.clone() }
 }
 
@@ -57,12 +57,12 @@ impl Native for RewindRecorder {
         self.native.send(id, base, point, out, progress).await
     }
 
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
-        // The base may be the state of the last round, which is not a snapshot of the instance.
-        if let Some(&(disk, moment)) = base.and_then(|base| self.snapshot_times.get(&base)) {
-            self.pools.copies.record_rollback(self.instance, disk, moment).await;
+    async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
+        // The base may be the temporary snapshot of the last update, which is not a snapshot of the instance.
+        if let Some(&(disk_generation, taken_at)) = base.and_then(|base| self.snapshot_times.get(&base)) {
+            self.pools.copies.record_rollback(self.instance, disk_generation, taken_at).await;
         }
-        self.native.build(to, base).await
+        self.native.build(new_volume, base).await
     }
 }
 

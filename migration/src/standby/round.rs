@@ -1,9 +1,10 @@
-//! One round: fetches what the copies of a group are missing.
+//! Runs a round: one update of the standby copies of an instance group on this member.
 //!
 //! ```text
-//!  lock all copies --> the owner takes all states --> fetch each --> record the round --> remove earlier states
+//!  lock all copies --> the owner snapshots all volumes --> fetch each --> record the round --> remove earlier snapshots
 //! ```
-//! A takeover uses the states of the recorded round, so one that is interrupted before that step has no effect.
+//! A failover uses the snapshots of the last recorded round, so a round that is interrupted before it is recorded has
+//! no effect.
 
 use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId};
@@ -16,32 +17,35 @@ use super::updatable_group;
 use super::update::Update;
 use crate::context::Context;
 
-/// Brings the copies of an instance and its group up to date. A first copy takes too long to start over after an outage.
+/// Brings the copies of an instance and its group up to date. `is_first` marks the initial copy, which takes too long
+/// to be restarted after a network outage.
 pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
     let (group, originals) = updatable_group(&view, ctx.me, id).ok_or(StepError::Superseded)?;
     let transfer = async {
-        let fetched = tokio::select! {
+        let result = tokio::select! {
             biased;
-            fetched = fetch(ctx, &view, &group, &originals) => fetched,
+            result = fetch(ctx, &view, &group, &originals) => result,
             () = contact.until_restart_is_due(ctx, !is_first) => return Err(StepError::Superseded),
         };
-        if fetched.is_err() && contact.wait_out_outage(ctx).await {
+        if result.is_err() && contact.wait_out_outage(ctx).await {
             return Err(StepError::Superseded);
         }
-        fetched
+        result
     };
     let updates = tokio::select! {
         biased;
         () = until_originals_change(ctx, id, &originals) => return Err(StepError::Superseded),
-        fetched = transfer => fetched?,
+        result = transfer => result?,
     };
-    // Not cancelled, and under the locks: all volumes of a takeover must see the same record, also across a restart.
-    let roots = updates.iter().filter(|update| update.original.name.is_none());
-    let moments: Vec<_> = roots.map(|root| (InstanceId(root.original.id.0), root.moment)).collect();
+    // This step is not cancelled, and runs under the locks: in a failover, all volumes must use the same recorded
+    // round, even across a restart.
+    let root_updates = updates.iter().filter(|update| update.original.name.is_none());
+    let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.moment)).collect();
     let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();
-    let recorded = ctx.pools.copies.record_round(&moments, &volumes).await;
-    recorded.map_err(|error| StepError::Host(format!("cannot record the copy in the state directory: {error}")))?;
+    let record_result = ctx.pools.copies.record_round(&capture_times, &volumes).await;
+    record_result
+        .map_err(|error| StepError::Host(format!("cannot record the copy in the state directory: {error}")))?;
     for update in &updates {
         update.prune().await?;
     }
@@ -77,8 +81,8 @@ async fn fetch<'a>(
     }
     for update in &mut updates {
         match (update.fetch(view).await, &update.original.name) {
-            (Err(why), Some(name)) => return Err(why.of_volume(name)),
-            (fetched, _) => fetched?,
+            (Err(error), Some(name)) => return Err(error.of_volume(name)),
+            (result, _) => result?,
         }
     }
     Ok(updates)

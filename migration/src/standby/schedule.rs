@@ -1,6 +1,7 @@
-//! Schedules the rounds of standby copies. Each copy has one round at a time, and then rests at least as long as the
-//! round took. The member has a few slots for rounds. First copies are slow, so they leave one slot free. A round that
-//! waits for its owner occupies no slot.
+//! Schedules the rounds of standby copies. A round is one update of the copies of an instance group. Each copy has one
+//! round at a time, followed by a pause at least as long as the round took. The member has a few slots for concurrent
+//! rounds. Initial copies are slow, so they leave one slot free. A round that waits for an unreachable owner occupies
+//! no slot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use crate::context::{Agent, Context};
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent rounds.
 const MAX_CONCURRENT_ROUNDS: usize = 3;
-/// Shortest rest after a failure.
+/// Shortest pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Shortest rest if the pool is full: each attempt takes the remaining space from its guests.
+/// Shortest pause if the pool is full, because each attempt takes the remaining space from the pool's guests.
 const FULL_POOL_RETRY_DELAY: Duration = Duration::from_secs(600);
-/// A copy that failed for lack of space is retried early once the pool's size divided by this has become free.
+/// A copy that failed for lack of space is retried early once 1/`FREED_SPACE_DIVISOR` of the pool has been freed.
 const FREED_SPACE_DIVISOR: u64 = 100;
 
 /// Keeps this member's copies up to date, until shutdown.
@@ -38,7 +39,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
         // Cancelling any arm loses nothing: pending rounds stay in `rounds`.
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
-            Some((id, done)) = rounds.next() => scheduler.finish_round(id, done),
+            Some((id, result)) = rounds.next() => scheduler.finish_round(id, result),
             _ = tick.tick() => {
                 let view = ctx.cluster.view();
                 scheduler.update_copies(ctx, &view);
@@ -56,17 +57,19 @@ pub async fn run(agent: Arc<dyn Agent>) {
 struct StartedRound {
     id: InstanceId,
     contact: Arc<Contact>,
+    /// Whether this is the initial copy.
     is_first: bool,
 }
 
-/// Scheduling state of one copy, since this agent learned that it must keep the copy.
+/// Scheduling state of one standby copy.
 #[derive(Debug)]
 struct CopySchedule {
-    since: Instant,
+    /// When this agent learned that it must keep the copy.
+    known_since: Instant,
     /// Start of the last round; `None` if the next one is due.
     last_started_at: Option<Instant>,
     is_running: bool,
-    /// Contact with the owner during the round that runs.
+    /// Reachability of the owner during the running round.
     contact: Option<Arc<Contact>>,
     /// Whether a complete copy exists.
     exists: bool,
@@ -79,10 +82,10 @@ struct CopySchedule {
 }
 
 impl CopySchedule {
-    fn new(since: Instant, begun: Option<Instant>) -> Self {
+    fn new(known_since: Instant, last_started_at: Option<Instant>) -> Self {
         CopySchedule {
-            since,
-            last_started_at: begun,
+            known_since,
+            last_started_at,
             is_running: false,
             contact: None,
             exists: false,
@@ -107,31 +110,33 @@ impl CopySchedule {
     }
 
     fn is_due(&self, now: Instant, interval: Duration) -> bool {
-        let pause = if self.last_error.is_some() { self.min_interval } else { interval.max(self.min_interval) };
-        !self.is_running && self.last_started_at.is_none_or(|begun| now.duration_since(begun) >= pause)
+        let delay = if self.last_error.is_some() { self.min_interval } else { interval.max(self.min_interval) };
+        !self.is_running && self.last_started_at.is_none_or(|started_at| now.duration_since(started_at) >= delay)
     }
 
-    /// Whether its pool was full and now has more free space. `space` returns the free bytes and the size of the pool.
-    fn has_more_space(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
+    /// Whether the copy's pool was full and has gained free space since. `pool_space` returns the free bytes and the
+    /// size of the pool.
+    fn has_more_space(&self, pool_space: impl FnOnce() -> (u64, u64)) -> bool {
         if self.is_running || !matches!(self.last_error, Some(StepError::NoSpace(_))) {
             return false;
         }
-        let (free, total) = space();
-        free > self.free_bytes_before.saturating_add(total / FREED_SPACE_DIVISOR)
+        let (free_bytes, total_bytes) = pool_space();
+        free_bytes > self.free_bytes_before.saturating_add(total_bytes / FREED_SPACE_DIVISOR)
     }
 
-    fn finish_round(&mut self, now: Instant, done: Result<(), StepError>) {
-        let took = self.last_started_at.map_or(Duration::ZERO, |begun| now.duration_since(begun));
-        let waited = self.contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
+    fn finish_round(&mut self, now: Instant, result: Result<(), StepError>) {
+        let duration = self.last_started_at.map_or(Duration::ZERO, |started_at| now.duration_since(started_at));
+        let outage_time = self.contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
         self.is_running = false;
-        self.min_interval = took + took.saturating_sub(waited);
-        match done {
+        self.min_interval = duration + duration.saturating_sub(outage_time);
+        match result {
             Ok(()) => self.last_error = None,
             Err(StepError::Superseded) => self.last_started_at = None,
-            Err(why) => {
-                let pause = if matches!(why, StepError::NoSpace(_)) { FULL_POOL_RETRY_DELAY } else { RETRY_DELAY };
-                self.min_interval = self.min_interval.max(took + pause);
-                self.last_error = Some(why);
+            Err(error) => {
+                let retry_delay =
+                    if matches!(error, StepError::NoSpace(_)) { FULL_POOL_RETRY_DELAY } else { RETRY_DELAY };
+                self.min_interval = self.min_interval.max(duration + retry_delay);
+                self.last_error = Some(error);
             }
         }
     }
@@ -145,59 +150,62 @@ impl Scheduler {
     fn update_copies(&mut self, ctx: &Context, view: &ClusterState) {
         let now = Instant::now();
         let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
-        let mut previous = std::mem::take(&mut self.0);
+        let mut previous_schedules = std::mem::take(&mut self.0);
         for id in view.standbys_on(ctx.me) {
-            // A copy is due at once unless it is known to be of the present disk.
-            let is_known =
+            // A copy is due at once unless it is known to be a copy of the instance's current disk.
+            let is_of_current_disk =
                 || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.recovery_point(instance).is_some());
-            let new = || match ages.get(&id) {
-                Some(age) if is_known() => CopySchedule::new(now, now.checked_sub(*age)),
+            let new_schedule = || match ages.get(&id) {
+                Some(age) if is_of_current_disk() => CopySchedule::new(now, now.checked_sub(*age)),
                 Some(_) | None => CopySchedule::new(now, None),
             };
-            let mut copy = previous.remove(&id).unwrap_or_else(new);
+            let mut copy = previous_schedules.remove(&id).unwrap_or_else(new_schedule);
             copy.set_exists(ages.contains_key(&id));
             self.0.insert(id, copy);
         }
         // A round that is still running ends soon.
-        self.0.extend(previous.into_iter().filter(|(_, copy)| copy.is_running));
+        self.0.extend(previous_schedules.into_iter().filter(|(_, copy)| copy.is_running));
         ctx.pools.copies.retain(|id| self.0.contains_key(&id));
     }
 
     /// Begins the rounds that are due, starting with the copies that have waited longest.
     fn start_due_rounds(&mut self, ctx: &Context, view: &ClusterState) -> Vec<StartedRound> {
         let now = Instant::now();
-        let pools = ctx.pools.space();
-        let space = |id: InstanceId| {
+        let space_by_pool = ctx.pools.space();
+        let pool_space = |id: InstanceId| {
             let pool = view.pool_of(id.into());
-            pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
+            pool.and_then(|pool| space_by_pool.get(pool.as_str()).copied()).unwrap_or_default()
         };
-        let is_due = |(id, copy): (&InstanceId, &CopySchedule)| {
+        let due_entry = |(id, copy): (&InstanceId, &CopySchedule)| {
             let (group, _) = updatable_group(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
             let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
-            let is_due = copy.is_due(now, interval) || copy.has_more_space(|| space(*id));
+            let is_due = copy.is_due(now, interval) || copy.has_more_space(|| pool_space(*id));
             let (owner, _) = group.first().placement.owner()?;
             is_due.then_some((copy.last_started_at, *id, owner))
         };
-        let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
-        due.sort_unstable();
-        due.into_iter().filter_map(|(_, id, owner)| self.try_start_round(id, owner, now, || space(id).0)).collect()
+        let mut due_copies: Vec<_> = self.0.iter().filter_map(due_entry).collect();
+        due_copies.sort_unstable();
+        due_copies
+            .into_iter()
+            .filter_map(|(_, id, owner)| self.try_start_round(id, owner, now, || pool_space(id).0))
+            .collect()
     }
 
-    /// Begins a round if a slot is free.
+    /// Begins a round if a slot is free. `free_bytes` returns the free space of the copy's pool.
     fn try_start_round(
         &mut self,
         id: InstanceId,
         owner: NodeId,
         now: Instant,
-        free: impl FnOnce() -> u64,
+        free_bytes: impl FnOnce() -> u64,
     ) -> Option<StartedRound> {
         // More rounds for an unreachable owner would all wait, and then run at once.
         if self.0.values().any(|copy| copy.awaited_owner() == Some(owner)) {
             return None;
         }
-        let running = || self.0.values().filter(|copy| copy.is_running && copy.awaited_owner().is_none());
-        let running_count = running().count();
-        let first_copy_count = running().filter(|copy| !copy.exists).count();
+        let running_rounds = || self.0.values().filter(|copy| copy.is_running && copy.awaited_owner().is_none());
+        let running_count = running_rounds().count();
+        let first_copy_count = running_rounds().filter(|copy| !copy.exists).count();
         let copy = self.0.get_mut(&id)?;
         if running_count >= MAX_CONCURRENT_ROUNDS || !copy.exists && first_copy_count + 1 >= MAX_CONCURRENT_ROUNDS {
             return None;
@@ -206,47 +214,47 @@ impl Scheduler {
         copy.is_running = true;
         copy.contact = Some(contact.clone());
         copy.last_started_at = Some(now);
-        copy.free_bytes_before = free();
+        copy.free_bytes_before = free_bytes();
         Some(StartedRound { id, contact, is_first: !copy.exists })
     }
 
-    fn finish_round(&mut self, id: InstanceId, done: Result<(), StepError>) {
+    fn finish_round(&mut self, id: InstanceId, result: Result<(), StepError>) {
         let Some(copy) = self.0.get_mut(&id) else { return };
-        let before = copy.last_error.take();
-        copy.finish_round(Instant::now(), done);
-        if let Some(why) = copy.last_error.as_ref().filter(|why| before.as_ref() != Some(*why)) {
-            tracing::warn!(instance = %id, %why, "cannot bring its standby copy up to date; trying again");
+        let previous_error = copy.last_error.take();
+        copy.finish_round(Instant::now(), result);
+        if let Some(error) = copy.last_error.as_ref().filter(|error| previous_error.as_ref() != Some(*error)) {
+            tracing::warn!(instance = %id, why = %error, "cannot bring its standby copy up to date; trying again");
         }
     }
 
-    /// Publishes how old the copies are, and which are late.
+    /// Publishes the ages of the copies, and reports those that are overdue.
     fn publish_ages(&self, ctx: &Context, view: &ClusterState) {
         let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
-        let mut late = BTreeMap::new();
+        let mut overdue_copies = BTreeMap::new();
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };
-            let limit = view.max_copy_age(instance);
-            let (age, what) = match ages.get(id) {
-                Some(age) => (*age, format!("The copy on this member is older than {} s", limit.as_secs())),
-                None => (copy.since.elapsed(), "There is no copy on this member yet".to_owned()),
+            let max_age = view.max_copy_age(instance);
+            let (age, problem) = match ages.get(id) {
+                Some(age) => (*age, format!("The copy on this member is older than {} s", max_age.as_secs())),
+                None => (copy.known_since.elapsed(), "There is no copy on this member yet".to_owned()),
             };
-            if age <= limit {
+            if age <= max_age {
                 continue;
             }
-            // The rounds of a group are those of its first instance.
-            let first = self.0.get(&view.copied_group(ctx.me, instance).first().id).unwrap_or(copy);
-            let why = match &first.last_error {
-                Some(why) => why.to_string(),
+            // The rounds of a group are scheduled under its first instance.
+            let group_schedule = self.0.get(&view.copied_group(ctx.me, instance).first().id).unwrap_or(copy);
+            let reason = match &group_schedule.last_error {
+                Some(reason) => reason.to_string(),
                 None if updatable_group(view, ctx.me, *id).is_none() => {
                     "its member is offline or replacing a disk".into()
                 }
-                None if first.awaited_owner().is_some() => "its member or the leader cannot be reached".into(),
+                None if group_schedule.awaited_owner().is_some() => "its member or the leader cannot be reached".into(),
                 None => "copying takes that long, or its latest snapshot is that old".into(),
             };
-            late.insert(*id, format!("{what}: {why}"));
+            overdue_copies.insert(*id, format!("{problem}: {reason}"));
         }
-        ctx.pools.copies.report_overdue(late);
+        ctx.pools.copies.report_overdue(overdue_copies);
     }
 }
 

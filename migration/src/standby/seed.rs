@@ -20,30 +20,33 @@ pub(crate) async fn seed_from_copy(
     instance: &Instance,
     store: &Store,
     pool: &PoolName,
-    to: &NewVolume,
+    new_volume: &NewVolume,
 ) -> Result<bool, StepError> {
-    // A round that is still running ends when the move begins, and releases this lock.
-    let _held = ctx.pools.lock(VolumeId::standby(to.id, ctx.me)).read().await;
-    let is_lost = instance.placement.moving().and_then(|moving| moving.stage()) == Some(LiveStage::Lost);
+    // A running update of the standby copy ends when the move begins, and releases this lock.
+    let _lock = ctx.pools.lock(VolumeId::standby(new_volume.id, ctx.me)).read().await;
+    let is_lost = instance.placement.moving().and_then(|current_move| current_move.stage()) == Some(LiveStage::Lost);
     if is_lost && ctx.pools.copies.is_replaced(instance) {
         return Err("its disk was replaced after the standby copy on this member was made".into());
     }
     let group = view.moving_group(instance);
     let copies = &ctx.pools.copies;
-    let mut state = None;
+    let mut round_snapshot = None;
     if is_lost && !group.volumes.is_empty() {
+        // The last complete update of all standby copies of the group.
         let round = copies.valid_round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
         if group.needs_atomic_copy() {
-            state = round.get(&to.id).and_then(|copied| copied.state);
+            round_snapshot = round.get(&new_volume.id).and_then(|copied_volume| copied_volume.state);
         }
-    } else if let Some(volume) = view.volumes.get(&to.id)
-        && copies.last_copied(to.id).is_none_or(|copied| copied.disk != DiskGeneration::of_volume(volume))
+    } else if let Some(volume) = view.volumes.get(&new_volume.id)
+        && copies
+            .last_copied(new_volume.id)
+            .is_none_or(|copied_volume| copied_volume.disk != DiskGeneration::of_volume(volume))
     {
         return Ok(false);
     }
-    let error = match copy_state(ctx, view, state, is_lost, store, pool, to).await {
-        Ok(has) => return Ok(has),
+    let error = match copy_state(ctx, view, round_snapshot, is_lost, store, pool, new_volume).await {
+        Ok(has_copy) => return Ok(has_copy),
         Err(error) => error,
     };
     if is_lost {
@@ -54,38 +57,41 @@ pub(crate) async fn seed_from_copy(
     Ok(false)
 }
 
-/// Copies this `state`, or else the newest one.
+/// Creates the volume from the standby copy's snapshot `round_snapshot`, or else from its newest state. Returns whether
+/// the standby copy has that state.
 async fn copy_state(
     ctx: &Context,
     view: &ClusterState,
-    state: Option<SnapshotId>,
+    round_snapshot: Option<SnapshotId>,
     is_lost: bool,
     store: &Store,
     pool: &PoolName,
-    to: &NewVolume,
+    new_volume: &NewVolume,
 ) -> Result<bool, Error> {
-    let id = VolumeId::standby(to.id, ctx.me);
-    if store.volumes.find(id).await?.is_none_or(|found| !found.complete) {
+    let id = VolumeId::standby(new_volume.id, ctx.me);
+    if store.volumes.find(id).await?.is_none_or(|volume| !volume.complete) {
         return Ok(false);
     }
     let mut existing_snapshots = store.snapshots.list(id).await?;
-    if let Some(state) = state {
-        let Some(at) = existing_snapshots.iter().position(|found| *found == state) else { return Ok(false) };
-        existing_snapshots.truncate(at + 1);
+    if let Some(round_snapshot) = round_snapshot {
+        let Some(index) = existing_snapshots.iter().position(|snapshot| *snapshot == round_snapshot) else {
+            return Ok(false);
+        };
+        existing_snapshots.truncate(index + 1);
     }
-    let at_once = view.pools.get(pool).is_some_and(|pool| pool.kind.has_instant_clones());
+    let has_instant_clones = view.pools.get(pool).is_some_and(|pool| pool.kind.has_instant_clones());
     // On ZFS, the current content may belong to a state that was only partly received.
     let point = match existing_snapshots.last() {
-        Some(newest) if at_once || state.is_some() => Point::Snapshot(*newest),
+        Some(newest_snapshot) if has_instant_clones || round_snapshot.is_some() => Point::Snapshot(*newest_snapshot),
         Some(_) | None => Point::Now,
     };
-    let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, to.id);
+    let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, new_volume.id);
     snapshots.retain(|(snapshot, _)| existing_snapshots.contains(snapshot));
     let selection = Selection { point, snapshots };
     if is_lost {
-        store.copy_for_recovery(id, &selection, to).await?;
+        store.copy_for_recovery(id, &selection, new_volume).await?;
     } else {
-        store.streams.copy(id, &selection, to, &Progress::new()).await?;
+        store.streams.copy(id, &selection, new_volume, &Progress::new()).await?;
     }
     Ok(true)
 }

@@ -1,4 +1,5 @@
-//! The update of one standby copy during a round.
+//! Updates one standby copy during a round, which is one update of the copies of an instance group. The state of a
+//! round is the snapshot that the owner takes for it.
 
 use std::collections::BTreeSet;
 
@@ -27,40 +28,50 @@ pub(super) struct Update<'a> {
     existing_copy: Option<FoundVolume>,
     /// The snapshots that the copy had before, oldest first.
     old_snapshots: Vec<SnapshotId>,
-    /// The snapshots that it has afterwards.
+    /// The snapshots that the copy should have afterwards.
     kept_snapshots: BTreeSet<SnapshotId>,
     /// The record of the last complete round.
     previous_record: Option<CopiedVolume>,
-    /// The record of this round, and the moment that it captures.
+    /// The record of this round.
     pub(super) next_record: CopiedVolume,
+    /// The time of the data that this round captures.
     pub(super) moment: Moment,
-    /// Whether the owner takes the state of a round as a copy of the files, which shows the same moment as the others.
+    /// Whether the owner captures the round's state by copying the files, at the same point in time as the group's
+    /// other volumes.
     owner_copies: bool,
-    _held: VolumeGuard,
+    _lock: VolumeGuard,
 }
 
 impl<'a> Update<'a> {
-    /// Locks and inspects a copy. With `is_atomic`, it is only usable with other copies from the same round.
+    /// Locks and inspects a copy. With `is_atomic`, the copy is only usable together with the group's other copies from
+    /// the same round.
     pub(super) async fn begin(ctx: &'a Context, original: &'a Original, is_atomic: bool) -> Result<Self, StepError> {
         let id = VolumeId::standby(original.id, ctx.me);
         let store = ctx.pools.get(&original.pool)?;
-        let _held = ctx.pools.lock(id).write().await;
-        let found = store.volumes.find(id).await?.filter(|found| found.complete);
-        if found.is_none() {
+        let _lock = ctx.pools.lock(id).write().await;
+        let existing_copy = store.volumes.find(id).await?.filter(|existing_copy| existing_copy.complete);
+        if existing_copy.is_none() {
             // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
             ctx.pools.copies.forget(original.id).await;
         }
-        let former = ctx.pools.copies.last_copied(original.id).filter(|former| former.disk == original.disk);
+        let previous_record =
+            ctx.pools.copies.last_copied(original.id).filter(|previous_record| previous_record.disk == original.disk);
         let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
-        let holds_round = state.is_some() && former.is_some() && !original.kind.streams_need_linear_history();
+        let holds_complete_round =
+            state.is_some() && previous_record.is_some() && !original.kind.streams_need_linear_history();
         // Files can be compared with those of any earlier state.
-        let continues = holds_round || !original.kind.has_instant_clones();
-        let found = found.filter(|found| continues || is_same_history(found.epoch, original.history_epoch()));
-        let unfit = if found.is_some() { former.as_ref().and_then(|former| former.unfit.clone()) } else { None };
-        let had = store.snapshots.list(id).await?;
-        let next = CopiedVolume { disk: original.disk, state, unfit };
-        let kept = BTreeSet::new();
+        let can_continue = holds_complete_round || !original.kind.has_instant_clones();
+        let existing_copy = existing_copy
+            .filter(|existing_copy| can_continue || is_same_history(existing_copy.epoch, original.history_epoch()));
+        let stream_failure = if existing_copy.is_some() {
+            previous_record.as_ref().and_then(|previous_record| previous_record.unfit.clone())
+        } else {
+            None
+        };
+        let old_snapshots = store.snapshots.list(id).await?;
+        let next_record = CopiedVolume { disk: original.disk, state, unfit: stream_failure };
+        let kept_snapshots = BTreeSet::new();
         let moment = Moment::now(&ctx.clock);
         // An earlier release would keep the guests paused for the whole copy.
         let owner_copies = !original.kind.has_atomic_file_snapshots()
@@ -71,14 +82,14 @@ impl<'a> Update<'a> {
             original,
             id,
             store,
-            existing_copy: found,
-            old_snapshots: had,
-            kept_snapshots: kept,
-            previous_record: former,
-            next_record: next,
+            existing_copy,
+            old_snapshots,
+            kept_snapshots,
+            previous_record,
+            next_record,
             moment,
             owner_copies,
-            _held,
+            _lock,
         };
         if state.is_some() {
             update.drop_unfinished().await?;
@@ -92,17 +103,19 @@ impl<'a> Update<'a> {
 
     /// Removes the states of rounds that were not completed, except for the newest, on which the next changes are based.
     async fn drop_unfinished(&mut self) -> Result<(), StepError> {
-        let recorded: BTreeSet<_> = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id).collect();
-        let later = self.old_snapshots.iter().rev().take_while(|state| Some(**state) != self.previous_state());
-        let unfinished: Vec<_> = later.skip(1).filter(|state| !recorded.contains(*state)).copied().collect();
-        for state in &unfinished {
+        let user_snapshots: BTreeSet<_> =
+            original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id).collect();
+        let newer_states = self.old_snapshots.iter().rev().take_while(|state| Some(**state) != self.previous_state());
+        let unfinished_states: Vec<_> =
+            newer_states.skip(1).filter(|state| !user_snapshots.contains(*state)).copied().collect();
+        for state in &unfinished_states {
             self.store.snapshots.remove(self.id, *state).await?;
         }
-        self.old_snapshots.retain(|state| !unfinished.contains(state));
+        self.old_snapshots.retain(|state| !unfinished_states.contains(state));
         Ok(())
     }
 
-    /// Returns the state that the owner has to take beforehand.
+    /// Returns the snapshot that the owner has to take before the transfers of the round begin.
     pub(super) fn state_to_capture(&self) -> Option<RoundState> {
         let state = self.next_record.state?;
         let volume = self.original.id;
@@ -132,34 +145,33 @@ impl<'a> Update<'a> {
         let pool = &original.pool;
         let source =
             Source { node, pool: pool.clone(), volume: original.id, epoch, selection, is_guest_running: false };
-        let copy_epoch = self.existing_copy.as_ref().map_or_else(|| original.history_epoch(), |found| found.epoch);
-        let to = NewVolume {
+        let copy_epoch = self.existing_copy.as_ref().map_or_else(|| original.history_epoch(), |copy| copy.epoch);
+        let new_volume = NewVolume {
             may_replace: true,
             is_replica: true,
             ..NewVolume::custom(self.id, copy_epoch, original.content, None)
         };
-        let place = (&self.store, pool);
-        let found = self.existing_copy.as_ref();
         let incoming = IncomingState {
             source: &source,
-            store_and_pool: place,
-            to: &to,
-            existing_copy: found,
+            store_and_pool: (&self.store, pool),
+            to: &new_volume,
+            existing_copy: self.existing_copy.as_ref(),
             snapshots: &self.kept_snapshots,
         };
-        let received = incoming.receive(ctx, self.next_record.unfit.clone()).await;
-        // ZFS drops states when a copy is rolled back or sent again.
+        let result = incoming.receive(ctx, self.next_record.unfit.clone()).await;
+        // ZFS drops snapshots when a copy is rolled back or resent in full.
         if self.next_record.state.is_some()
-            && let Some(former) = self.previous_state()
-            && !self.store.snapshots.list(self.id).await?.contains(&former)
+            && let Some(previous_state) = self.previous_state()
+            && !self.store.snapshots.list(self.id).await?.contains(&previous_state)
         {
             ctx.pools.copies.forget(original.id).await;
         }
-        self.next_record.unfit = received?;
+        self.next_record.unfit = result?;
         if let Some(state) = self.next_record.state
             && !original.kind.has_instant_clones()
         {
-            // The next round changes the copy before the others of its group have arrived.
+            // Keep this state as a snapshot, because the next round changes this copy before the group's other volumes
+            // have arrived.
             self.store.snapshots.take(self.id, state).await?;
         }
         Ok(())
@@ -178,13 +190,15 @@ impl<'a> Update<'a> {
         {
             return Ok(Selection { point: Point::Snapshot(state), snapshots });
         } else if let Some(vm) = root.filter(|root| root.spec.kind == Kind::VirtualMachine) {
-            // Where a snapshot takes as long as a copy, the VM would have to wait for each one.
-            let newest = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();
-            let newest = newest.filter(|newest| DiskGeneration::of_snapshot(vm, newest) == DiskGeneration::of(vm));
-            let newest = newest
+            // In a pool where a snapshot takes as long as a copy, the VM would be paused for that long in every round.
+            // So its latest user snapshot is copied instead.
+            let newest_snapshot = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();
+            let newest_snapshot = newest_snapshot
+                .filter(|newest_snapshot| DiskGeneration::of_snapshot(vm, newest_snapshot) == DiskGeneration::of(vm));
+            let newest_snapshot = newest_snapshot
                 .ok_or("in this storage pool, only the latest snapshot of a VM's current disk is copied: take one")?;
-            self.moment = self.moment.earlier(newest.created_at);
-            return Ok(Selection { point: Point::Snapshot(newest.id), snapshots });
+            self.moment = self.moment.earlier(newest_snapshot.created_at);
+            return Ok(Selection { point: Point::Snapshot(newest_snapshot.id), snapshots });
         }
         Ok(Selection { point: Point::Now, snapshots })
     }
@@ -195,9 +209,10 @@ impl<'a> Update<'a> {
         // top of an earlier state. So the previous state is kept, too.
         let lacks_any = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id)
             .any(|id| !self.kept_snapshots.contains(&id));
-        let last = if lacks_any && self.original.kind.has_instant_clones() { self.old_snapshots.last() } else { None };
+        let previous_snapshot =
+            if lacks_any && self.original.kind.has_instant_clones() { self.old_snapshots.last() } else { None };
         for snapshot in self.store.snapshots.list(self.id).await? {
-            if !self.kept_snapshots.contains(&snapshot) && last != Some(&snapshot) {
+            if !self.kept_snapshots.contains(&snapshot) && previous_snapshot != Some(&snapshot) {
                 self.store.snapshots.remove(self.id, snapshot).await?;
             }
         }

@@ -12,19 +12,20 @@ impl ArrivedInstances {
         self.0.lock().get(&id) == Some(&target_epoch)
     }
 
-    /// Records that an instance has arrived, and returns whether all that move with it have.
+    /// Records that an instance has arrived, and returns whether all instances that move with it have arrived too.
     pub(super) fn record_and_check_group(&self, view: &ClusterState, instance: &Instance, target_epoch: Epoch) -> bool {
-        let others = &instance.pending.moves_with;
-        if others.is_empty() {
+        let other_instances = &instance.pending.moves_with;
+        if other_instances.is_empty() {
             return true;
         }
-        let mut arrived = self.0.lock();
-        // The view may be older than another group's move, so only what it shows as committed or deleted is dropped.
-        arrived.retain(|id, epoch| {
-            let owner = view.instances.get(id).and_then(|found| found.placement.owner());
-            owner.is_none_or(|(_, present)| present < *epoch) && !view.tombstones.contains_key(id)
+        let mut arrived_epochs = self.0.lock();
+        // Drop only the entries that the view shows as committed or deleted, because the view may be older than another
+        // group's move.
+        arrived_epochs.retain(|id, epoch| {
+            let owner = view.instances.get(id).and_then(|arrived_instance| arrived_instance.placement.owner());
+            owner.is_none_or(|(_, owner_epoch)| owner_epoch < *epoch) && !view.tombstones.contains_key(id)
         });
-        arrived.insert(instance.id, target_epoch);
-        others.iter().all(|id| arrived.get(id) == Some(&target_epoch))
+        arrived_epochs.insert(instance.id, target_epoch);
+        other_instances.iter().all(|id| arrived_epochs.get(id) == Some(&target_epoch))
     }
 }
