@@ -258,7 +258,7 @@ struct IncomingVolume<'a> {
 
 impl IncomingVolume<'_> {
     fn id(&self) -> InstanceId {
-        InstanceId(self.to.id.0)
+        InstanceId(self.new_volume.id.0)
     }
 
     /// Fetches the volume, or only its changes if this member has a copy, and then the storage volumes.
@@ -272,8 +272,16 @@ impl IncomingVolume<'_> {
         let progress = Progress::new();
         let fetch_all = async {
             if !self.is_shared {
-                volume::copy_or_fetch(&ctx.transfers, source, self.store, self.pool, self.to, has_copy, &progress)
-                    .await?;
+                volume::copy_or_fetch(
+                    &ctx.transfers,
+                    source,
+                    self.store,
+                    self.pool,
+                    self.new_volume,
+                    has_copy,
+                    &progress,
+                )
+                .await?;
             }
             moving_volumes.fetch(source.is_guest_running).await
         };
@@ -281,7 +289,7 @@ impl IncomingVolume<'_> {
             result = fetch_all => result,
             // The move can end early, for example if the source is lost. The transfer itself would wait minutes for the
             // source.
-            () = until_move_ends(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Superseded),
+            () = until_move_ends(ctx, self.id(), self.current_move.target_epoch) => Err(StepError::Superseded),
         }
     }
 
@@ -295,7 +303,7 @@ impl IncomingVolume<'_> {
         mut has_copy: bool,
         moving_volumes: &mut MovingVolumes<'_>,
     ) -> Result<u64, StepError> {
-        let mut precopy = Precopy::begin(self.ctx, self.to.id, budget);
+        let mut precopy = Precopy::begin(self.ctx, self.new_volume.id, budget);
         loop {
             let started_at = Instant::now();
             self.fetch(&source, has_copy, &mut *moving_volumes).await?;
@@ -310,9 +318,9 @@ impl IncomingVolume<'_> {
     async fn publish_total_rounds(&self, local_rounds: u64) -> u64 {
         let ctx = self.ctx;
         let source_rounds =
-            ctx.vms.rounds(self.moving.from, self.id()).await.filter(|source_rounds| source_rounds.count > 0);
+            ctx.vms.rounds(self.current_move.from, self.id()).await.filter(|source_rounds| source_rounds.count > 0);
         let Some(Rounds { count, last_duration }) = source_rounds else { return local_rounds };
-        ctx.pools.transfers.record_rounds(self.to.id, Rounds { count: local_rounds + count, last_duration });
+        ctx.pools.transfers.record_rounds(self.new_volume.id, Rounds { count: local_rounds + count, last_duration });
         local_rounds + count
     }
 
@@ -325,7 +333,7 @@ impl IncomingVolume<'_> {
     ) -> Result<(), StepError> {
         let downtimes = &self.ctx.downtimes;
         let id = self.id();
-        if self.moving.live.is_some() {
+        if self.current_move.live.is_some() {
             self.until_source_is_done().await?;
             match self.stage() {
                 Some(_) => downtimes.record_guest_stopped(id),
@@ -342,7 +350,7 @@ impl IncomingVolume<'_> {
     async fn request_guest_stop(&self) -> Result<(), StepError> {
         self.ctx.downtimes.begin(self.id());
         let id = self.id();
-        let target_epoch = self.moving.target_epoch;
+        let target_epoch = self.current_move.target_epoch;
         let stop = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopping };
         match self.ctx.cluster.propose(Command::Instance(stop)).await {
             // A rejection means that the guest has stopped by itself, or that the move has ended.
@@ -381,7 +389,7 @@ impl IncomingVolume<'_> {
             }
             std::future::pending::<()>().await;
         };
-        let move_ended = async { tokio::join!(handle_pause, until_move_ends(ctx, id, self.moving.target_epoch)) };
+        let move_ended = async { tokio::join!(handle_pause, until_move_ends(ctx, id, self.current_move.target_epoch)) };
         tokio::select! {
             ((), ()) = move_ended => {}
             () = publish_rounds => {}
@@ -395,7 +403,7 @@ impl IncomingVolume<'_> {
         loop {
             let current_move = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
             match current_move
-                .filter(|current_move| current_move.target_epoch == self.moving.target_epoch)
+                .filter(|current_move| current_move.target_epoch == self.current_move.target_epoch)
                 .map(Move::stage)
             {
                 None => return Err(StepError::Superseded),
