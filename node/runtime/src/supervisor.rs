@@ -93,7 +93,7 @@ impl Supervisor {
         M: FnMut() -> F + Send + 'static,
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.spawn_restarting_boxed(name, Box::new(move || Box::pin(make())));
+        self.spawn_restarting_boxed(name, Box::new(move || Box::pin(make_future())));
     }
 
     fn spawn_restarting_boxed(&self, name: &'static str, mut make_future: Box<dyn FnMut() -> Attempt + Send>) {
