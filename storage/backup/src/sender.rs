@@ -1,4 +1,5 @@
-//! Sends the backups of this member's instances and storage volumes to their targets.
+//! Sends the backups of this member's instances and storage volumes to their targets. A series is the backups of one
+//! volume on one target, and a run is the making of one of these backups.
 //!
 //! ```text
 //!  Series { current } --> hidden backup: Wanted --agent--> Ready --save--> target --End--> Series { last, newest }
@@ -7,8 +8,8 @@
 //! **Invariants.** Only the owner of a volume sends it. A backup appears in its target only after a quorum has
 //! confirmed that it is still requested. Each run ends with a report, and the leader requests the next one.
 //!
-//! **Failure.** A killed member begins again with the same snapshot, and a backup that was complete already is only
-//! reported. If the volume moves away meanwhile, the run has failed.
+//! **Failure.** A killed member begins again with the same snapshot, and a backup that was already complete is only
+//! reported. If the volume moves away meanwhile, the run fails.
 
 mod bases;
 mod checksums;
@@ -39,7 +40,7 @@ use crate::targets::BackupTargets;
 
 /// Maximum number of concurrent backups.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
-/// Unit of the delays between retries, and the longest delay of the metrics.
+/// Unit of the delays between retries, and the longest delay between two updates of the metrics.
 const BASE_DELAY: Duration = Duration::from_secs(1);
 /// Number of attempts of a backup if its target cannot be reached.
 const MAX_ATTEMPTS: u32 = 3;
@@ -55,29 +56,30 @@ pub struct Sender {
     pub backup_targets: Arc<BackupTargets>,
     pub clock: Clock,
     pub metrics: BackupMetrics,
-    /// Describes the instance or volume of a backup as the API does. `None` if it no longer exists.
+    /// Describes the instance or volume of a backup as the API does. Returns `None` if it was deleted.
     pub describe: fn(&StateView, &Backup) -> Option<Index>,
 }
 
 /// A backup whose snapshot has been taken.
 #[derive(Debug)]
 struct PendingBackup<'a> {
-    /// The id of its series in the target.
+    /// The id of the backup's series in the target.
     series: VolumeId,
     backup: &'a Backup,
-    /// The backups of the instance's storage volumes, from the same moment.
+    /// The backups of the instance's storage volumes, which were taken at the same time.
     volumes: Vec<&'a Backup>,
 }
 
 impl<'a> PendingBackup<'a> {
-    /// Returns the backup, unless the run is over, or its snapshot is not here any more.
-    fn find(view: &'a StateView, key: &SeriesKey, id: SnapshotId, me: NodeId) -> Option<Self> {
+    /// Returns the backup, unless the run is over, or its snapshot has left this member.
+    fn find(view: &'a StateView, key: &SeriesKey, id: SnapshotId, local_member: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
-        let ready = |key: (VolumeId, SnapshotId)| {
-            view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(me))
+        let ready_backup = |key: (VolumeId, SnapshotId)| {
+            view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(local_member))
         };
-        let volumes = view.group_volumes(key.0, id).iter().map(|part| ready(part.key())).collect::<Option<_>>()?;
-        Some(PendingBackup { series, backup: ready((key.0, id))?, volumes })
+        let volumes =
+            view.group_volumes(key.0, id).iter().map(|part| ready_backup(part.key())).collect::<Option<_>>()?;
+        Some(PendingBackup { series, backup: ready_backup((key.0, id))?, volumes })
     }
 }
 
@@ -96,18 +98,18 @@ impl Sender {
             tokio::time::sleep(BASE_DELAY).await;
         }
         let mut runs = FuturesUnordered::new();
-        let mut busy = BTreeSet::new();
+        let mut busy_series = BTreeSet::new();
         loop {
             let view = self.cluster.view();
-            for (key, id, snapshot) in due_runs(&view, self.cluster.raft_status().me) {
-                if busy.len() < MAX_CONCURRENT_BACKUPS && busy.insert(key.clone()) {
-                    runs.push(self.send_and_report(key, id, snapshot).boxed());
+            for (key, id, snapshot_result) in due_runs(&view, self.cluster.raft_status().me) {
+                if busy_series.len() < MAX_CONCURRENT_BACKUPS && busy_series.insert(key.clone()) {
+                    runs.push(self.send_and_report(key, id, snapshot_result).boxed());
                 }
             }
             // Every arm is cancel-safe: backups in progress stay in `runs`.
             tokio::select! {
                 Some(key) = runs.next() => {
-                    busy.remove(&key);
+                    busy_series.remove(&key);
                 }
                 () = self.wait_for_run_change(&view) => {}
             }
@@ -126,26 +128,28 @@ impl Sender {
     async fn update_metrics(&self) {
         loop {
             let view = self.cluster.view();
-            let begun = tokio::time::Instant::now();
+            let started_at = tokio::time::Instant::now();
             self.metrics.update_gauges(&view, self.cluster.raft_status().me);
             // An update visits all instances, so it is limited to 1 % of the time.
-            tokio::time::sleep((100 * begun.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
+            tokio::time::sleep((100 * started_at.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
             self.cluster.changed_since(view.version).await;
         }
     }
 
-    /// Deletes what remains of the restores and trial restores that a restart of this member has interrupted.
+    /// Deletes what remains of the restores and trial restores (tests of backups) that a restart of this member has
+    /// interrupted.
     async fn clean_up(&self) {
         let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
-                let me = self.cluster.raft_status().me;
-                let is_abandoned =
-                    |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.started_at;
+                let local_member = self.cluster.raft_status().me;
+                let is_abandoned = |member: NodeId, created_at: Timestamp| {
+                    member == local_member && created_at < self.backup_targets.started_at
+                };
                 let now = self.clock.now();
-                let (empty, mut is_done) = empty_import_cleanup(&view, is_abandoned, now);
+                let (empty_import_commands, mut is_done) = empty_import_cleanup(&view, is_abandoned, now);
                 for command in [
-                    empty,
+                    empty_import_commands,
                     trial_cleanup_commands(&view, is_abandoned, now),
                     restore_cleanup_commands(&view, is_abandoned, now),
                 ]
@@ -167,10 +171,10 @@ impl Sender {
     }
 
     /// Sends a backup if its snapshot was taken, and reports the result to the cluster.
-    async fn send_and_report(&self, key: SeriesKey, id: SnapshotId, snapshot: Result<(), String>) -> SeriesKey {
-        let outcome = match snapshot {
+    async fn send_and_report(&self, key: SeriesKey, id: SnapshotId, snapshot_result: Result<(), String>) -> SeriesKey {
+        let outcome = match snapshot_result {
             Ok(()) => self.send_with_retries(&key, id).await.map_err(|error| chain(&error)),
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         self.metrics.runs.inc();
         let mut volumes = vec![key.0];
@@ -180,17 +184,18 @@ impl Sender {
             // This must precede the report, after which the snapshots are removed.
             self.keep_bases(&key, id).await;
         }
-        if let Some(why) = &failure {
+        if let Some(reason) = &failure {
             self.metrics.failures.inc();
-            tracing::warn!(volume = %key.0, backup_target = %key.1, why, "a backup has failed");
+            tracing::warn!(volume = %key.0, backup_target = %key.1, why = reason, "a backup has failed");
         }
         let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
         loop {
             let backup_target = key.1.clone();
-            let at = self.clock.now();
+            let ended_at = self.clock.now();
             let failure = failure.clone();
-            let end = BackupTargetCommand::End { backup_target, volume: key.0, id, at, failed: failure };
-            match self.cluster.propose(Command::BackupTarget(end)).await {
+            let end_command =
+                BackupTargetCommand::End { backup_target, volume: key.0, id, at: ended_at, failed: failure };
+            match self.cluster.propose(Command::BackupTarget(end_command)).await {
                 Ok(_) => break,
                 Err(error) => tracing::debug!(%error, "cannot report the end of a backup yet"),
             }
@@ -206,15 +211,15 @@ impl Sender {
 
     async fn send_with_retries(&self, key: &SeriesKey, id: SnapshotId) -> Result<(), Error> {
         let mut backoff = Backoff::new(10 * BASE_DELAY, 60 * BASE_DELAY);
-        let mut tries = 1;
+        let mut attempt = 1;
         loop {
             match self.send(key, id).await {
-                Err(error) if error.kind() == ErrorKind::Host && tries < MAX_ATTEMPTS => {
+                Err(error) if error.kind() == ErrorKind::Host && attempt < MAX_ATTEMPTS => {
                     tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "retrying the backup");
                 }
-                ended => return ended,
+                result => return result,
             }
-            tries += 1;
+            attempt += 1;
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }
@@ -227,16 +232,16 @@ impl Sender {
         if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
         }
-        let sent = self.store_and_commit(&backup_target, key, id, &source, &volumes).await;
+        let result = self.store_and_commit(&backup_target, key, id, &source, &volumes).await;
         // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
-        if !volumes.is_empty() && sent.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
-            let removed =
-                backup_target.remove_orphans(|found| belongs_to(found, source.series), |guid| guid == source.guid);
-            if let Err(error) = removed.await {
+        if !volumes.is_empty() && result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
+            let removal =
+                backup_target.remove_orphans(|series| belongs_to(series, source.series), |guid| guid == source.guid);
+            if let Err(error) = removal.await {
                 tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove the volumes of a failed backup");
             }
         }
-        sent
+        result
     }
 
     async fn store_and_commit(
@@ -255,7 +260,7 @@ impl Sender {
                 return Err(cancelled_error(key));
             }
         };
-        // `None`: this member was killed right after it had completed the backup.
+        // There is no draft (an uncommitted backup) if this member was killed right after it had completed the backup.
         let Some(draft) = draft else { return Ok(()) };
         let confirmed_view = self.cluster.linearizable().await.map_err(|error| Error::Host {
             place: "the cluster".into(),
@@ -266,9 +271,9 @@ impl Sender {
             backup_target.abandon(draft).await?;
             return Err(cancelled_error(key));
         }
-        let saved = backup_target.complete_group(draft, volumes).await?;
-        self.metrics.bytes.inc_by(saved.bytes);
-        if let Err(error) = self.prune_and_remove_stale(&confirmed_view, backup_target, key, &saved).await {
+        let stored_backup = backup_target.complete_group(draft, volumes).await?;
+        self.metrics.bytes.inc_by(stored_backup.bytes);
+        if let Err(error) = self.prune_and_remove_stale(&confirmed_view, backup_target, key, &stored_backup).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
         }
         Ok(())
@@ -281,18 +286,18 @@ impl Sender {
         key: &SeriesKey,
         id: SnapshotId,
     ) -> Result<(Source, Vec<Source>), Error> {
-        let pending =
+        let pending_backup =
             PendingBackup::find(view, key, id, self.cluster.raft_status().me).ok_or_else(|| cancelled_error(key))?;
         let guid = Guid::from(id);
         let mut volumes = Vec::new();
-        let mut subject = (self.describe)(view, pending.backup).ok_or_else(|| cancelled_error(key))?;
-        for (backup, listed) in pending.volumes.iter().zip(&mut subject.volumes) {
-            let series = volume_series(pending.series, backup.volume);
-            listed.id = format!("{series}.{guid}");
+        let mut subject = (self.describe)(view, pending_backup.backup).ok_or_else(|| cancelled_error(key))?;
+        for (backup, index_entry) in pending_backup.volumes.iter().zip(&mut subject.volumes) {
+            let series = volume_series(pending_backup.series, backup.volume);
+            index_entry.id = format!("{series}.{guid}");
             let subject = (self.describe)(view, backup).ok_or_else(|| cancelled_error(key))?;
             volumes.push(self.open_source(view, backup, series, guid, subject).await?);
         }
-        Ok((self.open_source(view, pending.backup, pending.series, guid, subject).await?, volumes))
+        Ok((self.open_source(view, pending_backup.backup, pending_backup.series, guid, subject).await?, volumes))
     }
 
     async fn open_source(
@@ -304,17 +309,18 @@ impl Sender {
         subject: Index,
     ) -> Result<Source, Error> {
         let volume = backup.volume;
-        let failed = |step: &str, source| Error::Host { place: format!("volume {volume}"), step: step.into(), source };
+        let host_error =
+            |step: &str, source| Error::Host { place: format!("volume {volume}"), step: step.into(), source };
         let pool = view.pool_of(volume).ok_or_else(|| Error::not_found(format!("the pool of volume {volume}")))?;
-        let store = self.pools.get(&pool).map_err(|why| failed("open its pool", why.into()))?;
-        let subject = serde_json::to_value(subject).map_err(|error| failed("describe it", error.into()))?;
+        let store = self.pools.get(&pool).map_err(|reason| host_error("open its pool", reason.into()))?;
+        let subject = serde_json::to_value(subject).map_err(|error| host_error("describe it", error.into()))?;
         // The lock is held only while the snapshot is opened. A backup may take hours, and is abandoned if the volume
         // is replaced or deleted meanwhile.
         let guard = self.pools.lock(volume).read().await;
         let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
         drop(guard);
-        let changed = self.changed_blocks(&store, volume, backup.id, &tree, series).await;
-        let tree = tree.with_changed_blocks(changed);
+        let changed_blocks = self.changed_blocks(&store, volume, backup.id, &tree, series).await;
+        let tree = tree.with_changed_blocks(changed_blocks);
         Ok(Source {
             series,
             guid,
@@ -337,29 +343,34 @@ impl Sender {
         view: &StateView,
         backup_target: &Repository,
         key: &SeriesKey,
-        current: Guid,
+        current_guid: Guid,
     ) -> Result<(), Error> {
         let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) else {
             return Ok(());
         };
         backup_target.prune(series.id, target.retention(), self.clock.now()).await?;
-        backup_target.remove_orphans(|found| belongs_to(found, series.id), |guid| guid != current).await
+        backup_target
+            .remove_orphans(|stored_series| belongs_to(stored_series, series.id), |guid| guid != current_guid)
+            .await
     }
 
-    /// Removes backups that are no longer retained and, with each full backup, the leftovers of deleted volumes.
+    /// Removes expired backups and, with each full backup, the leftovers of deleted volumes.
     async fn prune_and_remove_stale(
         &self,
         view: &StateView,
         backup_target: &Repository,
         key: &SeriesKey,
-        saved: &BackupEntry,
+        stored_backup: &BackupEntry,
     ) -> Result<(), Error> {
-        self.prune(view, backup_target, key, saved.guid).await?;
-        match saved.base {
+        self.prune(view, backup_target, key, stored_backup.guid).await?;
+        match stored_backup.base {
             Some(_) => Ok(()),
             None => {
                 let is_retired = |series: VolumeId| {
-                    !view.series.values().any(|known| known.id == series || belongs_to(series, known.id))
+                    !view
+                        .series
+                        .values()
+                        .any(|known_series| known_series.id == series || belongs_to(series, known_series.id))
                 };
                 backup_target.remove_stale_data(self.clock.now(), is_retired).await
             }
@@ -368,13 +379,13 @@ impl Sender {
 }
 
 /// Returns the runs that this member must finish, oldest first, each with the result of its snapshot.
-fn due_runs(view: &StateView, me: NodeId) -> Vec<(SeriesKey, SnapshotId, Result<(), String>)> {
-    let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
-    let ours = current.filter(|(key, _)| view.volume_owner(key.0) == Some(me));
-    let mut due: Vec<_> = ours
+fn due_runs(view: &StateView, local_member: NodeId) -> Vec<(SeriesKey, SnapshotId, Result<(), String>)> {
+    let current_runs = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
+    let local_runs = current_runs.filter(|(key, _)| view.volume_owner(key.0) == Some(local_member));
+    let mut runs: Vec<_> = local_runs
         .filter_map(|(key, id)| {
             let stage = view.backups.get(&(key.0, id)).map(|backup| &backup.stage);
-            let snapshot = match stage {
+            let snapshot_result = match stage {
                 Some(Stage::Pending) => return None,
                 Some(Stage::Ready) => Ok(()),
                 Some(Stage::Failed { reason }) => Err(format!("cannot take a snapshot: {reason}")),
@@ -382,16 +393,16 @@ fn due_runs(view: &StateView, me: NodeId) -> Vec<(SeriesKey, SnapshotId, Result<
                     Err(cancelled_error(key).to_string())
                 }
             };
-            Some((key.clone(), id, snapshot))
+            Some((key.clone(), id, snapshot_result))
         })
         .collect();
     // Snapshot ids begin with a timestamp.
-    due.sort_by_key(|(_, id, _)| *id);
-    due
+    runs.sort_by_key(|(_, id, _)| *id);
+    runs
 }
 
 fn cancelled_error(key: &SeriesKey) -> Error {
-    let why =
+    let reason =
         "was moved, replaced or deleted, or an attached volume or its backup target was, before the backup completed";
-    Error::Invalid { what: format!("volume {}", key.0), why: why.into() }
+    Error::Invalid { what: format!("volume {}", key.0), why: reason.into() }
 }

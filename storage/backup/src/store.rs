@@ -14,10 +14,10 @@ use bytes::Bytes;
 /// Largest object, in bytes.
 pub const MAX_OBJECT_SIZE: usize = 9 << 20;
 
-/// A store of named objects. `conformance` defines its behaviour.
+/// A store of named objects. The module `conformance` tests the required behaviour.
 ///
-/// Names are relative paths of letters, digits, dots and hyphens. Calls for different names may run at the same time, and
-/// each can be repeated: a reply that was lost does no harm.
+/// Names are relative paths of letters, digits, dots and hyphens. Calls for different names may run at the same time,
+/// and each call is idempotent, so it can be repeated after a lost reply.
 #[async_trait]
 pub trait ObjectStore: Send + Sync + Debug {
     /// Stores or replaces an object, atomically and durably.
@@ -26,16 +26,17 @@ pub trait ObjectStore: Send + Sync + Debug {
     /// Reads an object of at most [`MAX_OBJECT_SIZE`] bytes. A missing one is [`Error::NotFound`].
     async fn get(&self, name: &str) -> Result<Bytes, Error>;
 
-    /// Names in a directory, of objects and further directories. A missing directory is an empty one.
+    /// Returns the names of the objects and subdirectories in a directory. A missing directory counts as empty.
     async fn list(&self, directory: &str) -> Result<Vec<String>, Error>;
 
-    /// Removes an object; a missing one is a success.
+    /// Removes an object. Succeeds if it does not exist.
     async fn remove(&self, name: &str) -> Result<(), Error>;
 
-    /// Removes a directory with everything in it; a missing one is a success.
+    /// Removes a directory with everything in it. Succeeds if it does not exist.
     async fn clear(&self, directory: &str) -> Result<(), Error>;
 
-    /// Announces a backup or restore. It may take hours, so from now on calls should wait for the end of an outage.
+    /// Announces a backup or restore. A transfer may take hours, so later calls should wait for the end of an outage
+    /// instead of failing.
     fn begin_transfer(&self) {}
 }
 

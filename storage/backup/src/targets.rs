@@ -1,15 +1,15 @@
-//! Backup targets as this member reaches them, and the task that sends its volumes there.
+//! Opens backup targets from this member.
 //!
 //! ```text
 //!  state: Series { current } --sender--> snapshot of the volume -----save------> directory | other member | S3 store
 //!                                              '--retention, then End { failed }--> state
 //!  /etc/basalt/backup/TARGET.key, TARGET.s3 ---> BackupTargets::open
 //! ```
-//! **Keys** are files of the operator, the same on each member that has something to back up. They are read for each run, so
-//! that a new login is in use at once, and never leave the member.
+//! **Keys** are files that the operator provides, the same on each member that has something to back up. They are read
+//! for each backup, so that a new login takes effect at once, and never leave the member.
 //!
-//! **Failure.** What a killed member has left in a target is removed by the next run. A run that fails is reported with the
-//! reason, and the leader asks for another one: see `basalt_controller::backup_schedule`.
+//! **Failure.** The next backup removes what a killed member has left in a target. A failed backup is reported with the
+//! reason, and the leader requests another one: see `basalt_controller::backup_schedule`.
 
 mod secret;
 
@@ -39,7 +39,7 @@ pub struct BackupTargets {
     pub cluster: Arc<dyn Cluster>,
     pub peers: Arc<dyn PeerStores>,
     pub s3: S3Client,
-    /// Directory with the operator's files.
+    /// Directory with the operator's key and login files.
     pub key_directory: PathBuf,
     /// When this agent started. Temporary objects of trial restores from before then are leftovers.
     pub started_at: Timestamp,
@@ -49,7 +49,7 @@ impl BackupTargets {
     /// Opens a target that the cluster knows.
     ///
     /// # Errors
-    /// It does not exist, cannot be reached, or has another key than this member.
+    /// The target does not exist, cannot be reached, or has another key than this member.
     pub async fn open(&self, name: &BackupTargetName) -> Result<Repository, Error> {
         let view = self.cluster.view();
         let target =
@@ -57,23 +57,27 @@ impl BackupTargets {
         Repository::open(self.open_store(target).await?, secret::read_key(&self.key_directory, name).await?).await
     }
 
-    /// Records in the cluster state what a target holds of a volume's series. Returns whether that succeeded.
+    /// Records in the cluster state what a target holds of a volume's series (its backups on that target). Returns
+    /// whether that succeeded.
     pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;
         }
-        let checked = BackupTargetCommand::Checked { backup_target: key.1.clone(), volume: key.0, contents };
-        let proposed = self.cluster.propose(Command::BackupTarget(checked)).await;
-        proposed.inspect_err(|error| tracing::debug!(%error, "cannot record the check of a backup series")).is_ok()
+        let command = BackupTargetCommand::Checked { backup_target: key.1.clone(), volume: key.0, contents };
+        let result = self.cluster.propose(Command::BackupTarget(command)).await;
+        result.inspect_err(|error| tracing::debug!(%error, "cannot record the check of a backup series")).is_ok()
     }
 
-    /// Has the owner of a volume read its series again, after a backup was deleted or could not be restored. `series` may be
-    /// that of a storage volume within the backups of an instance.
+    /// Makes the owner of a volume read its series again, after a backup was deleted or could not be restored. `series`
+    /// may be that of a storage volume within the backups of an instance.
     pub async fn request_check(&self, name: &BackupTargetName, series: VolumeId) {
         let view = self.cluster.view();
-        let is_affected = |known: &Series| known.id == series || belongs_to(series, known.id);
-        let key =
-            view.series.iter().find(|(key, known)| key.1 == *name && is_affected(known)).map(|(key, _)| key.clone());
+        let is_affected = |known_series: &Series| known_series.id == series || belongs_to(series, known_series.id);
+        let key = view
+            .series
+            .iter()
+            .find(|(key, known_series)| key.1 == *name && is_affected(known_series))
+            .map(|(key, _)| key.clone());
         if let Some(key) = key {
             // If this fails, the hourly check finds the change.
             self.record_contents(&key, None).await;

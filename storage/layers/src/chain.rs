@@ -1,4 +1,4 @@
-//! The list of a disk's layers. All functions in this module do blocking I/O.
+//! The list of a disk's layers (its qcow2 backing chain). All functions in this module do blocking I/O.
 
 use std::fs::File;
 use std::io;
@@ -106,10 +106,11 @@ impl Chain {
 
     /// Removes the files in the directory that do not belong to the chain.
     pub fn remove_unlisted(&self) -> io::Result<()> {
-        let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST_FILE.to_owned()]).collect();
+        let listed_names: Vec<String> =
+            self.layers().iter().map(Layer::file_name).chain([LIST_FILE.to_owned()]).collect();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
-            if !listed.iter().any(|name| entry.file_name() == name.as_str()) {
+            if !listed_names.iter().any(|name| entry.file_name() == name.as_str()) {
                 ignore_missing(fs::remove_file(entry.path()))?;
             }
         }
@@ -118,9 +119,9 @@ impl Chain {
 
     /// Whether a QEMU process has one of these layers open for writing.
     pub fn has_writer(&self, layers: &[Layer]) -> io::Result<bool> {
-        let typ = FlockType::WriteLock;
+        let lock_type = FlockType::WriteLock;
         let offset_type = FlockOffsetType::Set;
-        let write_lock = Flock { start: WRITE_LOCK_OFFSET, length: 1, pid: None, typ, offset_type };
+        let write_lock = Flock { start: WRITE_LOCK_OFFSET, length: 1, pid: None, typ: lock_type, offset_type };
         for layer in layers {
             if fcntl_getlk(File::open(self.path(layer))?, &write_lock)?.is_some() {
                 return Ok(true);
@@ -147,7 +148,7 @@ impl Chain {
 
     /// Whether the chain has the same content without its top layer. Unflushed writes of a guest are not seen.
     pub fn has_empty_top(&self) -> io::Result<bool> {
-        if self.lower.last().is_none_or(|below| below.size != self.top.size) {
+        if self.lower.last().is_none_or(|layer_below| layer_below.size != self.top.size) {
             return Ok(false);
         }
         let file = File::open(self.path(&self.top))?;
@@ -164,11 +165,11 @@ fn read_header(file: &File) -> io::Result<[u8; HEADER_BYTES]> {
     file.read_exact_at(&mut header, 0).map(|()| header)
 }
 
-/// Reads a big-endian number of `N` bytes at offset `at`.
-fn header_field<const N: usize>(header: &[u8; HEADER_BYTES], at: usize) -> u64 {
-    header[at..at + N].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
+/// Reads a big-endian number of `N` bytes at `offset`.
+fn header_field<const N: usize>(header: &[u8; HEADER_BYTES], offset: usize) -> u64 {
+    header[offset..offset + N].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
-fn invalid_data_error(why: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid_data_error(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

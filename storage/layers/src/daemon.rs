@@ -1,4 +1,5 @@
-//! Runs `qemu-storage-daemon` to export a chain as a raw file and to merge layers. The futures also do blocking I/O.
+//! Runs `qemu-storage-daemon` to export a chain of qcow2 layers as a raw file and to merge layers. The futures also do
+//! blocking I/O.
 
 use std::fs::File;
 use std::io;
@@ -100,9 +101,9 @@ impl Export {
         mountpoint: &Path,
         writable: bool,
     ) -> io::Result<Self> {
-        let open = |path: &Path| block_in_place(|| File::options().read(true).write(writable).open(path));
+        let open_file = |path: &Path| block_in_place(|| File::options().read(true).write(writable).open(path));
         if chain.top.format == Format::Raw {
-            return Ok(Export { file: open(&chain.path(&chain.top))?, daemon: None });
+            return Ok(Export { file: open_file(&chain.path(&chain.top))?, daemon: None });
         }
         block_in_place(|| File::create_new(mountpoint))?;
         let export = json!({
@@ -110,7 +111,7 @@ impl Export {
             "mountpoint": mountpoint.to_string_lossy(), "writable": writable, "allow-other": "off",
         });
         let daemon = Daemon::start(runner, chain, writable, &["--export".to_owned(), export.to_string()]).await?;
-        let file = open(mountpoint);
+        let file = open_file(mountpoint);
         // The open file keeps the export alive, and no mount remains to be cleaned up. The unmount also detects, by
         // failing, that the daemon has mounted the export in another namespace and `file` is only the empty mount
         // point.
@@ -134,23 +135,23 @@ impl Export {
     }
 }
 
-/// Copies all but the lowest `keep` layers of a chain into its top layer.
-pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> io::Result<()> {
-    // QEMU always writes a backing file name into the header. Name the list, so that a program that follows the name
-    // finds no disk.
+/// Copies all but the lowest `kept_count` layers of a chain into its top layer.
+pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, kept_count: usize) -> io::Result<()> {
+    // QEMU always writes a backing file name into the header. The name given is that of the list of layers, so that a
+    // program that follows it finds no disk.
     let job = json!({
-        "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(keep), "backing-file": LIST_FILE,
+        "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(kept_count), "backing-file": LIST_FILE,
     });
     // Reopening flushes the layer and reports errors, which closing it would only log.
-    let mut node = chain.top.top_node(chain.frozen_name(keep), Cache::default());
+    let mut node = chain.top.top_node(chain.frozen_name(kept_count), Cache::default());
     node["read-only"] = true.into();
     let mut daemon = Daemon::start(runner, chain, true, &[]).await?;
-    let streamed = async {
+    let run_job = async {
         daemon.send(json!({ "execute": "block-stream", "arguments": job })).await?;
         daemon.read_until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await?;
         daemon.send(json!({ "execute": "blockdev-reopen", "arguments": { "options": [node] }, "id": "flush" })).await?;
         daemon.read_until(|message| message["id"] == "flush").await
     };
-    let streamed = streamed.await;
-    daemon.quit().await.and(streamed)
+    let result = run_job.await;
+    daemon.quit().await.and(result)
 }

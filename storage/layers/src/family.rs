@@ -1,4 +1,4 @@
-//! Chooses the frozen layers to merge.
+//! Chooses which frozen (read-only) layers of a volume's qcow2 chains to merge.
 //!
 //! To bound the cost, a layer is rewritten only if the layers above it amount to half its size. Mergeable layers
 //! therefore take at most twice the space of the lowest one.
@@ -36,8 +36,8 @@ impl VolumeChains {
         let mut usage = HashMap::new();
         for chain in chains {
             for layer in chain.layers() {
-                let found = std::fs::metadata(chain.path(&layer))?;
-                usage.insert(layer.id, Usage { bytes: found.blocks() * 512, links: found.nlink() });
+                let metadata = std::fs::metadata(chain.path(&layer))?;
+                usage.insert(layer.id, Usage { bytes: metadata.blocks() * 512, links: metadata.nlink() });
             }
         }
         Ok(VolumeChains { chains: chains.iter().map(Chain::layers).collect(), usage })
@@ -51,25 +51,27 @@ impl VolumeChains {
     /// Whether every chain that has one of the two layers has `upper` directly on `lower`, and no other volume links to
     /// their files. A merge then frees both files.
     fn are_inseparable(&self, lower: &Layer, upper: &Layer) -> bool {
-        let chains_with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
-        let pairs = self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
+        let count_chains_with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
+        let pair_count =
+            self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
         let is_private =
-            |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == chains_with(layer));
-        [lower, upper].into_iter().all(|layer| chains_with(layer) == pairs as u64 && is_private(layer))
+            |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == count_chains_with(layer));
+        [lower, upper].into_iter().all(|layer| count_chains_with(layer) == pair_count as u64 && is_private(layer))
     }
 
-    /// Extends a range downwards, by each layer that is `is_allowed` and small enough.
+    /// Extends a range downwards by each layer that is small enough, and for whose index `is_allowed` returns true.
     fn extend_downwards(
         &self,
         chain: &[Layer],
         mut range: Range<usize>,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Range<usize> {
-        while let Some(next) = range.start.checked_sub(1)
-            && is_allowed(next)
-            && self.allocated_bytes(&chain[next..=next]) <= 2 * self.allocated_bytes(&chain[range.clone()])
+        while let Some(lower_index) = range.start.checked_sub(1)
+            && is_allowed(lower_index)
+            && self.allocated_bytes(&chain[lower_index..=lower_index])
+                <= 2 * self.allocated_bytes(&chain[range.clone()])
         {
-            range.start = next;
+            range.start = lower_index;
         }
         range
     }
@@ -77,10 +79,11 @@ impl VolumeChains {
     /// Returns the index of a chain and the range of its layers to merge next, if any.
     pub fn next_merge(&self) -> Option<(usize, Range<usize>)> {
         for (index, chain) in self.chains.iter().enumerate() {
-            let frozen = if index == 0 { chain.len() - 1 } else { chain.len() };
-            for end in (2..=frozen).rev() {
-                let range = self
-                    .extend_downwards(chain, end - 1..end, |next| self.are_inseparable(&chain[next], &chain[next + 1]));
+            let frozen_count = if index == 0 { chain.len() - 1 } else { chain.len() };
+            for end in (2..=frozen_count).rev() {
+                let range = self.extend_downwards(chain, end - 1..end, |lower_index| {
+                    self.are_inseparable(&chain[lower_index], &chain[lower_index + 1])
+                });
                 if range.len() > 1 {
                     return Some((index, range));
                 }
@@ -88,6 +91,11 @@ impl VolumeChains {
         }
         let current_chain = self.chains.first().filter(|current_chain| current_chain.len() >= MAX_LAYERS)?;
         // Exclude the lowest layer, which is usually the image.
-        Some((0, self.extend_downwards(current_chain, MAX_LAYERS / 2..current_chain.len() - 1, |next| next > 0)))
+        Some((
+            0,
+            self.extend_downwards(current_chain, MAX_LAYERS / 2..current_chain.len() - 1, |lower_index| {
+                lower_index > 0
+            }),
+        ))
     }
 }

@@ -7,9 +7,10 @@
 //!          <id>.qcow2     the top layer, which receives all writes. Snapshots have none
 //! ```
 //!
-//! **Invariants.** A frozen layer never changes. QEMU's programs are given the whole chain with explicit formats, so
-//! they probe no format and follow no backing file name in a header. A new top layer is listed before QEMU opens it:
-//! while it is empty, the chain has the same content even if QEMU still writes to the layer below.
+//! **Invariants.** A frozen layer, which is any layer below the top one, never changes. QEMU's programs are given the
+//! whole chain with explicit formats, so they probe no format and follow no backing file name in a header. A new top
+//! layer is listed before QEMU opens it: while it is empty, the chain has the same content even if QEMU still writes to
+//! the layer below.
 
 mod chain;
 mod daemon;
@@ -27,7 +28,7 @@ pub use daemon::{Export, merge_into_top};
 pub use family::{MAX_LAYERS, VolumeChains};
 pub use nodes::{Cache, is_layer_node};
 
-/// The engine whose running guests have layers open.
+/// The instance driver whose running guests have layers open.
 #[async_trait]
 pub trait Engine: Send + Sync + Debug {
     /// Switches the guest of a root volume to the currently listed layers. Idempotent. A guest that starts concurrently

@@ -1,4 +1,5 @@
 //! Layers as nodes of QEMU's block graph. Node names are derived from layer ids, so a restarted agent recognises them.
+//! The top layer is writable; the frozen layers below it are read-only.
 
 use serde_json::{Value, json};
 
@@ -89,7 +90,7 @@ impl Chain {
     /// depends on all these layers, because a merge changes the backing chain of a layer.
     pub fn frozen_name(&self, count: usize) -> Option<String> {
         let ids = self.layers().into_iter().take(count).map(|layer| layer.id.as_u128());
-        ids.reduce(|all, id| all ^ id).map(|ids| node_name(FROZEN_PREFIX, ids))
+        ids.reduce(|combined_id, id| combined_id ^ id).map(|ids| node_name(FROZEN_PREFIX, ids))
     }
 
     /// The read-only node of the layer with this index. It takes no locks: QEMU opens a layer that it has just frozen
@@ -103,17 +104,17 @@ impl Chain {
 
     /// Returns all nodes for a command line in dependency order, and the name of the topmost node.
     pub fn nodes(&self, writable: bool, cache: Cache) -> (Vec<Value>, String) {
-        let filename = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
-        let frozen = |(index, layer)| self.frozen_node(index, &filename(layer), cache);
-        let mut nodes: Vec<Value> = self.lower.iter().enumerate().map(frozen).collect();
-        let below = self.lower.len();
+        let filename_of = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
+        let frozen_node_at = |(index, layer)| self.frozen_node(index, &filename_of(layer), cache);
+        let mut nodes: Vec<Value> = self.lower.iter().enumerate().map(frozen_node_at).collect();
+        let lower_count = self.lower.len();
         let top = &self.top;
         if writable {
-            nodes.extend([top.file_node(&filename(top), cache), top.top_node(self.frozen_name(below), cache)]);
+            nodes.extend([top.file_node(&filename_of(top), cache), top.top_node(self.frozen_name(lower_count), cache)]);
             (nodes, top.top_name())
         } else {
-            nodes.push(frozen((below, top)));
-            (nodes, self.frozen_name(below + 1).unwrap_or_default())
+            nodes.push(frozen_node_at((lower_count, top)));
+            (nodes, self.frozen_name(lower_count + 1).unwrap_or_default())
         }
     }
 }

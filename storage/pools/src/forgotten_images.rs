@@ -13,14 +13,15 @@ const CHECKED_VERSION_FILE: &str = "checked-at";
 
 /// Whether the cluster state may have been recovered since the images in `directory` were last checked.
 pub(crate) async fn follows_recovery(directory: &Path, version: Version) -> bool {
-    let checked = tokio::fs::read_to_string(directory.join(CHECKED_VERSION_FILE)).await.unwrap_or_default();
-    version.may_be_recovered_since(Version(checked.parse().unwrap_or_default()))
+    let checked_version = tokio::fs::read_to_string(directory.join(CHECKED_VERSION_FILE)).await.unwrap_or_default();
+    version.may_be_recovered_since(Version(checked_version.parse().unwrap_or_default()))
 }
 
-/// Moves the files of the `unknown` images to a directory that sweeps ignore, and records `version` as checked.
-pub(crate) async fn preserve(directory: &Path, unknown: &[Fingerprint], version: Version) -> io::Result<()> {
+/// Moves the files of `unknown_images` to a directory that the removal of unused images ignores, and records `version`
+/// as checked.
+pub(crate) async fn preserve(directory: &Path, unknown_images: &[Fingerprint], version: Version) -> io::Result<()> {
     let forgotten_directory = directory.join(FORGOTTEN_DIRECTORY);
-    for fingerprint in unknown {
+    for fingerprint in unknown_images {
         tokio::fs::create_dir_all(&forgotten_directory).await?;
         // Move the root file system first: without its metadata file, it would count as an unfinished upload.
         for name in [format!("{fingerprint}.rootfs"), fingerprint.to_string()] {

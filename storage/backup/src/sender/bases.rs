@@ -1,5 +1,6 @@
-//! Keeps the snapshot of each disk's last backup in pools that need it to find changed blocks, for as long as this
-//! member backs the volume up. No error here fails a backup: without a base, the whole disk is read.
+//! Keeps the snapshot of each disk's last backup (the base) in pools that need it to find changed blocks, for as long
+//! as this member backs the volume up. No error here fails a backup: without a base, the whole disk is read. A series
+//! is the backups of one volume on one target.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 
-/// Interval between unconditional checks of the pools: a base may have been kept just as it became useless.
+/// Interval between unconditional checks of the pools, which find a base that was kept just as it became useless.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Sender {
@@ -29,7 +30,7 @@ impl Sender {
     ) -> Option<ChangedBlocks> {
         let _guard = self.pools.lock(volume).lock_for_export().await;
         tokio::select! {
-            changed = store.snapshots.changed_blocks(volume, snapshot, tree, series) => changed.unwrap_or_else(|error| {
+            result = store.snapshots.changed_blocks(volume, snapshot, tree, series) => result.unwrap_or_else(|error| {
                 tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
                 None
             }),
@@ -40,12 +41,13 @@ impl Sender {
     /// Makes the snapshots of a complete backup the bases of the next one.
     pub(super) async fn keep_bases(&self, key: &SeriesKey, id: SnapshotId) {
         let view = self.cluster.view();
-        let me = self.cluster.raft_status().me;
-        let Some(run) = PendingBackup::find(&view, key, id, me) else { return };
-        let volumes = run.volumes.iter().map(|backup| (*backup, volume_series(run.series, backup.volume)));
-        let regular_disks = backed_up_disks(&view, me, key, run.series);
-        let all: Vec<_> = volumes.chain([(run.backup, run.series)]).collect();
-        for (backup, series) in all {
+        let local_member = self.cluster.raft_status().me;
+        let Some(pending_backup) = PendingBackup::find(&view, key, id, local_member) else { return };
+        let volumes =
+            pending_backup.volumes.iter().map(|backup| (*backup, volume_series(pending_backup.series, backup.volume)));
+        let regular_disks = backed_up_disks(&view, local_member, key, pending_backup.series);
+        let backups_with_series: Vec<_> = volumes.chain([(pending_backup.backup, pending_backup.series)]).collect();
+        for (backup, series) in backups_with_series {
             let volume = backup.volume;
             let store = view.pool_of(volume).and_then(|pool| self.pools.get(&pool).ok());
             let (Some(store), true) = (store, regular_disks.contains(&(volume, series))) else { continue };
@@ -56,26 +58,29 @@ impl Sender {
         }
     }
 
-    /// Releases the bases that no backup will use, also those from before a restart.
+    /// Releases the bases that no backup will use, including those from before a restart.
     pub(super) async fn release_bases(&self) {
         // After a restart, the local view may lack series.
         while self.cluster.linearizable().await.is_err() {
             tokio::time::sleep(BASE_DELAY).await;
         }
-        let mut previously_needed = BTreeSet::new();
+        let mut previous_bases = BTreeSet::new();
         let mut checked_pools = BTreeSet::new();
         let mut last_full_check = Instant::now();
         loop {
             let view = self.cluster.view();
-            let me = self.cluster.raft_status().me;
-            let begun = Instant::now();
-            let needed_bases: BTreeSet<_> =
-                view.series.iter().flat_map(|(key, one)| backed_up_disks(&view, me, key, one.id)).collect();
+            let local_member = self.cluster.raft_status().me;
+            let started_at = Instant::now();
+            let needed_bases: BTreeSet<_> = view
+                .series
+                .iter()
+                .flat_map(|(key, series)| backed_up_disks(&view, local_member, key, series.id))
+                .collect();
             // This visits all series, so it is limited to 1 % of the time.
-            let pause = (100 * begun.elapsed()).max(BASE_DELAY);
-            if !previously_needed.is_subset(&needed_bases) || last_full_check.elapsed() >= RECHECK_INTERVAL {
+            let pause = (100 * started_at.elapsed()).max(BASE_DELAY);
+            if !previous_bases.is_subset(&needed_bases) || last_full_check.elapsed() >= RECHECK_INTERVAL {
                 checked_pools = BTreeSet::new();
-                last_full_check = begun;
+                last_full_check = started_at;
             }
             for (pool, store) in self.pools.ready_pools() {
                 if !checked_pools.contains(&pool)
@@ -85,7 +90,7 @@ impl Sender {
                 }
                 checked_pools.insert(pool);
             }
-            previously_needed = needed_bases;
+            previous_bases = needed_bases;
             tokio::time::sleep(pause).await;
             // A pool may be opened without a change of the view.
             let _ = tokio::time::timeout(60 * BASE_DELAY, self.cluster.changed_since(view.version)).await;
@@ -93,22 +98,24 @@ impl Sender {
     }
 }
 
-/// Returns the disks that this member regularly backs up in a series, each with its own series.
+/// Returns the disks that this member regularly backs up in a series, each as its volume id and the id of its own
+/// series.
 fn backed_up_disks(
     view: &StateView,
-    me: NodeId,
-    (root, target): &SeriesKey,
+    local_member: NodeId,
+    key: &SeriesKey,
     series: VolumeId,
 ) -> Vec<(VolumeId, VolumeId)> {
-    if view.volume_owner(*root) != Some(me) {
+    let (root, target) = key;
+    if view.volume_owner(*root) != Some(local_member) {
         return Vec::new();
     }
     let volume = view.volume(*root);
     let Some(volume) = volume.filter(|volume| BACKUPS_TARGET.text(&volume.config()) == Some(target.as_str())) else {
         return Vec::new();
     };
-    let attached = volume.instance().map(|instance| view.volumes_to_back_up(instance)).unwrap_or_default();
-    let attached = attached.into_iter().filter(|(volume, _)| volume.content == Content::Block);
-    let own = (volume.content() == Content::Block).then_some((*root, series));
-    attached.map(|(volume, _)| (volume.id, volume_series(series, volume.id))).chain(own).collect()
+    let attached_volumes = volume.instance().map(|instance| view.volumes_to_back_up(instance)).unwrap_or_default();
+    let attached_volumes = attached_volumes.into_iter().filter(|(volume, _)| volume.content == Content::Block);
+    let root_disk = (volume.content() == Content::Block).then_some((*root, series));
+    attached_volumes.map(|(volume, _)| (volume.id, volume_series(series, volume.id))).chain(root_disk).collect()
 }

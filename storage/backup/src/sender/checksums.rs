@@ -17,7 +17,7 @@ pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: Volume
         return;
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
-    // Not a read lock: the snapshot of the backup is being removed at this moment.
+    // A read lock cannot be used, because the snapshot of the backup is being removed at this time.
     let _guard = pools.lock(volume).lock_for_export().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),

@@ -12,7 +12,7 @@ pub(crate) async fn check_store(store: &dyn ObjectStore) {
     assert_eq!(kind(store.get("a").await), ErrorKind::NotFound);
     for name in ["a", "b/c/one.1-x", "b/c/two", "b/d"] {
         ok(store.put(name, Bytes::from(format!("first {name}"))).await);
-        // As if the first reply had been lost.
+        // Repeat the call, as after a lost reply.
         for _ in 0..2 {
             ok(store.put(name, Bytes::from(name.to_owned())).await);
         }
@@ -21,13 +21,13 @@ pub(crate) async fn check_store(store: &dyn ObjectStore) {
     for (directory, names) in
         [("", &["a", "b"][..]), ("b", &["c", "d"]), ("b/c", &["one.1-x", "two"]), ("x", &[]), ("b/x", &[])]
     {
-        let mut found = ok(store.list(directory).await);
-        found.sort();
-        assert_eq!(found, names, "{directory:?}");
+        let mut listed_names = ok(store.list(directory).await);
+        listed_names.sort();
+        assert_eq!(listed_names, names, "{directory:?}");
     }
-    let large = Bytes::from(vec![7; MAX_OBJECT_SIZE]);
-    ok(store.put("b/d", large.clone()).await);
-    assert!(ok(store.get("b/d").await) == large);
+    let large_object = Bytes::from(vec![7; MAX_OBJECT_SIZE]);
+    ok(store.put("b/d", large_object.clone()).await);
+    assert!(ok(store.get("b/d").await) == large_object);
     ok(store.put("empty", Bytes::new()).await);
     assert!(ok(store.get("empty").await).is_empty());
     for _ in 0..2 {

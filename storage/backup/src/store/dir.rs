@@ -11,18 +11,18 @@ use bytes::Bytes;
 
 use super::{ERROR_SUBJECT, MAX_OBJECT_SIZE, ObjectStore};
 
-/// Only the agent needs the files.
+/// Only the agent needs access to the files.
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// A directory that exists. Whatever it contains, nothing outside of it is touched.
+/// An object store in an existing directory. Symbolic links in it cannot lead to files outside of it.
 #[derive(Debug, Clone)]
 pub struct Directory {
     path: PathBuf,
 }
 
 impl Directory {
-    /// The directory is opened again by each call: its disk may come and go.
+    /// The directory is opened again by each call, because its disk may be unmounted and mounted at any time.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Directory { path: path.into() }
     }
@@ -37,12 +37,13 @@ impl Directory {
         let name = PathBuf::from(name);
         let error_context = path.display().to_string();
         let object = name.display().to_string();
-        let done = spawn_blocking(step, move || {
+        // The flag in the error says whether the store's directory itself could not be opened.
+        let task = spawn_blocking(step, move || {
             let tree = Tree::open(&path).map_err(|error| (true, error))?;
             work(&tree, &name).map_err(|error| (false, error))
         });
-        done.await?.map_err(|(is_directory, error)| match error.kind() {
-            ErrorKind::NotFound if is_directory => {
+        task.await?.map_err(|(is_open_error, error)| match error.kind() {
+            ErrorKind::NotFound if is_open_error => {
                 Error::invalid(ERROR_SUBJECT, format!("there is no directory {error_context}"))
             }
             ErrorKind::NotFound => Error::not_found(object),

@@ -77,15 +77,15 @@ pub(crate) struct Login(Credentials);
 impl Login {
     /// Parses the text of a credentials file. The error names the missing line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let value = |name: &str| {
+        let find_value = |name: &str| {
             let mut lines = text.lines().filter_map(|line| line.split_once('='));
             lines.find_map(|(key, value)| key.trim().eq_ignore_ascii_case(name).then(|| value.trim().to_owned()))
         };
-        let needed =
-            |name: &str| value(name).filter(|v| !v.is_empty()).ok_or_else(|| format!("has no line {name} = ..."));
-        let key = needed("aws_access_key_id")?;
-        let secret = needed("aws_secret_access_key")?;
-        Ok(Login(match value("aws_session_token") {
+        let require_value =
+            |name: &str| find_value(name).filter(|v| !v.is_empty()).ok_or_else(|| format!("has no line {name} = ..."));
+        let key = require_value("aws_access_key_id")?;
+        let secret = require_value("aws_secret_access_key")?;
+        Ok(Login(match find_value("aws_session_token") {
             Some(token) => Credentials::new_with_token(key, secret, token),
             None => Credentials::new(key, secret),
         }))
@@ -114,10 +114,10 @@ impl S3Client {
 
     async fn server_access(&self) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
-        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        let allowed_addresses = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
             tls: self.fetcher.tls_config("").await?,
-            allowed,
+            allowed: allowed_addresses,
             proxies: Proxies::from_config(&view.config),
             policy: Default::default(),
         })
@@ -129,19 +129,19 @@ impl BucketStore {
     async fn send_with_retries(
         &self,
         method: Method,
-        url: impl Fn() -> String,
+        sign_url: impl Fn() -> String,
         upload: Option<&Upload>,
     ) -> Result<Bytes, StorageError> {
-        self.retry.run(|| Box::pin(self.send_once(&method, url(), upload))).await
+        self.retry.run(|| Box::pin(self.send_once(&method, sign_url(), upload))).await
     }
 
     async fn send_once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
-        let failed = |error: Error| match error {
+        let to_storage_error = |error: Error| match error {
             Error::Unreachable { .. } | Error::InvalidResponse { .. } => self.transient_error(chain(&error)),
             error => self.invalid_error(chain(&error)),
         };
-        let url = Url::parse(&url).map_err(failed)?;
-        let access = self.client.server_access().await.map_err(failed)?;
+        let url = Url::parse(&url).map_err(to_storage_error)?;
+        let access = self.client.server_access().await.map_err(to_storage_error)?;
         let request = Request::builder().method(method.clone()).uri("/");
         let request = match upload {
             // A content type disables the response deadline, so the upload may take as long as it needs.
@@ -151,21 +151,22 @@ impl BucketStore {
                 .body(Body::from(object.clone())),
             None => request.body(Body::empty()),
         };
-        let request = request.map_err(|error| failed(Error::refused(&url, error)))?;
+        let request = request.map_err(|error| to_storage_error(Error::refused(&url, error)))?;
         let response =
             tokio::time::timeout(REQUEST_TIMEOUT, self.connections.exchange(&access, &url, request, MAX_OBJECT_SIZE))
                 .await;
-        let (status, text) = response.map_err(|_| self.transient_error("no answer in time"))?.map_err(failed)?;
-        if status.is_success() { Ok(text) } else { Err(self.response_error(status, &String::from_utf8_lossy(&text))) }
+        let (status, body) =
+            response.map_err(|_| self.transient_error("no answer in time"))?.map_err(to_storage_error)?;
+        if status.is_success() { Ok(body) } else { Err(self.response_error(status, &String::from_utf8_lossy(&body))) }
     }
 
-    fn transient_error(&self, why: impl Into<String>) -> StorageError {
-        let place = format!("bucket {}", self.bucket.name());
-        StorageError::Host { place, step: "ask the store".into(), source: why.into().into() }
+    fn transient_error(&self, reason: impl Into<String>) -> StorageError {
+        let location = format!("bucket {}", self.bucket.name());
+        StorageError::Host { place: location, step: "ask the store".into(), source: reason.into().into() }
     }
 
-    fn invalid_error(&self, why: String) -> StorageError {
-        StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why }
+    fn invalid_error(&self, reason: String) -> StorageError {
+        StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why: reason }
     }
 
     /// Converts an error response of the store, whose body is XML.
@@ -176,19 +177,19 @@ impl BucketStore {
         };
         let code = xml_element("Code").unwrap_or_default();
         let message = [code.clone(), xml_element("Message").unwrap_or_default()].join(" ");
-        let what = format!("bucket {}", self.bucket.name());
-        let why = format!("the object store returned {status}: {message}");
+        let subject = format!("bucket {}", self.bucket.name());
+        let reason = format!("the object store returned {status}: {message}");
         match status {
-            StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what },
+            StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what: subject },
             _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => {
-                StorageError::NoSpace { place: what, step: "store backup".into(), source: why.into() }
+                StorageError::NoSpace { place: subject, step: "store backup".into(), source: reason.into() }
             }
-            StatusCode::NOT_IMPLEMENTED => self.invalid_error(why),
-            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.transient_error(why),
+            StatusCode::NOT_IMPLEMENTED => self.invalid_error(reason),
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.transient_error(reason),
             _ if status.is_server_error() || TRANSIENT_ERROR_CODES.contains(&code.as_str()) => {
-                self.transient_error(why)
+                self.transient_error(reason)
             }
-            _ => self.invalid_error(why),
+            _ => self.invalid_error(reason),
         }
     }
 
@@ -197,7 +198,7 @@ impl BucketStore {
         let mut names: Vec<String> = Vec::new();
         let mut token: Option<String> = None;
         loop {
-            let url = || {
+            let sign_url = || {
                 let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
                 list.with_prefix(prefix);
                 list.query_mut().insert("max-keys", PAGE_SIZE.to_string());
@@ -209,7 +210,7 @@ impl BucketStore {
                 }
                 list.sign(SIGNATURE_LIFETIME).to_string()
             };
-            let page = self.send_with_retries(Method::GET, url, None).await?;
+            let page = self.send_with_retries(Method::GET, sign_url, None).await?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
             let page = page.map_err(|error| {
                 self.transient_error(format!("it returned a listing that cannot be parsed: {error}"))
@@ -250,17 +251,17 @@ fn key_prefix(config: &Config) -> Result<String, StorageError> {
 
 /// Returns the bucket that a configuration names.
 fn configured_bucket(config: &Config) -> Result<Bucket, StorageError> {
-    let invalid = |why: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why };
+    let invalid_error = |reason: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why: reason };
     let endpoint = keys::S3_ENDPOINT.of(config);
     let name = keys::S3_BUCKET.of(config);
     let endpoint = endpoint.unwrap_or_default();
     let name = name.unwrap_or_default();
-    Url::parse(&endpoint).map_err(|error| invalid(error.to_string()))?;
+    Url::parse(&endpoint).map_err(|error| invalid_error(error.to_string()))?;
     let style = if keys::S3_PATH_STYLE.of(config) { UrlStyle::Path } else { UrlStyle::VirtualHost };
-    let parsed = endpoint.parse().map_err(|_| invalid(format!("{endpoint:?} is not a URL")))?;
-    Bucket::new(parsed, style, name, keys::S3_REGION.of(config)).map_err(|_| {
+    let endpoint_url = endpoint.parse().map_err(|_| invalid_error(format!("{endpoint:?} is not a URL")))?;
+    Bucket::new(endpoint_url, style, name, keys::S3_REGION.of(config)).map_err(|_| {
         let key = keys::S3_PATH_STYLE.name();
-        invalid(format!("is incompatible with the bucket name: set {key}=true"))
+        invalid_error(format!("is incompatible with the bucket name: set {key}=true"))
     })
 }
 
@@ -268,17 +269,19 @@ fn configured_bucket(config: &Config) -> Result<Bucket, StorageError> {
 impl ObjectStore for BucketStore {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), StorageError> {
         let key = format!("{}{name}", self.prefix);
-        let checksum = move || Upload { md5: BASE64_STANDARD.encode(Md5::digest(&object)), object };
-        let upload = spawn_blocking("checksum backup", checksum).await?;
-        let mut put = self.bucket.put_object(Some(&self.credentials), &key);
-        put.headers_mut().insert(CONTENT_MD5, upload.md5.as_str());
-        self.send_with_retries(Method::PUT, || put.sign(SIGNATURE_LIFETIME).to_string(), Some(&upload)).await.map(drop)
+        let add_checksum = move || Upload { md5: BASE64_STANDARD.encode(Md5::digest(&object)), object };
+        let upload = spawn_blocking("checksum backup", add_checksum).await?;
+        let mut request = self.bucket.put_object(Some(&self.credentials), &key);
+        request.headers_mut().insert(CONTENT_MD5, upload.md5.as_str());
+        self.send_with_retries(Method::PUT, || request.sign(SIGNATURE_LIFETIME).to_string(), Some(&upload))
+            .await
+            .map(drop)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         let key = format!("{}{name}", self.prefix);
-        let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(SIGNATURE_LIFETIME).to_string();
-        self.send_with_retries(Method::GET, url, None).await
+        let sign_url = || self.bucket.get_object(Some(&self.credentials), &key).sign(SIGNATURE_LIFETIME).to_string();
+        self.send_with_retries(Method::GET, sign_url, None).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StorageError> {

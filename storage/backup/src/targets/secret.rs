@@ -17,37 +17,37 @@ const MAX_FILE_SIZE: u64 = 64 << 10;
 /// Reads the key of a target.
 pub(super) async fn read_key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
     let remedy = "create it with `basalt backup key`, and copy it to all members";
-    let (what, text) = read(directory, format!("{name}.key"), remedy).await?;
-    let why = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
-    Key::parse(&text).map_err(|_| Error::Invalid { what, why: why.into() })
+    let (path, text) = read(directory, format!("{name}.key"), remedy).await?;
+    let reason = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
+    Key::parse(&text).map_err(|_| Error::Invalid { what: path, why: reason.into() })
 }
 
 /// Reads the login for the store of a target.
 pub(super) async fn read_login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
     let remedy = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
-    let (what, text) = read(directory, format!("{name}.s3"), remedy).await?;
-    Login::parse(&text).map_err(|why| Error::Invalid { what, why })
+    let (path, text) = read(directory, format!("{name}.s3"), remedy).await?;
+    Login::parse(&text).map_err(|reason| Error::Invalid { what: path, why: reason })
 }
 
-/// Returns the path of a file, and its text.
+/// Returns the path of a file, and its text. `remedy` is the advice in the error if the file is missing.
 async fn read(directory: &Path, name: String, remedy: &str) -> Result<(String, String), Error> {
     let path = directory.join(name);
-    let what = path.display().to_string();
-    let read = spawn_blocking("read key", move || -> io::Result<(u32, String)> {
+    let path_text = path.display().to_string();
+    let read_task = spawn_blocking("read key", move || -> io::Result<(u32, String)> {
         let file = std::fs::File::open(&path)?;
         let mode = file.metadata()?.permissions().mode();
         let mut bytes = Vec::new();
         file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
         Ok((mode, basalt_runtime::fs::decode_text(&bytes)?))
     });
-    let invalid = |why: String| Error::Invalid { what: what.clone(), why };
-    match read.await? {
-        Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid("is readable by other users: `chmod 600` it".into())),
-        Ok((_, text)) => Ok((what, text)),
+    let invalid_error = |reason: String| Error::Invalid { what: path_text.clone(), why: reason };
+    match read_task.await? {
+        Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid_error("is readable by other users: `chmod 600` it".into())),
+        Ok((_, text)) => Ok((path_text, text)),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err(invalid(format!("is missing on this member: {remedy}")))
+            Err(invalid_error(format!("is missing on this member: {remedy}")))
         }
-        Err(error) => Err(invalid(format!("cannot be read: {error}"))),
+        Err(error) => Err(invalid_error(format!("cannot be read: {error}"))),
     }
 }
 

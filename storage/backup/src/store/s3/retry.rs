@@ -1,4 +1,5 @@
-//! Repeats failed requests: for minutes during a transfer, and otherwise only briefly, as a user waits for the answer.
+//! Repeats failed S3 requests: for minutes during a backup or restore, and otherwise only briefly, because a user waits
+//! for the answer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,18 +30,18 @@ impl Retry {
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(20));
-        let started = Instant::now();
+        let started_at = Instant::now();
         let mut first_failure = None;
         loop {
             let error = match request().await {
                 Err(error) if error.kind() == ErrorKind::Host => error,
-                done => return done,
+                result => return result,
             };
-            let failed = *first_failure.get_or_insert_with(Instant::now);
+            let failed_at = *first_failure.get_or_insert_with(Instant::now);
             let deadline = if self.in_transfer.load(Ordering::Relaxed) {
-                failed + TRANSFER_RETRY_PERIOD
+                failed_at + TRANSFER_RETRY_PERIOD
             } else {
-                started + INTERACTIVE_RETRY_PERIOD
+                started_at + INTERACTIVE_RETRY_PERIOD
             };
             if Instant::now() >= deadline {
                 // The transfer has failed. Its other requests and its clean-up must not wait as long again.

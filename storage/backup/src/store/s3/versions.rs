@@ -44,17 +44,17 @@ type Versions = BTreeMap<String, Vec<String>>;
 
 impl BucketStore {
     pub(super) async fn erase_object(&self, key: &str) -> Result<(), Error> {
-        let versions = self.list_versions(key).await?.and_then(|mut all| all.remove(key));
+        let versions = self.list_versions(key).await?.and_then(|mut versions_by_key| versions_by_key.remove(key));
         self.delete_all_versions(key, &versions.unwrap_or_default()).await
     }
 
     pub(super) async fn erase_below(&self, prefix: &str) -> Result<(), Error> {
-        let all = match self.list_versions(prefix).await? {
-            Some(all) => all,
+        let versions_by_key = match self.list_versions(prefix).await? {
+            Some(versions_by_key) => versions_by_key,
             None => self.list_keys(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
         };
-        let removals =
-            stream::iter(all).map(|(key, versions)| async move { self.delete_all_versions(&key, &versions).await });
+        let removals = stream::iter(versions_by_key)
+            .map(|(key, versions)| async move { self.delete_all_versions(&key, &versions).await });
         removals.buffer_unordered(CONCURRENT_REMOVALS).try_collect().await
     }
 
@@ -66,18 +66,18 @@ impl BucketStore {
         for id in versions.iter().rev() {
             match self.delete(key, Some(id)).await {
                 Err(error) if error.kind() == ErrorKind::Invalid => return self.delete(key, None).await,
-                deleted => deleted?,
+                result => result?,
             }
         }
         Ok(())
     }
 
     async fn delete(&self, key: &str, version: Option<&str>) -> Result<(), Error> {
-        let mut delete = self.bucket.delete_object(Some(&self.credentials), key);
+        let mut request = self.bucket.delete_object(Some(&self.credentials), key);
         if let Some(id) = version {
-            delete.query_mut().insert("versionId", id);
+            request.query_mut().insert("versionId", id);
         }
-        match self.send_with_retries(Method::DELETE, || delete.sign(SIGNATURE_LIFETIME).to_string(), None).await {
+        match self.send_with_retries(Method::DELETE, || request.sign(SIGNATURE_LIFETIME).to_string(), None).await {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -85,12 +85,12 @@ impl BucketStore {
 
     /// Lists the versions below a prefix. `None` if the store does not support that, or denies it to these credentials.
     async fn list_versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
-        let mut all = Versions::new();
+        let mut versions_by_key = Versions::new();
         let mut marker = None::<(String, String)>;
         loop {
             // The library has no such action; an empty key addresses the bucket.
-            let mut list = self.bucket.get_object(Some(&self.credentials), "");
-            let query = list.query_mut();
+            let mut request = self.bucket.get_object(Some(&self.credentials), "");
+            let query = request.query_mut();
             query.insert("versions", "");
             query.insert("prefix", prefix);
             query.insert("max-keys", PAGE_SIZE.to_string());
@@ -98,19 +98,21 @@ impl BucketStore {
                 query.insert("key-marker", key);
                 query.insert("version-id-marker", version);
             }
-            let text =
-                match self.send_with_retries(Method::GET, || list.sign(SIGNATURE_LIFETIME).to_string(), None).await {
-                    Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
-                    text => text?,
-                };
+            let text = match self
+                .send_with_retries(Method::GET, || request.sign(SIGNATURE_LIFETIME).to_string(), None)
+                .await
+            {
+                Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
+                text => text?,
+            };
             let Ok(page) = instant_xml::from_str::<VersionPage>(&String::from_utf8_lossy(&text)) else {
                 return Ok(None);
             };
             for version in page.versions.into_iter().filter(|version| is_below(&version.key, prefix)) {
-                all.entry(version.key).or_default().push(version.id);
+                versions_by_key.entry(version.key).or_default().push(version.id);
             }
             if !page.is_truncated {
-                return Ok(Some(all));
+                return Ok(Some(versions_by_key));
             }
             marker = page.next_key.zip(page.next_version).filter(|(key, _)| !key.is_empty());
             if marker.is_none() {
