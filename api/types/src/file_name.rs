@@ -1,6 +1,7 @@
 //! File names and paths as text, for directory listings and the `path` parameter.
 //!
-//! A byte that is not valid UTF-8 becomes NUL and two hexadecimal digits. No name contains NUL, so all others are unchanged.
+//! A byte that is not valid UTF-8 is encoded as NUL and two hexadecimal digits. No file name contains NUL, so valid
+//! UTF-8 names are unchanged.
 
 /// Returns the text for a name or path.
 pub fn encode(name: &[u8]) -> String {
@@ -12,7 +13,8 @@ pub fn encode(name: &[u8]) -> String {
     text
 }
 
-/// Reverses [`encode`]. `None` if an escape is malformed, or stands for an ASCII character: it could hide a slash.
+/// Reverses `encode`. Returns `None` if an escape is malformed or stands for an ASCII character, which could hide a
+/// slash.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let mut parts = text.split('\0');
     let mut name = parts.next()?.as_bytes().to_vec();

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Series of equal length, oldest point first. A point is null if nothing was measured.
+/// Time series of equal length, oldest point first. A point is null if nothing was measured.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -11,16 +11,20 @@ pub struct History {
     pub start: u64,
     /// Seconds per point.
     pub step: u64,
-    /// CPUs kept busy on average, and in the busiest 10 seconds.
+    /// Average number of busy CPUs.
     pub cpu: Vec<Option<f32>>,
+    /// Number of busy CPUs in the busiest 10 seconds.
     pub cpu_peak: Vec<Option<f32>>,
-    /// Bytes used.
+    /// Bytes of memory used.
     pub memory: Vec<Option<f32>>,
+    /// Bytes of disk space used.
     pub disk: Vec<Option<f32>>,
-    /// Bytes per second from and to disks.
+    /// Bytes per second read from disks.
     pub read: Vec<Option<f32>>,
+    /// Bytes per second written to disks.
     pub written: Vec<Option<f32>>,
-    /// Bytes per second from and to networks.
+    /// Bytes per second received from networks.
     pub received: Vec<Option<f32>>,
+    /// Bytes per second sent to networks.
     pub sent: Vec<Option<f32>>,
 }

@@ -122,7 +122,7 @@ pub struct ExportPost {
     pub certificate: String,
     /// Project on the target that receives the image.
     pub project: String,
-    /// Profiles of the target for the image. Those that it has here may not exist there.
+    /// The image's profiles on the target. Its profiles on this server may not exist there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub profiles: Vec<String>,
 }

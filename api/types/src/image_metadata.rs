@@ -17,7 +17,7 @@ pub struct ImageMetadata {
     pub creation_date: i64,
     /// Seconds since 1970; 0 for never.
     pub expiry_date: i64,
-    #[serde(deserialize_with = "texts")]
+    #[serde(deserialize_with = "scalars_as_text")]
     #[cfg_attr(feature = "schema", schemars(with = "Map"))]
     pub properties: Map,
     /// Templates, by the path of the file in the guest that each generates.
@@ -40,12 +40,13 @@ pub struct ImageTemplate {
     /// Name of the template.
     pub template: String,
     /// Variables of the template, in addition to those of the instance.
-    #[serde(deserialize_with = "texts")]
+    #[serde(deserialize_with = "scalars_as_text")]
     #[cfg_attr(feature = "schema", schemars(with = "Map"))]
     pub properties: Map,
 }
 
-/// `metadata.yaml` as it is written. Plain values of properties are text: the release `22.10` is not the number 22.1.
+/// `metadata.yaml` as it is parsed from an image. Unquoted property values are text: the release `22.10` is not the
+/// number 22.1.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct MetadataYaml {
@@ -69,27 +70,30 @@ type Texts = Option<BTreeMap<String, Option<String>>>;
 
 impl From<MetadataYaml> for ImageMetadata {
     fn from(yaml: MetadataYaml) -> Self {
-        let map = |texts: Texts| -> Map {
-            texts.unwrap_or_default().into_iter().map(|(key, text)| (key, text.unwrap_or_default())).collect()
+        let to_map = |properties: YamlProperties| -> Map {
+            properties.unwrap_or_default().into_iter().map(|(key, text)| (key, text.unwrap_or_default())).collect()
         };
-        let template = |(path, yaml): (String, TemplateYaml)| {
+        let to_template = |(path, yaml): (String, TemplateYaml)| {
             let TemplateYaml { when, create_only, template, properties } = yaml;
-            (path, ImageTemplate { when: when.unwrap_or_default(), create_only, template, properties: map(properties) })
+            (
+                path,
+                ImageTemplate { when: when.unwrap_or_default(), create_only, template, properties: to_map(properties) },
+            )
         };
         ImageMetadata {
             architecture: yaml.architecture,
             creation_date: yaml.creation_date,
             expiry_date: yaml.expiry_date,
-            properties: map(yaml.properties),
-            templates: yaml.templates.unwrap_or_default().into_iter().map(template).collect(),
+            properties: to_map(yaml.properties),
+            templates: yaml.templates.unwrap_or_default().into_iter().map(to_template).collect(),
         }
     }
 }
 
-/// Accepts scalars as text: clients send `"release": 12`.
-fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
-    let given: BTreeMap<String, Value> = or_default(from)?;
-    let text = |value: Value| match value {
+/// Deserializes a map, and converts its scalar values to text: clients send `"release": 12`.
+fn scalars_as_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Map, D::Error> {
+    let values: BTreeMap<String, Value> = or_default(deserializer)?;
+    let to_text = |value: Value| match value {
         Value::String(text) => Ok(text),
         Value::Null => Ok(String::new()),
         Value::Bool(value) => Ok(value.to_string()),
@@ -98,7 +102,7 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
             Err(serde::de::Error::custom("every value in properties must be a string"))
         }
     };
-    given.into_iter().map(|(key, value)| Ok((key, text(value)?))).collect()
+    values.into_iter().map(|(key, value)| Ok((key, to_text(value)?))).collect()
 }
 
 /// Body of a `PATCH` request.

@@ -51,7 +51,7 @@ pub struct Full {
     /// Only in the response for a single instance, and only if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<super::placement::Placement>,
-    /// Whether it could fail over, and whether its standby copies and backups are good.
+    /// The state of the instance's failover, standby copies and backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<super::protection::Protection>,
     pub state: State,
@@ -222,15 +222,15 @@ pub struct Rename {
     /// Move the instance without its snapshots, which are deleted when it has moved.
     pub instance_only: bool,
     pub container_only: bool,
-    /// How long a running instance may be down, in milliseconds. If it takes longer to shut down and start, or writes so much
-    /// that its last changes take too long, it is not moved. Without this, it is down for as short as possible.
+    /// Maximum downtime of a running instance, in milliseconds. The instance is not moved if its shutdown and start, or
+    /// the copy of its last changes, would take longer. If absent, the downtime is kept as short as possible.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_downtime_ms: Option<u64>,
-    /// The member that the plan of this move has named. The instance goes there, or the request is refused. Unlike a member
-    /// in `?target=`, it does not keep a later rebalancing from moving the instance.
+    /// The target member from the plan of this move. The instance is moved there, or the request is refused. Unlike a
+    /// member in `?target=`, it does not prevent a later rebalancing from moving the instance.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub planned_member: String,
-    /// The other server, if this one connects to it.
+    /// The receiving server, if this server connects to it (push mode).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
     /// Incus sends this field and the two below with capital letters.
@@ -306,7 +306,7 @@ pub struct Control {
     pub signal: Option<i32>,
 }
 
-/// Refusals of requests that need a stopped instance, in the words of stock servers. Members check everything else
+/// Error messages of requests that need a stopped instance, as LXD and Incus word them. Members check everything else
 /// first, so a client that gets one of these may stop the instance and repeat the request.
 pub mod running {
     pub const DELETE: &str = "Instance is running";

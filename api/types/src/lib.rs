@@ -1,11 +1,9 @@
-//! Wire types of the `/1.0` API: field names and shapes as LXD 5.0 and Incus 6.0 speak them.
+//! Wire types of the `/1.0` API, with the field names and shapes of LXD 5.0 and Incus 6.0. They are shared by the
+//! server, the client and the command line, with one module for each kind of object.
 //!
-//! **Purpose.** The contract between the client, the command line and the API: one module for each object.
-//!
-//! **Invariants.** Every type is both read and written. Unknown fields are ignored and missing ones take their empty
-//! value, because clients of very different versions send whole objects back.
-//!
-//! **Not here.** Validation: the API does it when it turns these values into types of the model.
+//! Unknown fields are ignored and missing ones take their empty value, because clients of very different versions send
+//! whole objects back. Values are not validated here: the API does that when it converts them to the types of the
+//! model.
 
 pub mod access;
 pub mod acl;
@@ -79,6 +77,6 @@ pub fn percent_decode(segment: &str) -> String {
 }
 
 /// Deserializes null as the default. YAML has null for `key:` without a value, and Go clients send it for a nil map.
-fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
-    Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
+fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }

@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Header that carries the proof of a login.
+/// Header that carries the proof of a login: a secret that must accompany the login's cookie in every request.
 pub const PROOF_HEADER: &str = "x-basalt-proof";
 
-macro_rules! objects {
-    ($($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $field:ident: $kind:ty,)* })*) => {$(
+macro_rules! wire_structs {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $kind:ty,)* })*) => {$(
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
         #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(default)]
-        pub struct $name { $($(#[$about])* pub $field: $kind,)* }
+        pub struct $name { $($(#[$field_doc])* pub $field: $kind,)* }
     )*};
 }
 
-objects! {
+wire_structs! {
     /// A login of a browser or of `basalt login`.
     Login {
         id: String,
@@ -24,11 +24,11 @@ objects! {
         name: String,
         /// `link`, `password` or `oidc`.
         method: String,
-        /// IP address at which it started.
+        /// IP address from which the login was started.
         address: String,
         created_at: String,
         expires_at: String,
-        /// Whether this request was made with it.
+        /// Whether this request was made with this login.
         current: bool,
     }
 
@@ -92,7 +92,8 @@ objects! {
         expires_at: String,
     }
 
-    /// A path with its query. In the response it has a ticket, which replaces the proof for 60 seconds.
+    /// A path with its query. In the response, the query includes a ticket, which replaces the `X-Basalt-Proof` header
+    /// for 60 seconds.
     Ticket {
         url: String,
     }

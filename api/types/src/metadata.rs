@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /1.0/metadata/configuration`: kind of object, then group of keys.
+/// `GET /1.0/metadata/configuration`: the keys, by kind of object and then by group.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Configuration"))]
 #[serde(default)]

@@ -13,12 +13,12 @@ pub struct Migration {
     pub from: String,
     /// Member that it moves to; empty until one is chosen.
     pub to: String,
-    /// `waiting` for a member, `copying`, `stopping` the instance, or `down` for the last changes.
+    /// `waiting` for a target member, `copying`, `stopping` the instance, or `down` while its last changes are copied.
     pub status: String,
-    /// How far the copy is, as the operation of the move shows it; empty if that is not known.
+    /// Progress of the copy, as the move's operation shows it; empty if unknown.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub progress: String,
-    /// When this copy began; empty if that is not known. What a running instance has changed meanwhile is copied again.
+    /// When the current copy began; empty if unknown. Data that a running instance changes meanwhile is copied again.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub since: String,
 }
@@ -28,18 +28,18 @@ pub struct Migration {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MigrationGuest"))]
 #[serde(rename_all = "lowercase")]
 pub enum Guest {
-    /// It runs on.
+    /// The guest keeps running.
     Runs,
-    /// It runs until its last changes are copied, and restarts on the target.
+    /// The guest runs until its last changes are copied, and restarts on the target.
     Restarts,
-    /// It has to be stopped, or was lost with its member.
+    /// The guest has to be stopped, or was lost with its member.
     Stops,
-    /// It does not run.
+    /// The guest is not running.
     #[default]
     Down,
 }
 
-/// What a move, an evacuation or a fence would do to an instance, as things are now.
+/// What a move, an evacuation or a fence would do to an instance in the current state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MigrationPlan"))]
 #[serde(default)]
@@ -50,18 +50,18 @@ pub struct Plan {
     pub from: String,
     /// Member that it would move to; empty if it would stay.
     pub to: String,
-    /// Why it would be that member.
+    /// Why that member is chosen.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     pub guest: Guest,
     /// Whether the guest is paused. Only set in the results of an evacuation or a restore.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// What keeps it from moving, or its guest from running on.
+    /// What prevents the instance from moving, or its guest from staying up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
-    /// How long it would be down, in milliseconds, going by its last shutdown, its last start and its last move. `None` if it
-    /// does not run on while it is moved, or if that is not known.
+    /// Estimated downtime in milliseconds, from the instance's last shutdown, start and move. Absent if the guest does
+    /// not keep running during the move, or if the downtime is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
     /// Estimated bytes that the move would send: its volumes, their snapshots, and the memory of a VM that migrates live.

@@ -1,7 +1,7 @@
 //! Reads a stream of `multipart/form-data`, the format of a split image in an upload or download.
 //!
 //! Memory use is bounded, whatever the peer sends. axum's parser buffers a preamble or part header of any length.
-//! The boundary may be split between two chunks, so the reader always holds back as many bytes as it is long.
+//! The boundary may be split between two chunks, so the reader holds back the bytes that could be its beginning.
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
@@ -24,26 +24,26 @@ pub struct Reader<S, F> {
     /// `\r\n--boundary`
     delimiter: Vec<u8>,
     buffer: BytesMut,
-    malformed: F,
+    malformed_error: F,
 }
 
 impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, F> {
-    /// `malformed` creates the error for a malformed body.
-    pub fn new(chunks: S, content_type: &str, malformed: F) -> Result<Self, E> {
-        let boundary =
-            header_parameter(content_type, "boundary").ok_or_else(|| malformed("multipart body without a boundary"))?;
+    /// `malformed_error` creates the error for a malformed body.
+    pub fn new(chunks: S, content_type: &str, malformed_error: F) -> Result<Self, E> {
+        let boundary = header_parameter(content_type, "boundary")
+            .ok_or_else(|| malformed_error("multipart body without a boundary"))?;
         // The first boundary has no line break before it. Prepending one lets it match like all others.
         let buffer = BytesMut::from(&b"\r\n"[..]);
-        Ok(Self { chunks, delimiter: format!("\r\n--{boundary}").into_bytes(), buffer, malformed })
+        Ok(Self { chunks, delimiter: format!("\r\n--{boundary}").into_bytes(), buffer, malformed_error })
     }
 
     /// The next part, `None` after the last. The current part must have been read to its end.
     pub async fn next_part(&mut self) -> Result<Option<Part>, E> {
-        let mut skipped = 0;
+        let mut preamble_bytes = 0;
         while let Some(preamble) = self.next_chunk().await? {
-            skipped += preamble.len();
-            if skipped > MAX_HEADER_BYTES {
-                return Err((self.malformed)("multipart preamble too long"));
+            preamble_bytes += preamble.len();
+            if preamble_bytes > MAX_HEADER_BYTES {
+                return Err((self.malformed_error)("multipart preamble too long"));
             }
         }
         self.buffer.advance(self.delimiter.len());
@@ -56,10 +56,10 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
                 let head = self.buffer.split_to(end + 4);
                 return parse(&String::from_utf8_lossy(&head))
                     .map(Some)
-                    .ok_or_else(|| (self.malformed)("part without name"));
+                    .ok_or_else(|| (self.malformed_error)("part without name"));
             }
             if self.buffer.len() > MAX_HEADER_BYTES {
-                return Err((self.malformed)("part header too long"));
+                return Err((self.malformed_error)("part header too long"));
             }
             self.read_chunk().await?;
         }
@@ -68,12 +68,12 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
     /// The next bytes of the current part, `None` at its end.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, E> {
         loop {
-            if let Some(at) = find(&self.buffer, &self.delimiter) {
-                return Ok((at > 0).then(|| self.buffer.split_to(at).freeze()));
+            if let Some(delimiter_offset) = find(&self.buffer, &self.delimiter) {
+                return Ok((delimiter_offset > 0).then(|| self.buffer.split_to(delimiter_offset).freeze()));
             }
-            let safe = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
-            if safe > 0 {
-                return Ok(Some(self.buffer.split_to(safe).freeze()));
+            let safe_length = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
+            if safe_length > 0 {
+                return Ok(Some(self.buffer.split_to(safe_length).freeze()));
             }
             self.read_chunk().await?;
         }
@@ -92,7 +92,7 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
                 self.buffer.extend_from_slice(&chunk?);
                 Ok(())
             }
-            None => Err((self.malformed)("multipart body ended early")),
+            None => Err((self.malformed_error)("multipart body ended early")),
         }
     }
 }

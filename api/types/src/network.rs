@@ -108,7 +108,7 @@ pub struct PacketPath {
     /// Gateways for outgoing traffic, by priority, highest first.
     pub gateways: Vec<Gateway>,
     pub ports: Vec<PathPort>,
-    /// Reason why the places of ports and the active gateway are unknown; empty when they are known.
+    /// Reason why the locations of ports and the active gateway are unknown; empty when they are known.
     pub lacking: String,
 }
 

@@ -62,7 +62,7 @@ impl Status {
 
     fn row(self) -> (u16, &'static str) {
         let row = Self::TABLE.iter().find(|(status, ..)| *status == self);
-        row.map_or((112, "Error"), |(_, code, word)| (*code, *word))
+        row.map_or((112, "Error"), |(_, code, text)| (*code, *text))
     }
 
     /// The numeric code in the API.

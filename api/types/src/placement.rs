@@ -1,4 +1,5 @@
-//! Why an instance is on its member, and where a new one would go. LXD and Incus do not have these.
+//! The reason for an instance's placement, and the planned placement of a new instance. LXD and Incus do not have
+//! these.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "InstancePlacement"))]
 #[serde(default)]
 pub struct Placement {
+    /// An identifier of the cause, for programs.
     pub cause: String,
     /// The cause in words, such as `Evacuated from node1`.
     pub message: String,
@@ -14,15 +16,15 @@ pub struct Placement {
     pub reason: String,
 }
 
-/// Where a new instance would be placed, as things are now.
+/// Where a new instance would be placed in the current state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "InstancePlan"))]
 #[serde(default)]
 pub struct Plan {
-    /// Empty if no member can take it.
+    /// Empty if no member can host the instance.
     pub member: String,
-    /// Why it would be that member. Empty for callers who may not see the load of members.
+    /// Why that member is chosen. Empty for callers who may not see the load of members.
     pub reason: String,
-    /// Why no member can take it.
+    /// Why no member can host the instance.
     pub obstacles: Vec<String>,
 }

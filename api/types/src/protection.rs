@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How good a state is: `off` if nobody has asked for this protection, `unknown` if the member that answers cannot tell,
-/// `warning` if it protects less than its configuration asks for, and `bad` if it does not protect.
+/// The rating of a protection: `off` if it is not configured, `good`, `unknown` if the member that answers cannot tell,
+/// `warning` if it protects less than its configuration requires, and `bad` if it does not protect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "VerdictLevel"))]
 #[serde(rename_all = "lowercase")]

@@ -74,7 +74,7 @@ pub struct Memory {
     pub total: u64,
 }
 
-/// Always empty: Basalt does not detect cards.
+/// Always empty: Basalt does not detect graphics or network cards.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HostCards"))]
 #[serde(default)]

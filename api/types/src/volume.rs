@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Map;
 
-/// One volume: a custom one, which a user has made, or that of an instance or an image.
+/// One volume: a custom volume, which a user has created, or the volume of an instance or an image.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Volume {
-    /// In lists also `volume/snapshot`: snapshots are entries of their own.
+    /// In lists, each snapshot is a separate entry, named `volume/snapshot`.
     pub name: String,
     /// `custom`, `container`, `virtual-machine` or `image`.
     #[serde(rename = "type")]
@@ -72,7 +72,7 @@ pub struct Source {
     /// URL of the operation that sends the volume.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub operation: String,
-    /// The certificate that the other server has.
+    /// The certificate of the other server.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub certificate: String,
     /// Secrets of the operation's websockets.
@@ -87,7 +87,7 @@ pub struct Source {
 pub struct Put {
     pub description: Option<String>,
     pub config: Option<Map>,
-    /// Name of the snapshot to restore. Then the other fields mean nothing.
+    /// Name of the snapshot to restore. If it is set, the other fields are ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,
 }
@@ -112,7 +112,7 @@ pub struct Change {
     /// Where the volume is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
-    /// The other server, if this one connects to it.
+    /// The receiving server, if this server connects to it (push mode).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
 }
@@ -122,9 +122,9 @@ pub struct Change {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MigrationTarget"))]
 #[serde(default)]
 pub struct Target {
-    /// URL of the operation that receives.
+    /// URL of the receiving operation.
     pub operation: String,
-    /// The certificate that the other server has.
+    /// The certificate of the other server.
     pub certificate: String,
     /// Secrets of the operation's websockets.
     pub secrets: Map,
@@ -135,7 +135,7 @@ pub struct Target {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "VolumeState"))]
 #[serde(default)]
 pub struct State {
-    /// `null` if that is not known.
+    /// `null` if the usage is unknown.
     pub usage: Option<Usage>,
 }
 
@@ -154,13 +154,13 @@ pub struct Usage {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "VolumeSnapshot"))]
 #[serde(default)]
 pub struct Snapshot {
-    /// In lists `volume/snapshot`.
+    /// In lists, `volume/snapshot`.
     pub name: String,
     pub description: String,
     pub content_type: String,
     pub config: Map,
     pub created_at: String,
-    /// In lists absent for never; else the zero time.
+    /// For a snapshot that never expires, absent in lists, and the zero time elsewhere.
     pub expires_at: Option<String>,
 }
 
