@@ -83,9 +83,11 @@ struct Host {
     cgroup_layout: Layout,
     /// The guests whose agents must not be called until the module `contact` has reached them.
     pending_contacts: PendingContacts,
+    /// The periodic calls to guest agents that are in progress.
     agent_calls: AgentCalls,
     /// Notified when the migration of any VM changes its state, or begins another round.
     migration_events: Notify,
+    /// The guest memory that the migrations in progress will allocate on this host.
     migration_allocations: Allocations,
 }
 
@@ -114,6 +116,7 @@ pub struct QemuDriver {
     version: OnceCell<Version>,
     accelerator: OnceCell<Accelerator>,
     host_cpu_cache: HostCpuCache,
+    /// The resumed guests whose agents are expected to become reachable again.
     resumed_guests: ResumedGuests,
     /// Machine types that QEMU had when it was last asked.
     machine_types: Mutex<BTreeSet<String>>,
@@ -123,8 +126,8 @@ pub struct QemuDriver {
     event_listeners: EventListeners,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
-    /// Held from reading the list of a VM's layers until QEMU uses them. Separate from `locks`, which a shutdown holds
-    /// for a long time.
+    /// Held from reading the list of a VM's qcow2 layers until QEMU uses them. Separate from `locks`, which a shutdown
+    /// holds for a long time.
     layer_locks: InstanceLocks,
     disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
     guest_api_sockets: Sockets,
