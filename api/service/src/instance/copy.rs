@@ -17,42 +17,42 @@ pub(crate) fn find_source(
     project: &ProjectName,
     body: &Post,
 ) -> Result<(Instance, Option<SnapshotId>, Spec), Error> {
-    let requested = &body.source;
-    let project = match requested.project.as_str() {
+    let requested_source = &body.source;
+    let project = match requested_source.project.as_str() {
         "" => project.clone(),
         text => call.project_named(text)?,
     };
-    let (name, point) = match requested.source.split_once('/') {
-        Some((name, point)) => (name, Some(point)),
-        None => (requested.source.as_str(), None),
+    let (name, snapshot_name) = match requested_source.source.split_once('/') {
+        Some((name, snapshot_name)) => (name, Some(snapshot_name)),
+        None => (requested_source.source.as_str(), None),
     };
     if name.is_empty() {
         return Err(Error::invalid("source.source", "names no instance"));
     }
-    let missing = || Error::NotFound(format!("Instance {name:?}"));
-    let valid = InstanceName::new(name).map_err(|_| missing())?;
-    let instance = call.view.instance(&project, &valid).cloned().ok_or_else(missing)?;
-    match point {
+    let not_found = || Error::NotFound(format!("Instance {name:?}"));
+    let valid_name = InstanceName::new(name).map_err(|_| not_found())?;
+    let instance = call.view.instance(&project, &valid_name).cloned().ok_or_else(not_found)?;
+    match snapshot_name {
         None => {
             let spec = instance.spec.clone();
             Ok((instance, None, spec))
         }
-        Some(point) => {
-            let found = snapshot::find_of_instance(&call.view, &instance, point)?;
-            Ok((instance, Some(found.id), found.spec))
+        Some(snapshot_name) => {
+            let source_snapshot = snapshot::find_of_instance(&call.view, &instance, snapshot_name)?;
+            Ok((instance, Some(source_snapshot.id), source_snapshot.spec))
         }
     }
 }
 
-/// Returns the copy's spec: the source's, overridden by the request. Values generated for the source are generated
-/// again. `refreshed_devices` are the devices of a copy that is refreshed.
+/// Returns the copy's spec: the source's, overridden by the request. Values that were generated for the source are
+/// generated again. If an existing copy is refreshed, `refreshed_devices` are its devices.
 pub(crate) fn build_spec(
     call: &Call,
     project: &ProjectName,
     body: &Post,
     refreshed_devices: &Devices,
 ) -> Result<Spec, Error> {
-    let (instance, point, source_spec) = find_source(call, project, body)?;
+    let (instance, source_snapshot, source_spec) = find_source(call, project, body)?;
     if !body.kind.is_empty() && spec::parse_kind(&body.kind)? != source_spec.kind {
         return Err(Error::invalid("type", format!("the source is a {}", source_spec.kind.as_str())));
     }
@@ -69,13 +69,17 @@ pub(crate) fn build_spec(
         None => source_spec.profiles.iter().map(ToString::to_string).collect(),
     };
     // A snapshot may refer to objects that have since been deleted, and clients send those references back.
-    let lost = adapt::devices_with_deleted_targets(&call.view, &instance.project, &source_spec);
-    let mut unusable = devices.clone();
-    unusable.retain(|name, properties| lost.contains_key(name) && source_spec.devices.get(name) == Some(properties));
-    let lost = adapt::deleted_profiles(&call.view, &instance.project, &source_spec);
-    let exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
-    profile_names.retain(|profile_names| !lost.iter().any(|name| name.as_str() == profile_names && !exists(name)));
-    let without_snapshots = point.is_some() || body.source.instance_only || body.source.container_only;
+    let broken_devices = adapt::devices_with_deleted_targets(&call.view, &instance.project, &source_spec);
+    let mut unusable_devices = devices.clone();
+    unusable_devices.retain(|name, device_config| {
+        broken_devices.contains_key(name) && source_spec.devices.get(name) == Some(device_config)
+    });
+    let deleted_profiles = adapt::deleted_profiles(&call.view, &instance.project, &source_spec);
+    let profile_exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
+    profile_names.retain(|profile_name| {
+        !deleted_profiles.iter().any(|name| name.as_str() == profile_name && !profile_exists(name))
+    });
+    let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
     let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
     let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
     address::keep_own_addresses(
@@ -86,7 +90,7 @@ pub(crate) fn build_spec(
     let mut spec = Spec {
         kind: source_spec.kind,
         architecture: source_spec.architecture.clone(),
-        origin: Origin::Copy(Box::new(CopyOf { source: instance.id, point, snapshots })),
+        origin: Origin::Copy(Box::new(CopyOf { source: instance.id, point: source_snapshot, snapshots })),
         description: if body.description.is_empty() {
             source_spec.description.clone()
         } else {
@@ -97,7 +101,7 @@ pub(crate) fn build_spec(
         devices,
         profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
     };
-    set_aside::devices(&call.view, project, &mut spec, unusable.keys());
+    set_aside::devices(&call.view, project, &mut spec, unusable_devices.keys());
     // Preserve the security settings that the source has from its profiles. Another project has different profiles, and
     // the settings of a deleted profile are known only from the instance.
     let has_same_profiles = body
@@ -105,7 +109,7 @@ pub(crate) fn build_spec(
         .as_ref()
         .is_none_or(|names| names.iter().map(String::as_str).eq(source_spec.profiles.iter().map(ProfileName::as_str)));
     if has_same_profiles {
-        let security_source = if lost.is_empty() { &source_spec } else { &instance.spec };
+        let security_source = if deleted_profiles.is_empty() { &source_spec } else { &instance.spec };
         protection::keep_filters(
             &call.view,
             project,
@@ -133,14 +137,20 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
     }
     let (Instance { project, .. }, _, source_spec) = find_source(call, &call.project()?, body)?;
     let profiles = adapt::deleted_profiles(&call.view, &project, &source_spec);
-    let left_out =
+    let omissions =
         adapt::describe_omissions(&profiles, &adapt::devices_with_deleted_targets(&call.view, &project, &source_spec));
-    let deleted = (!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; ")));
-    let mut taken = address::unavailable_addresses(&call.view, &call.project()?, &source_spec.devices);
-    for (name, addresses) in &mut taken {
-        addresses.retain(|key, address| body.devices.get(name).is_none_or(|asked| asked.get(key) == Some(&*address)));
+    let deletion_warning =
+        (!omissions.is_empty()).then(|| format!("the copy omits what was deleted: {}", omissions.join("; ")));
+    let mut unavailable_addresses = address::unavailable_addresses(&call.view, &call.project()?, &source_spec.devices);
+    for (name, addresses) in &mut unavailable_addresses {
+        addresses.retain(|key, address| {
+            body.devices.get(name).is_none_or(|requested_device| requested_device.get(key) == Some(&*address))
+        });
     }
-    Ok(deleted.into_iter().chain(crate::backup::omission_warnings(address::describe_unavailable(&taken))).collect())
+    Ok(deletion_warning
+        .into_iter()
+        .chain(crate::backup::omission_warnings(address::describe_unavailable(&unavailable_addresses)))
+        .collect())
 }
 
 /// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
@@ -148,26 +158,31 @@ pub(crate) fn lost_interface_warning(view: &StateView, copy: &Instance) -> Optio
     let Origin::Copy(copy_origin) = &copy.spec.origin else { return None };
     let source = view.instances.get(&copy_origin.source)?;
     let source_spec = match copy_origin.point {
-        Some(point) => &view.snapshots.get(&(source.id, point))?.spec,
+        Some(snapshot_id) => &view.snapshots.get(&(source.id, snapshot_id))?.spec,
         None => &source.spec,
     };
     spec::lost_interface::warning(view, &source.project, source_spec, &copy.project, &copy.spec)
 }
 
-/// Returns all snapshots to copy, each with its id in the copy. Ids grow with time, so the copy's snapshots keep the
-/// order of the source's.
+/// Returns the id of each snapshot to copy, paired with its new id in the copy. Ids grow with time, so the copy's
+/// snapshots keep the order of the source's.
 pub(crate) fn assign_snapshot_ids(call: &Call, source: &Instance) -> Vec<(SnapshotId, SnapshotId)> {
-    let ready = call.view.snapshots_of(source.id).filter(|s| s.is_ready());
-    ready.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
+    let ready_snapshots = call.view.snapshots_of(source.id).filter(|s| s.is_ready());
+    ready_snapshots.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
 }
 
-/// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and addresses that the
-/// request sets. Clients send the source's configuration back, so an address of the source was not asked for.
-fn keeps_key(key: &str, requested: &Map, source: &Map) -> bool {
+/// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and the addresses that the
+/// request sets. Clients send the source's configuration back, so an address that equals the source's does not count as
+/// requested.
+fn keeps_key(key: &str, requested_config: &Map, source_config: &Map) -> bool {
     match instance::VOLATILE.wildcard_part(key) {
         None => true,
         Some(_) if key == instance::VOLATILE_BASE_IMAGE.name() => true,
-        Some(_) => instance::is_editable(key) && requested.contains_key(key) && requested.get(key) != source.get(key),
+        Some(_) => {
+            instance::is_editable(key)
+                && requested_config.contains_key(key)
+                && requested_config.get(key) != source_config.get(key)
+        }
     }
 }
 

@@ -3,8 +3,9 @@
 //! ```text
 //!  check everything on a copy of the state --> snapshot, if a guest runs --> copy each volume, marked --> copy the instance
 //! ```
-//! As in a restore, the new volumes are marked until the instance is complete. After a failure, the volumes are
-//! deleted. After a crash, this member, which owns them, deletes the marked volumes when it restarts.
+//! As in a restore, the new volumes are marked with the key `VOLATILE_RESTORES` until the instance is complete. After a
+//! failure, the volumes are deleted. After a crash, this member, which owns them, deletes the marked volumes when it
+//! restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ struct NewVolume {
 pub(super) struct VolumeCopies {
     source: Instance,
     volumes: Vec<NewVolume>,
-    /// The state in which the volumes already exist.
+    /// A simulated state in which the new volumes already exist.
     pub(super) preview: StateView,
     pub(super) warnings: Vec<String>,
 }
@@ -64,37 +65,37 @@ impl VolumeCopies {
             return Ok(None);
         }
         let view = &call.view;
-        let (source, point, spec) = copy::find_source(call, &instance.project, body)?;
-        let original = Instance { spec, ..source.clone() };
+        let (source, source_snapshot, spec) = copy::find_source(call, &instance.project, body)?;
+        let source_at_copy_time = Instance { spec, ..source.clone() };
         let mut warnings = Vec::new();
-        let source_paths = shared_volumes::writable_host_paths(view, &original);
+        let source_paths = shared_volumes::writable_host_paths(view, &source_at_copy_time);
         for (name, path) in shared_volumes::writable_host_paths(view, instance) {
             if source_paths.iter().any(|(_, source_path)| *source_path == path) {
                 set_aside::detach_or_mask(view, &instance.project, &mut instance.spec, &name);
                 warnings.push(shared_volumes::host_path_warning(&name, &path));
             }
         }
-        let mut planned =
+        let mut copies =
             VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: omission_warnings(warnings) };
         let devices = view.expanded_devices(&instance.project, &instance.spec);
-        for volume in view.volumes_of(&original) {
+        for volume in view.volumes_of(&source_at_copy_time) {
             let mut volume_devices = devices.clone();
-            volume_devices.retain(|_, properties| device::is_volume(properties, &volume.pool, &volume.name));
-            if volume.content == Content::Iso || volume_devices.values().all(|user| disk::READONLY.of(user)) {
+            volume_devices.retain(|_, device_config| device::is_volume(device_config, &volume.pool, &volume.name));
+            if volume.content == Content::Iso || volume_devices.values().all(|config| disk::READONLY.of(config)) {
                 continue;
             }
-            let new = planned.plan_volume_copy(call, instance, volume, point, &body.source)?;
-            for (name, mut properties) in volume_devices {
-                device::set_volume(&mut properties, &new.pool, &new.name);
+            let new_volume = copies.plan_volume_copy(call, instance, volume, source_snapshot, &body.source)?;
+            for (name, mut device_config) in volume_devices {
+                device::set_volume(&mut device_config, &new_volume.pool, &new_volume.name);
                 // This overrides a device of a profile, which refers to the original.
-                instance.spec.devices.insert(name, properties);
+                instance.spec.devices.insert(name, device_config);
             }
         }
-        if let Some(first) = planned.volumes.first() {
-            call.forward_unless_local(first.record.owner)?;
-            planned.apply_to_preview(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
+        if let Some(first_volume) = copies.volumes.first() {
+            call.forward_unless_local(first_volume.record.owner)?;
+            copies.apply_to_preview(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
         }
-        Ok(Some(planned))
+        Ok(Some(copies))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -106,8 +107,8 @@ impl VolumeCopies {
         call: &Call,
         instance: &Instance,
         source: &CustomVolume,
-        instance_point: Option<SnapshotId>,
-        requested: &Source,
+        instance_snapshot: Option<SnapshotId>,
+        requested_source: &Source,
     ) -> Result<CustomVolume, Error> {
         let view = &call.view;
         host_access::check_volume(&call.caller, view, source)?;
@@ -124,36 +125,39 @@ impl VolumeCopies {
         )?;
         let mut config = config::for_copy(view, source, Default::default())?;
         config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
-        let blank = record::new_volume(call, &pool, name.as_str(), source.content, volume::Origin::Empty, config)?;
-        let without_snapshots = instance_point.is_some() || requested.instance_only || requested.container_only;
+        let empty_volume =
+            record::new_volume(call, &pool, name.as_str(), source.content, volume::Origin::Empty, config)?;
+        let without_snapshots =
+            instance_snapshot.is_some() || requested_source.instance_only || requested_source.container_only;
         let snapshots =
-            if without_snapshots { Vec::new() } else { volume_copy::copied_snapshots(view, source, blank.id) };
-        let point = instance_point.and_then(|point| self.simultaneous_snapshot(view, point, source.id));
-        let (copy, snapshots) = volume_copy::plan_copy(source.id, point, snapshots);
+            if without_snapshots { Vec::new() } else { volume_copy::copied_snapshots(view, source, empty_volume.id) };
+        let volume_snapshot = instance_snapshot.and_then(|id| self.simultaneous_snapshot(view, id, source.id));
+        let (copy, snapshots) = volume_copy::plan_copy(source.id, volume_snapshot, snapshots);
         let record = CustomVolume {
             origin: volume::Origin::Copy(Box::new(copy)),
             description: source.description.clone(),
             owner: self.choose_owner(call, instance, source)?,
-            // A refresh of the instance uses the equal timestamp to distinguish these volumes from those that a user
-            // has copied.
+            // A refresh of the instance recognizes these volumes by a creation time equal to the instance's, which
+            // volumes that a user has copied do not have.
             created_at: instance.created_at,
-            ..blank
+            ..empty_volume
         };
-        let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
-        self.apply_to_preview(&Command::Volume(create)).map_err(|error| copy_error(source, &error))?;
-        let ready = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
-        self.apply_to_preview(&Command::Volume(ready))?;
+        let create_command = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
+        self.apply_to_preview(&Command::Volume(create_command)).map_err(|error| copy_error(source, &error))?;
+        let ready_report = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
+        self.apply_to_preview(&Command::Volume(ready_report))?;
         self.warnings
             .push(format!("the copy of storage volume {}/{} is named {pool}/{name}", source.pool, source.name));
         self.volumes.push(NewVolume { source: source.id, record: record.clone(), snapshots });
         Ok(record)
     }
 
-    /// Returns the pool of the copy's root disk if the request has chosen another one, or else that of the volume.
+    /// Returns the pool for the copy of `volume`: the pool of the copy's root disk if that differs from the source's,
+    /// or else the volume's pool.
     fn choose_pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
-        let of_source = self.preview.root_pool(&self.source.project, &self.source.spec);
+        let source_root_pool = self.preview.root_pool(&self.source.project, &self.source.spec);
         match self.preview.root_pool(&instance.project, &instance.spec) {
-            Some(pool) if of_source.as_ref() != Some(&pool) => pool,
+            Some(pool) if source_root_pool.as_ref() != Some(&pool) => pool,
             Some(_) | None => volume.pool.clone(),
         }
     }
@@ -161,14 +165,19 @@ impl VolumeCopies {
     /// Returns the member that will own the new volumes, and therefore the instance.
     fn choose_owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
         match self.volumes.first() {
-            Some(first) => Ok(first.record.owner),
+            Some(first_volume) => Ok(first_volume.record.owner),
             None => owner::choose_preferring(&call.view, &instance.project, &instance.target, volume.owner),
         }
     }
 
-    /// Returns the snapshot of a volume that was taken together with a snapshot of the source.
-    fn simultaneous_snapshot(&self, view: &StateView, point: SnapshotId, volume: VolumeId) -> Option<SnapshotId> {
-        let time = view.snapshots.get(&(self.source.id, point))?.created_at;
+    /// Returns the snapshot of a volume that was taken together with a snapshot of the source instance.
+    fn simultaneous_snapshot(
+        &self,
+        view: &StateView,
+        instance_snapshot: SnapshotId,
+        volume: VolumeId,
+    ) -> Option<SnapshotId> {
+        let time = view.snapshots.get(&(self.source.id, instance_snapshot))?.created_at;
         let mut snapshots = view.snapshots_of_volume(volume);
         snapshots.find(|snapshot| snapshot.is_ready() && snapshot.created_at == time).map(|snapshot| snapshot.id)
     }
@@ -188,14 +197,15 @@ impl VolumeCopies {
         mut instance: Instance,
         handle: &OperationHandle,
     ) -> Result<(), Error> {
-        let mut temporary = Vec::new();
+        let mut temporary_snapshots = Vec::new();
         let mut created_volumes = Vec::new();
-        let copied = async {
-            self.snapshot_sources(call, &mut instance, &mut temporary).await?;
+        let copy_steps = async {
+            self.snapshot_sources(call, &mut instance, &mut temporary_snapshots).await?;
             for NewVolume { source, record, snapshots } in &self.volumes {
-                let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
+                let create_command =
+                    VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
                 let creation = async {
-                    call.propose(Command::Volume(create)).await?;
+                    call.propose(Command::Volume(create_command)).await?;
                     created_volumes.push(record.id);
                     wait::volume::created_or_abandon(&call.tasks, record.id, handle).await
                 };
@@ -207,11 +217,11 @@ impl VolumeCopies {
             call.propose(Command::Instance(InstanceCommand::Create(Box::new(instance.clone())))).await?;
             wait::created(&call.tasks, instance.id, handle).await
         };
-        let copied = Box::pin(copied).await;
-        for (volume, snapshot) in temporary {
+        let copy_result = Box::pin(copy_steps).await;
+        for (volume, snapshot) in temporary_snapshots {
             delete_snapshot(call, volume, snapshot).await;
         }
-        match copied {
+        match copy_result {
             // An instance that only failed to start is kept.
             Err(error) if !call.latest_view().instances.get(&instance.id).is_some_and(Instance::has_root_volume) => {
                 Err(new_volumes::delete_after_failure(call, &created_volumes, error).await)
@@ -226,12 +236,12 @@ impl VolumeCopies {
     }
 
     /// If a guest may write during the copy, takes snapshots of the root disk and the volumes at one point in time, and
-    /// makes them the sources of the copies. Adds the snapshots to `temporary`.
+    /// makes them the sources of the copies. Adds the snapshots to `temporary_snapshots`.
     async fn snapshot_sources(
         &mut self,
         call: &Call,
         instance: &mut Instance,
-        temporary: &mut Vec<(VolumeId, SnapshotId)>,
+        temporary_snapshots: &mut Vec<(VolumeId, SnapshotId)>,
     ) -> Result<(), Error> {
         let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
         let may_be_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
@@ -240,22 +250,23 @@ impl VolumeCopies {
         }
         let id = SnapshotId(uuid::Uuid::now_v7());
         let name = SnapshotName::new(format!("copy-{}", id.0.simple())).map_err(|why| Error::invalid("name", why))?;
-        let at = clock::now();
-        let expires_at = Timestamp(at.0 + SNAPSHOT_LIFETIME.as_secs() * 1_000_000);
-        let create = SnapshotCommand::CreateWithVolumes { instance: self.source.id, id, name, at, expires_at };
+        let created_at = clock::now();
+        let expires_at = Timestamp(created_at.0 + SNAPSHOT_LIFETIME.as_secs() * 1_000_000);
+        let create_command =
+            SnapshotCommand::CreateWithVolumes { instance: self.source.id, id, name, at: created_at, expires_at };
         // Bypasses the check in `Call::propose`: a project that blocks snapshots may still copy, as these are
         // temporary.
-        call.tasks.propose(Command::Snapshot(create)).await?;
+        call.tasks.propose(Command::Snapshot(create_command)).await?;
         wait::snapshot::taken_or_delete(&call.tasks, self.source.id.into(), id).await?;
-        temporary.push((self.source.id.into(), id));
+        temporary_snapshots.push((self.source.id.into(), id));
         copy.point = Some(id);
         let view = call.latest_view();
         for volume in call.view.volumes_of(&self.source) {
-            let Some(point) = self.simultaneous_snapshot(&view, id, volume.id) else { continue };
-            temporary.push((volume.id, point));
-            let new = self.volumes.iter_mut().find(|new| new.source == volume.id);
-            if let Some(volume::Origin::Copy(copy)) = new.map(|new| &mut new.record.origin) {
-                copy.point = Some(point);
+            let Some(volume_snapshot) = self.simultaneous_snapshot(&view, id, volume.id) else { continue };
+            temporary_snapshots.push((volume.id, volume_snapshot));
+            let new_volume = self.volumes.iter_mut().find(|new_volume| new_volume.source == volume.id);
+            if let Some(volume::Origin::Copy(copy)) = new_volume.map(|new_volume| &mut new_volume.record.origin) {
+                copy.point = Some(volume_snapshot);
             }
         }
         Ok(())
@@ -263,14 +274,15 @@ impl VolumeCopies {
 }
 
 async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
-    let Some(delete) = call.latest_view().volume(volume).map(|volume| volume.delete_snapshot_command(snapshot)) else {
+    let Some(delete_command) = call.latest_view().volume(volume).map(|volume| volume.delete_snapshot_command(snapshot))
+    else {
         return;
     };
-    let deleted = async {
-        call.tasks.propose(delete).await?;
+    let deletion = async {
+        call.tasks.propose(delete_command).await?;
         wait::snapshot::gone(&call.tasks, volume, snapshot).await
     };
-    if let Err(error) = deleted.await {
+    if let Err(error) = deletion.await {
         tracing::warn!(%volume, %snapshot, %error, "cannot delete the temporary snapshot of a copy; it will expire");
     }
 }
@@ -283,43 +295,50 @@ fn copy_error(volume: &CustomVolume, error: &Error) -> Error {
 }
 
 /// Refuses a refresh that would leave out a writable volume of the source, unless the user has chosen another device in
-/// its place. The source is often deleted after the last refresh.
+/// its place. The data would otherwise be lost, because the source is often deleted after the last refresh.
 pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance, body: &Post) -> Result<(), Error> {
     if body.source.share_disks {
         return Ok(());
     }
-    let own_volumes = view.volumes_of(copy);
-    let is_automatic_copy = |properties: &Map| {
-        own_volumes
-            .iter()
-            .any(|own| copied_from(copy, own).is_some() && device::is_volume(properties, &own.pool, &own.name))
+    let copy_volumes = view.volumes_of(copy);
+    let is_automatic_copy = |device_config: &Map| {
+        copy_volumes.iter().any(|volume| {
+            copied_from(copy, volume).is_some() && device::is_volume(device_config, &volume.pool, &volume.name)
+        })
     };
-    let mut own_devices = view.expanded_devices(&copy.project, &copy.spec);
+    let mut copy_devices = view.expanded_devices(&copy.project, &copy.spec);
     // Also include the devices of type `none`, which expansion removes.
-    own_devices.extend(copy.spec.devices.clone());
-    let devices = view.expanded_devices(&source.project, &source.spec);
-    for original in view.volumes_of(source) {
-        let is_current =
-            |own: &&CustomVolume| own.id == original.id || refreshed_from(view, copy, own) == Some(original.id);
-        if original.content == Content::Iso || own_volumes.iter().any(is_current) {
+    copy_devices.extend(copy.spec.devices.clone());
+    let source_devices = view.expanded_devices(&source.project, &source.spec);
+    for source_volume in view.volumes_of(source) {
+        let is_current = |volume: &&CustomVolume| {
+            volume.id == source_volume.id || refreshed_from(view, copy, volume) == Some(source_volume.id)
+        };
+        if source_volume.content == Content::Iso || copy_volumes.iter().any(is_current) {
             continue;
         }
-        for (name, properties) in &devices {
-            if !device::is_volume(properties, &original.pool, &original.name) || disk::READONLY.of(properties) {
+        for (name, device_config) in &source_devices {
+            if !device::is_volume(device_config, &source_volume.pool, &source_volume.name)
+                || disk::READONLY.of(device_config)
+            {
                 continue;
             }
-            let path = disk::PATH.text(properties);
-            let at_path = own_devices.values().find(|own| path.is_some() && disk::PATH.text(own) == path);
-            let was_replaced = at_path.or(own_devices.get(name)).is_some_and(|own| !is_automatic_copy(own));
+            let path = disk::PATH.text(device_config);
+            let device_at_path =
+                copy_devices.values().find(|copy_device| path.is_some() && disk::PATH.text(copy_device) == path);
+            let was_replaced =
+                device_at_path.or(copy_devices.get(name)).is_some_and(|copy_device| !is_automatic_copy(copy_device));
             // The copy of an earlier volume of the source is no replacement: it would silently stay outdated.
-            let is_replacement =
-                |asked: &Map| !device::is_volume(asked, &original.pool, &original.name) && !is_automatic_copy(asked);
+            let is_replacement = |requested_device: &Map| {
+                !device::is_volume(requested_device, &source_volume.pool, &source_volume.name)
+                    && !is_automatic_copy(requested_device)
+            };
             let is_requested = body.devices.get(name).is_some_and(is_replacement);
             if !was_replaced && !is_requested {
                 return Err(Error::Refused(format!(
                     "{} would not get the data of storage volume {}/{}, as it has no copy of its own. Make a new copy of {}, \
                      or refresh without that data: `--device {name},type=none`",
-                    copy.name, original.pool, original.name, source.name
+                    copy.name, source_volume.pool, source_volume.name, source.name
                 )));
             }
         }
@@ -327,52 +346,57 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
     Ok(())
 }
 
-/// Refreshes the volumes that `copy` got as copies of those of `source`, unless another instance uses them too.
+/// Refreshes the volumes of `copy` that were created as copies of the volumes of `source`, unless another instance uses
+/// them too.
 pub(super) async fn refresh_copied_volumes(
     call: &Call,
     source: InstanceId,
     copy: InstanceId,
-    requested: &Source,
+    requested_source: &Source,
 ) -> Result<(), Error> {
     let view = call.latest_view();
     let Some((source, copy)) = view.instances.get(&source).zip(view.instances.get(&copy)) else { return Ok(()) };
     // A refresh from a snapshot skips the volumes, because their current content does not match the snapshot's root
     // disk.
-    if requested.source.contains('/') {
+    if requested_source.source.contains('/') {
         return Ok(());
     }
-    let originals = view.volumes_of(source);
-    for own in view.volumes_of(copy) {
-        let origin = refreshed_from(&view, copy, own);
-        let Some(original) = originals.iter().find(|original| Some(original.id) == origin) else { continue };
-        let member = |volume: &CustomVolume| view.members.get(&volume.owner).map(|member| member.name.to_string());
+    let source_volumes = view.volumes_of(source);
+    for copy_volume in view.volumes_of(copy) {
+        let origin = refreshed_from(&view, copy, copy_volume);
+        let Some(source_volume) = source_volumes.iter().find(|source_volume| Some(source_volume.id) == origin) else {
+            continue;
+        };
+        let owner_name =
+            |volume: &CustomVolume| view.members.get(&volume.owner).map(|owner_name| owner_name.name.to_string());
         let body = basalt_types::volume::Post {
-            name: own.name.to_string(),
+            name: copy_volume.name.to_string(),
             source: basalt_types::volume::Source {
-                name: original.name.to_string(),
-                pool: original.pool.to_string(),
+                name: source_volume.name.to_string(),
+                pool: source_volume.pool.to_string(),
                 project: source.project.to_string(),
-                location: member(original).unwrap_or_default(),
+                location: owner_name(source_volume).unwrap_or_default(),
                 refresh: true,
-                refresh_exclude_older: requested.refresh_exclude_older,
-                volume_only: requested.instance_only || requested.container_only,
+                refresh_exclude_older: requested_source.refresh_exclude_older,
+                volume_only: requested_source.instance_only || requested_source.container_only,
                 ..Default::default()
             },
             ..Default::default()
         };
         let mut request = Call { view: call.latest_view(), ..call.clone() };
-        request.parameters.target = member(own);
-        let pool = call.find_pool(own.pool.as_str())?;
-        let refreshed = match Box::pin(volume_copy::post(request, &pool, body)).await.map(|done| done.effect) {
-            Ok(Effect::Started(operation)) => {
-                let operation = wait_for_operation(call, *operation).await;
-                if operation.succeeded() { Ok(()) } else { Err(Error::Refused(operation.err)) }
-            }
-            Ok(Effect::Completed | Effect::Created(_)) => Ok(()),
-            Err(error) => Err(error),
-        };
-        if let Err(why) = refreshed {
-            let CustomVolume { pool, name, .. } = own;
+        request.parameters.target = owner_name(copy_volume);
+        let pool = call.find_pool(copy_volume.pool.as_str())?;
+        let refresh_result =
+            match Box::pin(volume_copy::post(request, &pool, body)).await.map(|response| response.effect) {
+                Ok(Effect::Started(operation)) => {
+                    let operation = wait_for_operation(call, *operation).await;
+                    if operation.succeeded() { Ok(()) } else { Err(Error::Refused(operation.err)) }
+                }
+                Ok(Effect::Completed | Effect::Created(_)) => Ok(()),
+                Err(error) => Err(error),
+            };
+        if let Err(why) = refresh_result {
+            let CustomVolume { pool, name, .. } = copy_volume;
             return Err(Error::Refused(format!(
                 "the root disk is refreshed, but storage volume {pool}/{name} is not: {why}. Repeat the refresh"
             )));

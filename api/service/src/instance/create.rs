@@ -36,16 +36,16 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     if let Some(remote_image) = resolve_remote_image(&call, &mut body.source, &body.kind)? {
         return create_from_remote_image(call, body, remote_image);
     }
-    let mut left_out = copy::omission_warnings(&call, &body)?;
+    let mut omissions = copy::omission_warnings(&call, &body)?;
     let mut instance = new_instance_record(&call, body.clone())?;
-    let failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
-    left_out.extend(omission_warnings(Vec::from_iter(failover)));
+    let dropped_failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
+    omissions.extend(omission_warnings(Vec::from_iter(dropped_failover)));
     check_project_requirements(&call, &instance)?;
     let mut volumes = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
     let view = volumes.as_ref().map_or(&call.view, |volumes| &volumes.preview);
     let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
-    warnings.extend(left_out.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
+    warnings.extend(omissions.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
     warnings.extend(volumes.iter_mut().flat_map(|volumes| volumes.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
         && let Some(source) = call.view.instances.get(&copy.source)
@@ -55,18 +55,18 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     let id = instance.id;
     let name = instance.name.clone();
     let project = instance.project.clone();
-    let with_volumes = match volumes.filter(|volumes| !volumes.is_empty()) {
+    let pending_copy = match volumes.filter(|volumes| !volumes.is_empty()) {
         Some(volumes) => Some((volumes, instance)),
         None => {
-            // The record is created before the response, so that a refusal becomes the response.
+            // Create the record before responding, so that the client gets a refusal as the response to its request.
             call.propose(create_command(&call, instance)).await?;
             None
         }
     };
     let url = format!("/1.0/instances/{name}");
-    let new = creation_operation_spec(&name, &project);
-    let operation = call.continue_in_operation(new, |call, handle| async move {
-        match with_volumes {
+    let operation_spec = creation_operation_spec(&name, &project);
+    let operation = call.continue_in_operation(operation_spec, |call, handle| async move {
+        match pending_copy {
             Some((volumes, instance)) => Box::pin(volumes.run(&call, instance, &handle)).await?,
             None => wait::created(&call.tasks, id, &handle).await?,
         }
@@ -82,9 +82,9 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
 /// Refuses an instance that lacks several settings that its project requires, and names them all. The state machine
 /// would name only the first.
 pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Result<(), Error> {
-    let missing = basalt_model::quota::missing_settings(&call.view, instance);
-    let why = format!("lacks {}, which project {:?} requires", missing.join(", "), instance.project.as_str());
-    if missing.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
+    let missing_settings = basalt_model::quota::missing_settings(&call.view, instance);
+    let why = format!("lacks {}, which project {:?} requires", missing_settings.join(", "), instance.project.as_str());
+    if missing_settings.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
 }
 
 /// Defers the start of a new instance to a separate request if every start takes a snapshot, because the cluster
@@ -92,11 +92,11 @@ pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Re
 fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     let key = &keys::instance::SNAPSHOTS_SCHEDULE;
     let schedule = key.of(&call.view.expanded_config(&instance.project, &instance.spec));
-    let defers = instance.run.intent == Intent::Running && schedule.is_some_and(|schedule| schedule.at_start);
-    if defers {
+    let is_deferred = instance.run.intent == Intent::Running && schedule.is_some_and(|schedule| schedule.at_start);
+    if is_deferred {
         instance.run.intent = Intent::Stopped;
     }
-    defers
+    is_deferred
 }
 
 /// Returns the command that creates an instance. If only one member is possible, the command also places the instance,
@@ -113,18 +113,18 @@ fn create_command(call: &Call, instance: Instance) -> Command {
 /// response.
 fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImage) -> Outcome {
     let no_source = Source { kind: "none".into(), ..Source::default() };
-    let probe = new_instance_record(&call, Post { source: no_source, ..body.clone() })?;
-    check_project_requirements(&call, &probe)?;
-    let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
-    let name = probe.name;
-    let project = probe.project;
+    let trial_instance = new_instance_record(&call, Post { source: no_source, ..body.clone() })?;
+    check_project_requirements(&call, &trial_instance)?;
+    let warnings = spec::warnings(&call.view, &trial_instance.project, &trial_instance.spec, None);
+    let name = trial_instance.name;
+    let project = trial_instance.project;
     if call.view.instance(&project, &name).is_some() {
         return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
     }
     body.name = name.to_string();
-    let new = OperationSpec { may_cancel: true, ..creation_operation_spec(&name, &project) };
+    let operation_spec = OperationSpec { may_cancel: true, ..creation_operation_spec(&name, &project) };
     let options = cache_options(&call, &remote_image)?;
-    let started = call.continue_in_operation(new, |call, handle| async move {
+    let response = call.continue_in_operation(operation_spec, |call, handle| async move {
         let mut call = call;
         let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
         handle.forbid_cancel();
@@ -141,7 +141,7 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
         }
         Ok(Map::new())
     });
-    outcome::with_warnings(started, warnings)
+    outcome::with_warnings(response, warnings)
 }
 
 pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instance, Error> {
@@ -158,19 +158,20 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
             spec_from_request(call, &project, &body, image.as_ref())?
         }
     };
-    let original = if matches!(spec.origin, Origin::Copy(_)) {
-        let (source, _, copied) = copy::find_source(call, &project, &body)?;
-        // Clients send the configuration of the source back, so only a different value is a request.
-        if !keys::instance::REPLICATION_FAILOVER.of(&copied.config)
+    let source_instance = if matches!(spec.origin, Origin::Copy(_)) {
+        let (source, _, source_spec) = copy::find_source(call, &project, &body)?;
+        // Clients send the configuration of the source back, so failover counts as requested only if the source does
+        // not have it.
+        if !keys::instance::REPLICATION_FAILOVER.of(&source_spec.config)
             && keys::instance::REPLICATION_FAILOVER.of(&body.config)
         {
             spec::unfulfilled::check_failover(&call.view, &project, &spec, None)?;
         }
-        Some(Instance { spec: copied, ..source })
+        Some(Instance { spec: source_spec, ..source })
     } else {
         None
     };
-    spec::check_ineffective_settings(&call.view, &project, &spec, original.as_ref())?;
+    spec::check_ineffective_settings(&call.view, &project, &spec, source_instance.as_ref())?;
     let now = clock::now();
     Ok(Instance {
         // A version 7 UUID starts with the time, so instances are listed in the order of their creation.

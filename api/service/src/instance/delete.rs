@@ -1,5 +1,5 @@
-//! Deletes an instance. Its owner does the work. If the owner is offline, the deletion is recorded and runs when it
-//! returns.
+//! Deletes an instance. Its owner does the work. If the owner is offline, the deletion is recorded and runs when the
+//! owner is back online.
 
 use basalt_model::Command;
 use basalt_model::command::InstanceCommand;
@@ -41,7 +41,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let instance = call.find_instance(&name)?;
     check_deletable(&call, &instance)?;
     let offline_error = wait::owner_offline_error(&call.view, instance.id);
-    let delete = Command::Instance(InstanceCommand::SetRun {
+    let delete_command = Command::Instance(InstanceCommand::SetRun {
         id: instance.id,
         intent: Intent::Deleted,
         restart: false,
@@ -49,7 +49,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         at: clock::now(),
     });
     match &offline_error {
-        None => stopped::require_stopped(&call, &instance, &delete, running::DELETE)?,
+        None => stopped::require_stopped(&call, &instance, &delete_command, running::DELETE)?,
         Some(_) if call.view.is_owner_fenced(&instance) || call.parameters.force => {}
         Some(offline_error) => {
             let why = format!("{offline_error}: with force, it is deleted when the member is back online");
@@ -57,7 +57,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         }
     }
     incomplete_copies::check_deletion(&call, instance.id.into()).await?;
-    call.propose(delete).await?;
+    call.propose(delete_command).await?;
     match offline_error {
         None => start_deletion(&call, instance),
         Some(_) => report_deferred_deletion(&call, &instance),
@@ -66,8 +66,8 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 
 fn start_deletion(call: &Call, instance: Instance) -> Outcome {
     let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
-    let new = call.instance_operation("Deleting instance", &instance);
-    call.continue_in_operation(new, |call, _| async move {
+    let operation_spec = call.instance_operation("Deleting instance", &instance);
+    call.continue_in_operation(operation_spec, |call, _| async move {
         wait::gone(&call.tasks, instance.id, request).await?;
         call.publish_instance_event("instance-deleted", &instance);
         Ok(Map::new())

@@ -16,8 +16,9 @@ pub(crate) fn resolve_remote_image(call: &Call, source: &mut Source, kind: &str)
     let Some(remote_image) = source::parse_instance_source(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;
     let local_fingerprint = pull::find_auto_updated(&call.view, &project, &remote_image).or_else(|| {
-        let named = Fingerprint::new(source.fingerprint.as_str()).ok();
-        named.filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
+        let requested_fingerprint = Fingerprint::new(source.fingerprint.as_str()).ok();
+        requested_fingerprint
+            .filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
     });
     match local_fingerprint {
         None => Ok(Some(remote_image)),
@@ -46,7 +47,7 @@ pub(crate) fn resolve_source_image(call: &Call, source: &Source) -> Result<Optio
 fn find_local_image(call: &Call, source: &Source) -> Result<Image, Error> {
     let view = &call.view;
     let project = call.image_project()?;
-    let found: Option<ImageKey> = if !source.fingerprint.is_empty() {
+    let image_key: Option<ImageKey> = if !source.fingerprint.is_empty() {
         view.find_image(&project, &source.fingerprint)
     } else if !source.alias.is_empty() {
         let name = AliasName::new(source.alias.as_str()).map_err(|e| Error::invalid("source.alias", e))?;
@@ -57,7 +58,7 @@ fn find_local_image(call: &Call, source: &Source) -> Result<Image, Error> {
     } else {
         return Err(Error::invalid("source", "specify an image by alias, fingerprint or properties"));
     };
-    match found.and_then(|id| view.images.get(&id)) {
+    match image_key.and_then(|id| view.images.get(&id)) {
         Some(image) => Ok(image.clone()),
         None => {
             let text = if source.fingerprint.is_empty() { &source.alias } else { &source.fingerprint };

@@ -1,8 +1,8 @@
 //! Imports an instance from a backup file of Basalt, LXD or Incus.
 //!
 //! ```text
-//!  index --translate--> what a user could ask for here ---> the same checks as for any new instance ---> record, volume
-//!                              '--> what does not fit this cluster is set aside and listed; a move is refused
+//!  index --translate--> settings that a user could request ---> the same checks as for any new instance ---> record, volume
+//!                              '--> settings that this cluster refuses are disabled and listed; a move is refused
 //! ```
 //! Nothing in the file is trusted: anybody may have written it.
 
@@ -46,7 +46,7 @@ pub struct ImportOptions {
     pub name: String,
     pub pool: String,
     pub purpose: Purpose,
-    /// Whether the instance keeps the writable disks that other instances have too.
+    /// Whether the instance keeps writable disks that other instances also use.
     pub share_disks: bool,
 }
 
@@ -93,43 +93,47 @@ pub async fn restore(
         volume_files = file.enclosed_files();
     }
     let mut index = file.index().clone();
-    if let Some(saved) = &mut index.config.container {
-        apply_changes(saved, changes);
+    if let Some(saved_instance) = &mut index.config.container {
+        apply_changes(saved_instance, changes);
     }
-    // A tenant may have written the file, and must not choose the address to which a forward still points.
+    // A tenant may have written the file, and must not be able to choose an address to which a network forward still
+    // points.
     if !call.caller.has_full_access()
         && call.view.projects.get(&options.project).is_some_and(restriction::is_restricted)
     {
         index.addresses.clear();
     }
-    let left_out = volumes::match_files(&mut index, &volume_files)?;
-    let planned = NewVolumes::plan(&call, &options, index, volume_files, volumes::IMPORT_WITHOUT_VOLUMES_HINT)?;
-    let (instance, snapshots, mut warnings) = planned.instance_records(&options)?;
-    warnings.extend(omission_warnings(left_out));
-    let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), received_bytes)).await?;
+    let omissions = volumes::match_files(&mut index, &volume_files)?;
+    let restore_plan = NewVolumes::plan(&call, &options, index, volume_files, volumes::IMPORT_WITHOUT_VOLUMES_HINT)?;
+    let (instance, snapshots, mut warnings) = restore_plan.instance_records(&options)?;
+    warnings.extend(omission_warnings(omissions));
+    let operation = Box::pin(restore_plan.start((instance, snapshots, file), call.clone(), received_bytes)).await?;
     // Sending the response closes the request body, so wait for the operation first.
-    outcome::with_warnings(outcome::started(&wait_for_operation(&call, begun).await), warnings)
+    outcome::with_warnings(outcome::started(&wait_for_operation(&call, operation).await), warnings)
 }
 
-fn apply_changes(saved: &mut wire::Instance, changes: wire::Put) {
-    saved.config.extend(changes.config.unwrap_or_default());
-    saved.devices.extend(changes.devices.unwrap_or_default());
+fn apply_changes(saved_instance: &mut wire::Instance, changes: wire::Put) {
+    saved_instance.config.extend(changes.config.unwrap_or_default());
+    saved_instance.devices.extend(changes.devices.unwrap_or_default());
     if let Some(profiles) = changes.profiles {
-        saved.profiles = profiles;
+        saved_instance.profiles = profiles;
     }
 }
 
-fn is_renamed(options: &ImportOptions, index: &Index, saved: &wire::Instance) -> bool {
-    options.purpose != Purpose::Move && !options.name.is_empty() && options.name != *old_name(index, saved)
+fn is_renamed(options: &ImportOptions, index: &Index, saved_instance: &wire::Instance) -> bool {
+    options.purpose != Purpose::Move && !options.name.is_empty() && options.name != *old_name(index, saved_instance)
 }
 
 /// Whether the instance is restored in addition to its original, rather than as its replacement.
 pub(crate) fn coexists_with_original(view: &StateView, options: &ImportOptions, index: &Index) -> bool {
-    let saved = index.config.container.as_ref();
-    saved.is_some_and(|saved| is_renamed(options, index, saved) || translate::exists_in_cluster(view, &saved.config))
+    let saved_instance = index.config.container.as_ref();
+    saved_instance.is_some_and(|saved_instance| {
+        is_renamed(options, index, saved_instance) || translate::exists_in_cluster(view, &saved_instance.config)
+    })
 }
 
-/// Like [`build_records`], without the disks of other instances. The volumes in `restored_volumes` are restored with it.
+/// Like [`build_records`], but detaches the disks of other instances. The volumes in `restored_volumes` are restored
+/// with the instance, and stay attached.
 fn records_without_shared_disks(
     call: &Call,
     options: &ImportOptions,
@@ -137,26 +141,26 @@ fn records_without_shared_disks(
     restored_volumes: &[VolumeId],
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     let view = &call.view;
-    let (mut instance, mut snapshots, mut left_out) = build_records(call, options, index)?;
+    let (mut instance, mut snapshots, mut omissions) = build_records(call, options, index)?;
     root::restore_root_inheritance(view, index, &mut instance, &mut snapshots);
     if coexists_with_original(view, options, index) && !options.share_disks {
-        let is_other = |saved: &_| volumes::is_unrelated_volume(view, index, saved);
-        left_out.extend(shared_volumes::detach_original_volumes(
+        let is_unrelated = |volume: &_| volumes::is_unrelated_volume(view, index, volume);
+        omissions.extend(shared_volumes::detach_original_volumes(
             view,
             &mut instance,
             &mut snapshots,
             restored_volumes,
-            is_other,
+            is_unrelated,
         ));
-        left_out.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
+        omissions.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
     }
-    let mut warnings = adapt_to_cluster(view, options, &mut instance, &mut snapshots, left_out)?;
+    let mut warnings = adapt_to_cluster(view, options, &mut instance, &mut snapshots, omissions)?;
     warnings.extend(spec::warnings(view, &instance.project, &instance.spec, None));
     Ok((instance, snapshots, warnings))
 }
 
-/// Detaches the disks of other instances from a new instance, and sets aside the settings that the cluster would
-/// refuse. Returns warnings for these, and for the items already in `left_out`.
+/// Detaches the disks of other instances from a new instance, and disables the settings that the cluster would refuse
+/// (see `set_aside`). Returns warnings for these, and for the items already in `omissions`.
 ///
 /// # Errors
 /// A move would lose something.
@@ -165,24 +169,24 @@ pub(crate) fn adapt_to_cluster(
     options: &ImportOptions,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
-    mut left_out: Vec<String>,
+    mut omissions: Vec<String>,
 ) -> Result<Vec<String>, Error> {
     if !options.share_disks {
         if options.purpose == Purpose::Copy {
-            left_out.extend(shared_volumes::detach_host_paths(view, instance, snapshots));
+            omissions.extend(shared_volumes::detach_host_paths(view, instance, snapshots));
         }
-        left_out.extend(shared_volumes::detach_shared_disks(view, instance));
+        omissions.extend(shared_volumes::detach_shared_disks(view, instance));
     }
     if matches!(options.purpose, Purpose::Copy | Purpose::Move) {
-        left_out.extend(spec::unfulfilled::drop_unusable_failover(view, &instance.project, &mut instance.spec));
+        omissions.extend(spec::unfulfilled::drop_unusable_failover(view, &instance.project, &mut instance.spec));
     }
     let record = instance.clone();
-    let import = |spec: &Spec| {
+    let import_command = |spec: &Spec| {
         let instance = Box::new(Instance { spec: spec.clone(), ..record.clone() });
         Command::Instance(InstanceCommand::Import { instance, snapshots: Vec::new() })
     };
-    left_out.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import));
-    let warnings = omission_warnings(left_out);
+    omissions.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import_command));
+    let warnings = omission_warnings(omissions);
     if options.purpose == Purpose::Move && !warnings.is_empty() {
         return Err(Error::Refused(format!(
             "the move would lose settings of the instance or its snapshots, so nothing was changed ({}). Create what is \
@@ -194,18 +198,18 @@ pub(crate) fn adapt_to_cluster(
 }
 
 /// Returns the name that the instance had when the backup was made.
-fn old_name<'a>(index: &'a Index, saved: &'a wire::Instance) -> &'a String {
-    if saved.name.is_empty() { &index.name } else { &saved.name }
+fn old_name<'a>(index: &'a Index, saved_instance: &'a wire::Instance) -> &'a String {
+    if saved_instance.name.is_empty() { &index.name } else { &saved_instance.name }
 }
 
-/// Returns the records of the instance and its snapshots, and what was left out.
+/// Returns the records of the instance and its snapshots, and descriptions of the settings that were left out.
 pub(crate) fn build_records(
     call: &Call,
     options: &ImportOptions,
     index: &Index,
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     index.check_size_limits().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
-    let Some(saved) = &index.config.container else {
+    let Some(saved_instance) = &index.config.container else {
         let why = "Backup file is missing required information: it contains a storage volume, not an instance. Import it \
              with `basalt storage volume import POOL FILE`";
         return Err(Error::Refused(why.into()));
@@ -216,34 +220,34 @@ pub(crate) fn build_records(
     };
     let ImportOptions { project, target, name, pool, .. } = options.clone();
     let pool = choose_pool(&call.view, &project, &pool, index)?;
-    let old_name = old_name(index, saved);
+    let old_name = old_name(index, saved_instance);
     let name = if name.is_empty() { old_name } else { &name };
     let destination = translate::ImportDestination { view: &call.view, project: &project, pool: &pool, kind };
-    let Translated { mut spec, mut left_out } = destination.translate(&ForeignSpec::from(saved));
-    left_out.extend(destination.assign_identity(
+    let Translated { mut spec, left_out: mut omissions } = destination.translate(&ForeignSpec::from(saved_instance));
+    omissions.extend(destination.assign_identity(
         &mut spec,
-        &ForeignSpec::from(saved),
-        is_renamed(options, index, saved),
+        &ForeignSpec::from(saved_instance),
+        is_renamed(options, index, saved_instance),
     ));
     spec.devices = spec::validate_devices(&call.view, spec.devices, &Default::default())?;
     let spec = spec::complete(&call.view, &project, spec, None)?;
     let id = InstanceId(uuid::Uuid::now_v7());
     let now = clock::now();
     let mut snapshots = Vec::new();
-    for old in &index.snapshots {
+    for snapshot_name in &index.snapshots {
         // The indexes of old releases do not describe the snapshots.
-        let saved_snapshot = index.config.snapshots.iter().find(|snapshot| snapshot.name == *old);
-        let translated =
-            destination.translate(&saved_snapshot.map_or_else(|| ForeignSpec::from(saved), ForeignSpec::from));
-        left_out.extend(translated.left_out);
+        let saved_snapshot = index.config.snapshots.iter().find(|snapshot| snapshot.name == *snapshot_name);
+        let translation =
+            destination.translate(&saved_snapshot.map_or_else(|| ForeignSpec::from(saved_instance), ForeignSpec::from));
+        omissions.extend(translation.left_out);
         let created_at = saved_snapshot.map_or(now, |snapshot| parse_time_or_never(&snapshot.created_at));
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: id.into(),
-            name: sanitize_snapshot_name(old)?,
+            name: sanitize_snapshot_name(snapshot_name)?,
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: saved_snapshot.map_or(Timestamp::NEVER, |snapshot| parse_time_or_never(&snapshot.expires_at)),
-            spec: translated.spec,
+            spec: translation.spec,
             stage: Stage::Receiving,
             size: 0,
         });
@@ -262,15 +266,16 @@ pub(crate) fn build_records(
         report: None,
         pending: Default::default(),
     };
-    Ok((instance, snapshots, left_out))
+    Ok((instance, snapshots, omissions))
 }
 
-/// Returns the pool named in the request, or else the pool named in the file if it exists, or else that of the default
-/// profile. If the project may use neither default for this content, returns a pool that it may use.
+/// Returns the pool named in the request, or else the pool named in the file if it exists, or else the pool of the
+/// default profile. If the request names no pool and the project may not use the latter two for this content, returns
+/// another pool that it may use.
 pub(crate) fn choose_pool(
     view: &StateView,
     project: &ProjectName,
-    requested: &str,
+    requested_pool: &str,
     index: &Index,
 ) -> Result<PoolName, Error> {
     let is_visible = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
@@ -283,55 +288,55 @@ pub(crate) fn choose_pool(
     let find_visible = |name: &str| view.pools.get(&PoolName::new(name).ok()?).filter(is_visible);
     let default_profile_pool = || {
         let profile = view.profile_of(project, &ProfileName::default_profile())?;
-        let root = profile.devices.values().find(|device| device::is_root(device))?;
-        view.pools.get(&keys::disk::POOL.of(root)?)
+        let root_device = profile.devices.values().find(|device| device::is_root(device))?;
+        view.pools.get(&keys::disk::POOL.of(root_device)?)
     };
-    let saved = match requested {
-        "" => find_visible(&index.pool).or_else(default_profile_pool).and_then(|first| {
-            [first]
+    let chosen_pool = match requested_pool {
+        "" => find_visible(&index.pool).or_else(default_profile_pool).and_then(|preferred_pool| {
+            [preferred_pool]
                 .into_iter()
                 .chain(default_profile_pool())
                 .chain(view.pools.values())
                 .filter(is_visible)
                 .find(is_allowed)
         }),
-        named => find_visible(named),
+        pool_name => find_visible(pool_name),
     };
-    saved.map(|pool| pool.name.clone()).ok_or_else(|| {
-        Error::NotFound(if requested.is_empty() {
+    chosen_pool.map(|pool| pool.name.clone()).ok_or_else(|| {
+        Error::NotFound(if requested_pool.is_empty() {
             "Storage pool".into()
         } else {
-            format!("Storage pool {requested:?}")
+            format!("Storage pool {requested_pool:?}")
         })
     })
 }
 
 impl<'a> From<&'a wire::Instance> for ForeignSpec<'a> {
-    fn from(saved: &'a wire::Instance) -> Self {
+    fn from(instance: &'a wire::Instance) -> Self {
         ForeignSpec {
-            architecture: &saved.architecture,
-            description: &saved.description,
-            ephemeral: saved.ephemeral,
-            config: &saved.config,
-            expanded_config: &saved.expanded_config,
-            devices: &saved.devices,
-            expanded_devices: &saved.expanded_devices,
-            profiles: &saved.profiles,
+            architecture: &instance.architecture,
+            description: &instance.description,
+            ephemeral: instance.ephemeral,
+            config: &instance.config,
+            expanded_config: &instance.expanded_config,
+            devices: &instance.devices,
+            expanded_devices: &instance.expanded_devices,
+            profiles: &instance.profiles,
         }
     }
 }
 
 impl<'a> From<&'a wire::Snapshot> for ForeignSpec<'a> {
-    fn from(saved: &'a wire::Snapshot) -> Self {
+    fn from(snapshot: &'a wire::Snapshot) -> Self {
         ForeignSpec {
-            architecture: &saved.architecture,
+            architecture: &snapshot.architecture,
             description: "",
-            ephemeral: saved.ephemeral,
-            config: &saved.config,
-            expanded_config: &saved.expanded_config,
-            devices: &saved.devices,
-            expanded_devices: &saved.expanded_devices,
-            profiles: &saved.profiles,
+            ephemeral: snapshot.ephemeral,
+            config: &snapshot.config,
+            expanded_config: &snapshot.expanded_config,
+            devices: &snapshot.devices,
+            expanded_devices: &snapshot.expanded_devices,
+            profiles: &snapshot.profiles,
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Restores an instance with the storage volumes that were saved with it, from a backup target or from files. They always
-//! become new volumes.
+//! Restores an instance with the storage volumes that were saved with it, from a backup target or from files. The
+//! volumes are always restored as new volumes.
 //!
 //! ```text
 //!  check everything on a copy of the state --> restore each volume, marked --> restore the instance: removes the marks
 //! ```
-//! After a failure, the volumes are deleted. After a crash, this member deletes the marked ones when it starts again.
+//! The new volumes are marked with the key `VOLATILE_RESTORES` until the instance is complete. After a failure, they
+//! are deleted. After a crash, this member deletes the marked volumes when it starts again.
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ pub(crate) type InstanceToRestore = (Instance, Vec<Snapshot>, Box<dyn BackupFile
 
 pub(crate) struct NewVolume {
     pub(crate) record: CustomVolume,
+    /// The volume's entry in the backup of the instance.
     saved: AttachedVolume,
     snapshots: Vec<Snapshot<VolumeSpec>>,
     file: Box<dyn BackupFile>,
@@ -66,57 +68,63 @@ impl NewVolumes {
         options: &ImportOptions,
         index: Index,
         files: Vec<Box<dyn BackupFile>>,
-        alternative: &'static str,
+        alternative_command: &'static str,
     ) -> Result<Self, Error> {
-        let saved = index.volumes.clone();
+        let saved_volumes = index.volumes.clone();
         let preview = call.clone();
         let addresses = if coexists_with_original(&call.view, options, &index) {
             Addresses::new()
         } else {
             index.addresses.clone()
         };
-        let mut planned = NewVolumes {
-            preview,
-            index,
-            addresses,
-            volumes: Vec::new(),
-            warnings: Vec::new(),
-            alternative_command: alternative,
-        };
-        for (volume, file) in saved.iter().zip(files) {
-            planned.plan_volume(options, volume, file)?;
+        let mut new_volumes =
+            NewVolumes { preview, index, addresses, volumes: Vec::new(), warnings: Vec::new(), alternative_command };
+        for (volume, file) in saved_volumes.iter().zip(files) {
+            new_volumes.plan_volume(options, volume, file)?;
         }
-        let pairs = || saved.iter().zip(planned.volumes.iter().map(|find_new_volume| &find_new_volume.record));
-        let config = &mut planned.index.config;
-        if let Some(found) = &mut config.container {
-            let find_new_volume = |name: &String, _: &Map| pairs().find(|(old, _)| old.devices.contains(name));
-            redirect_devices(&mut found.devices, &mut found.expanded_devices, find_new_volume);
+        let saved_and_new_volumes =
+            || saved_volumes.iter().zip(new_volumes.volumes.iter().map(|volume| &volume.record));
+        let config = &mut new_volumes.index.config;
+        if let Some(saved_instance) = &mut config.container {
+            let find_new_volume = |name: &String, _: &Map| {
+                saved_and_new_volumes().find(|(saved_volume, _)| saved_volume.devices.contains(name))
+            };
+            redirect_devices(&mut saved_instance.devices, &mut saved_instance.expanded_devices, find_new_volume);
         }
         // A snapshot may have the volume under another device, or another volume under the same device.
-        for found in &mut config.snapshots {
-            let find_new_volume = |_: &String, properties: &Map| pairs().find(|(old, _)| refers_to(properties, old));
-            redirect_devices(&mut found.devices, &mut found.expanded_devices, find_new_volume);
+        for saved_snapshot in &mut config.snapshots {
+            let find_new_volume = |_: &String, device_config: &Map| {
+                saved_and_new_volumes().find(|(saved_volume, _)| refers_to(device_config, saved_volume))
+            };
+            redirect_devices(&mut saved_snapshot.devices, &mut saved_snapshot.expanded_devices, find_new_volume);
         }
-        Ok(planned)
+        Ok(new_volumes)
     }
 
     fn plan_volume(
         &mut self,
         options: &ImportOptions,
-        saved: &AttachedVolume,
+        saved_volume: &AttachedVolume,
         file: Box<dyn BackupFile>,
     ) -> Result<(), Error> {
         let call = &self.preview;
         let pool = super::choose_pool(&call.view, &options.project, &options.pool, file.index())?;
-        let instance = if options.name.is_empty() { &self.index.name } else { &options.name };
+        let instance_name = if options.name.is_empty() { &self.index.name } else { &options.name };
         let replaces_original = !coexists_with_original(&call.view, options, &self.index);
-        let name = choose_free_name(&call.view, &pool, &options.project, instance, &saved.name, replaces_original)?;
-        let (volume, snapshots, left_out) =
+        let name = choose_free_name(
+            &call.view,
+            &pool,
+            &options.project,
+            instance_name,
+            &saved_volume.name,
+            replaces_original,
+        )?;
+        let (volume, snapshots, omissions) =
             build_records(call, &call.find_pool(pool.as_str())?, name.as_str(), file.index())?;
-        self.warnings.extend(left_out.into_iter().chain(edit::unenforced_size_warning(call, &volume)));
-        if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
-            let old = format!("{}/{}", saved.pool, saved.name);
-            self.warnings.push(format!("storage volume {old} is being restored as {pool}/{name}"));
+        self.warnings.extend(omissions.into_iter().chain(edit::unenforced_size_warning(call, &volume)));
+        if (pool.as_str(), name.as_str()) != (saved_volume.pool.as_str(), saved_volume.name.as_str()) {
+            let old_path = format!("{}/{}", saved_volume.pool, saved_volume.name);
+            self.warnings.push(format!("storage volume {old_path} is being restored as {pool}/{name}"));
         }
         let id = volume.id;
         let epoch = volume.epoch;
@@ -125,7 +133,7 @@ impl NewVolumes {
             snapshots: snapshots.clone(),
         }))?;
         self.apply_to_preview(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
-        self.volumes.push(NewVolume { record: volume, saved: saved.clone(), snapshots, file });
+        self.volumes.push(NewVolume { record: volume, saved: saved_volume.clone(), snapshots, file });
         Ok(())
     }
 
@@ -136,14 +144,15 @@ impl NewVolumes {
         Ok(())
     }
 
-    /// Returns the records of the instance and its snapshots, which have no volumes of other instances, and warnings.
+    /// Returns the records of the instance and its snapshots, with the volumes of other instances detached, and the
+    /// warnings for the user.
     pub(crate) fn instance_records(
         &self,
         options: &ImportOptions,
     ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
-        let own: Vec<VolumeId> = self.volumes.iter().map(|new| new.record.id).collect();
+        let new_volume_ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.record.id).collect();
         let (mut instance, snapshots, mut warnings) =
-            records_without_shared_disks(&self.preview, options, &self.index, &own)?;
+            records_without_shared_disks(&self.preview, options, &self.index, &new_volume_ids)?;
         set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
         Ok((instance, snapshots, warnings))
@@ -159,23 +168,23 @@ impl NewVolumes {
     /// Starts the operation that restores everything. See [`Restore::start`].
     pub(crate) async fn start(
         mut self,
-        root: InstanceToRestore,
+        instance_to_restore: InstanceToRestore,
         call: Call,
         received_bytes: Option<ReceivedBytes>,
     ) -> Result<Operation, Error> {
         if self.volumes.is_empty() {
-            let (instance, snapshots, file) = root;
+            let (instance, snapshots, file) = instance_to_restore;
             return Restore { record: RestoredRecord::Instance(Box::new(instance), snapshots, self.addresses), file }
                 .start(call, received_bytes)
                 .await;
         }
-        self.check_instance(&root)?;
-        let instance = root.0.clone();
-        let new = instance_resource::creation_operation_spec(&instance.name, &instance.project);
-        Ok(call.service.clone().start_operation(new, |handle| async move {
-            let restored = self.restore(root, &call, &handle).await?;
+        self.check_instance(&instance_to_restore)?;
+        let instance = instance_to_restore.0.clone();
+        let operation_spec = instance_resource::creation_operation_spec(&instance.name, &instance.project);
+        Ok(call.service.clone().start_operation(operation_spec, |handle| async move {
+            let volume_ids = self.restore(instance_to_restore, &call, &handle).await?;
             let view = call.latest_view();
-            for volume in restored.iter().filter_map(|id| view.volumes.get(id)) {
+            for volume in volume_ids.iter().filter_map(|id| view.volumes.get(id)) {
                 call.publish_event("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
             }
             call.publish_instance_event("instance-created", &instance);
@@ -187,78 +196,87 @@ impl NewVolumes {
     /// deleted.
     pub(crate) async fn restore(
         self,
-        root: InstanceToRestore,
+        instance_to_restore: InstanceToRestore,
         call: &Call,
         handle: &OperationHandle,
     ) -> Result<Vec<VolumeId>, Error> {
-        let NewVolumes { volumes, addresses, alternative_command: alternative, .. } = self;
+        let NewVolumes { volumes, addresses, alternative_command, .. } = self;
         let mut created_volumes = Vec::new();
-        let restored = async {
-            let (instance, snapshots, file) = root;
+        let restore_steps = async {
+            let (instance, snapshots, file) = instance_to_restore;
             for NewVolume { mut record, saved, snapshots, file } in volumes {
                 created_volumes.push(record.id);
                 record.config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
                 let restore = Restore { record: RestoredRecord::Volume(Box::new(record), snapshots), file };
-                restore.run(call, handle).await.map_err(|error| volume_restore_error(&saved, &error, alternative))?;
+                restore
+                    .run(call, handle)
+                    .await
+                    .map_err(|error| volume_restore_error(&saved, &error, alternative_command))?;
             }
             Restore { record: RestoredRecord::Instance(Box::new(instance), snapshots, addresses), file }
                 .run(call, handle)
                 .await
         };
-        match Box::pin(restored).await {
+        match Box::pin(restore_steps).await {
             Ok(()) => Ok(created_volumes),
             Err(error) => Err(delete_after_failure(call, &created_volumes, error).await),
         }
     }
 }
 
-/// Returns a free name for the volume `old` of a new instance: the old name if it is free and `may_keep` is set, or
-/// else one that starts with the instance's name.
+/// Returns a free name for a volume of a new instance: `old_name` if it is free and `may_keep_name` is set, or else a
+/// name that starts with the instance's name.
 pub(crate) fn choose_free_name(
     view: &StateView,
     pool: &PoolName,
     project: &ProjectName,
-    instance: &str,
-    old: &str,
-    may_keep: bool,
+    instance_name: &str,
+    old_name: &str,
+    may_keep_name: bool,
 ) -> Result<VolumeName, Error> {
-    let stem: String = format!("{instance}-{old}").chars().take(MAX_NAME_STEM_CHARS).collect();
-    let old = may_keep.then(|| old.to_owned());
-    let numbered = (2..view.volumes.len() + 2).map(|number| format!("{stem}-{number}"));
-    let mut names = old.into_iter().chain([stem.clone()]).chain(numbered).filter_map(|name| VolumeName::new(name).ok());
-    let free = names.find(|name| view.volumes_named(pool, project, name).next().is_none());
-    free.ok_or_else(|| Error::invalid("name", format!("{stem:?} is not a valid name for a storage volume")))
+    let stem: String = format!("{instance_name}-{old_name}").chars().take(MAX_NAME_STEM_CHARS).collect();
+    let unchanged_name = may_keep_name.then(|| old_name.to_owned());
+    let numbered_names = (2..view.volumes.len() + 2).map(|number| format!("{stem}-{number}"));
+    let mut names = unchanged_name
+        .into_iter()
+        .chain([stem.clone()])
+        .chain(numbered_names)
+        .filter_map(|name| VolumeName::new(name).ok());
+    let free_name = names.find(|name| view.volumes_named(pool, project, name).next().is_none());
+    free_name.ok_or_else(|| Error::invalid("name", format!("{stem:?} is not a valid name for a storage volume")))
 }
 
-fn refers_to(properties: &Map, volume: &AttachedVolume) -> bool {
-    // A directory in the volume may follow its name.
-    let name = disk::SOURCE.text(properties).and_then(|source| source.split('/').next());
-    (disk::POOL.text(properties), name) == (Some(&volume.pool), Some(&volume.name))
+fn refers_to(device_config: &Map, volume: &AttachedVolume) -> bool {
+    // The `source` may name a directory in the volume, as `VOLUME/DIRECTORY`.
+    let name = disk::SOURCE.text(device_config).and_then(|source| source.split('/').next());
+    (disk::POOL.text(device_config), name) == (Some(&volume.pool), Some(&volume.name))
 }
 
-/// Makes each device refer to the volume that `find_new_volume` finds for it, if any.
+/// Makes each device refer to the new volume that `find_new_volume` returns for it, if any. `expanded_devices` includes
+/// the devices of profiles, and `local_devices` does not.
 fn redirect_devices<'a>(
-    own: &mut Devices,
-    expanded: &mut Devices,
+    local_devices: &mut Devices,
+    expanded_devices: &mut Devices,
     find_new_volume: impl Fn(&String, &Map) -> Option<(&'a AttachedVolume, &'a CustomVolume)>,
 ) {
-    for (name, properties) in expanded {
-        let Some((_, volume)) = find_new_volume(name, properties) else { continue };
-        device::set_volume(properties, &volume.pool, &volume.name);
+    for (name, device_config) in expanded_devices {
+        let Some((_, volume)) = find_new_volume(name, device_config) else { continue };
+        device::set_volume(device_config, &volume.pool, &volume.name);
         // This overrides a device of a profile, which refers to the original.
-        own.insert(name.clone(), properties.clone());
+        local_devices.insert(name.clone(), device_config.clone());
     }
 }
 
 /// Returns the error for a volume that cannot be restored. It uses the name in the backup, because the new volume does
 /// not exist after a failure.
-pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, alternative: &str) -> Error {
+pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, alternative_command: &str) -> Error {
     let AttachedVolume { pool, name, devices, .. } = volume;
     let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();
-    Error::Refused(format!("storage volume {pool}/{name}{device}: {error} (`{alternative}` omits the volumes)"))
+    Error::Refused(format!("storage volume {pool}/{name}{device}: {error} (`{alternative_command}` omits the volumes)"))
 }
 
-/// Deletes the volumes of a failed restore or copy. Returns its error, which also names those that remain.
+/// Deletes the volumes of a failed restore or copy. Returns `error`, extended by the names of the volumes that could
+/// not be deleted.
 pub(crate) async fn delete_after_failure(call: &Call, volumes: &[VolumeId], mut error: Error) -> Error {
     for id in volumes {
         if let Err(why) = delete_and_wait(call, &[*id]).await

@@ -1,5 +1,5 @@
-//! Chooses the member that imports an instance: it unpacks a backup, or copies from another server. It becomes the
-//! instance's owner.
+//! Chooses the member that imports an instance by unpacking a backup or copying from another server. That member
+//! becomes the instance's owner.
 
 use std::collections::BTreeSet;
 
@@ -20,25 +20,34 @@ pub(crate) fn choose_preferring(
     view: &StateView,
     project: &ProjectName,
     target: &Target,
-    preferred: NodeId,
+    preferred_member: NodeId,
 ) -> Result<NodeId, Error> {
-    let groups = view.projects.get(project).and_then(restriction::allowed_groups);
-    let candidates =
-        view.members.values().filter(|member| view.is_online(member.id) && can_host(member, target, groups.as_ref()));
+    let allowed_groups = view.projects.get(project).and_then(restriction::allowed_groups);
+    let candidates = view
+        .members
+        .values()
+        .filter(|member| view.is_online(member.id) && can_host(member, target, allowed_groups.as_ref()));
     let candidates: Vec<NodeId> = candidates.map(|member| member.id).collect();
     let no_member_error =
         || Error::Refused("no member that is online may host the instance: choose another with --target".into());
-    candidates.iter().find(|member| **member == preferred).or(candidates.first()).copied().ok_or_else(no_member_error)
+    candidates
+        .iter()
+        .find(|member| **member == preferred_member)
+        .or(candidates.first())
+        .copied()
+        .ok_or_else(no_member_error)
 }
 
-fn can_host(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {
+fn can_host(member: &Member, target: &Target, allowed_groups: Option<&BTreeSet<GroupName>>) -> bool {
     let scheduler_mode = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
     let matches_target = match target {
         Target::Any => scheduler_mode == "all",
         Target::Member(name) => *name == member.name,
         Target::Group(group) => matches!(scheduler_mode, "all" | "group") && member.groups.contains(group),
     };
-    matches_target && member.duty == Duty::Active && groups.is_none_or(|groups| !groups.is_disjoint(&member.groups))
+    matches_target
+        && member.duty == Duty::Active
+        && allowed_groups.is_none_or(|allowed_groups| !allowed_groups.is_disjoint(&member.groups))
 }
 
 #[cfg(test)]

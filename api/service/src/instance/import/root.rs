@@ -10,7 +10,8 @@ use basalt_types::backup_file::Index;
 
 use super::translate::is_root;
 
-/// Removes the root devices that only stand in for those of profiles. `snapshots` are in the order of the index.
+/// Removes the root devices that were only saved as copies of a profile's root device. `snapshots` are in the order of
+/// the index.
 pub(super) fn restore_root_inheritance(
     view: &StateView,
     index: &Index,
@@ -18,11 +19,16 @@ pub(super) fn restore_root_inheritance(
     snapshots: &mut [Snapshot],
 ) {
     // Files of LXD and Incus list an inherited root disk only among the expanded devices.
-    let was_inherited = |name: &str, own: &Devices, expanded: &Devices| {
-        index.inherited_roots.iter().any(|listed| listed == name)
-            || (!own.values().any(is_root) && expanded.values().any(is_root))
+    let was_inherited = |name: &str, local_devices: &Devices, expanded_devices: &Devices| {
+        index.inherited_roots.iter().any(|listed_name| listed_name == name)
+            || (!local_devices.values().any(is_root) && expanded_devices.values().any(is_root))
     };
-    if index.config.container.as_ref().is_some_and(|found| was_inherited("", &found.devices, &found.expanded_devices)) {
+    if index
+        .config
+        .container
+        .as_ref()
+        .is_some_and(|saved_instance| was_inherited("", &saved_instance.devices, &saved_instance.expanded_devices))
+    {
         // The restore raises the size if the files need more.
         let may_shrink = instance.spec.kind == Kind::Container;
         use_profile_root(view, &instance.project, &mut instance.spec, may_shrink);
@@ -37,19 +43,19 @@ pub(super) fn restore_root_inheritance(
     }
 }
 
-/// Removes the root device of `spec` if a profile has one in the same pool, and that is large enough.
+/// Removes the root device of `spec` if a profile has a root device in the same pool that is large enough.
 fn use_profile_root(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
-    let Some((name, saved)) = view.root_device(project, spec) else { return };
-    let mut without_root = spec.clone();
-    without_root.devices.remove(&name);
-    let Some((_, profile_root)) = view.root_device(project, &without_root) else { return };
+    let Some((name, saved_root)) = view.root_device(project, spec) else { return };
+    let mut spec_without_root = spec.clone();
+    spec_without_root.devices.remove(&name);
+    let Some((_, profile_root)) = view.root_device(project, &spec_without_root) else { return };
     let default_size = match spec.kind {
         Kind::Container => u64::MAX,
         Kind::VirtualMachine => DEFAULT_DISK_SIZE,
     };
     let size = disk::SIZE.of(&profile_root).filter(|size| *size > 0).unwrap_or(default_size);
-    let fits = may_shrink || disk::SIZE.of(&saved).is_none_or(|saved| saved <= size);
-    if fits && disk::POOL.text(&profile_root) == disk::POOL.text(&saved) {
-        *spec = without_root;
+    let fits = may_shrink || disk::SIZE.of(&saved_root).is_none_or(|saved_size| saved_size <= size);
+    if fits && disk::POOL.text(&profile_root) == disk::POOL.text(&saved_root) {
+        *spec = spec_without_root;
     }
 }

@@ -1,4 +1,5 @@
-//! Translates the configuration of an instance from another server into one that is valid in this cluster.
+//! Translates the configuration of an instance from another server into one that is valid in this cluster. Devices that
+//! are not valid here are disabled by `set_aside`.
 
 use basalt_model::instance::{Devices, Kind, Origin, Spec};
 use basalt_model::keys::{self, InvalidKey, disk, instance};
@@ -40,142 +41,151 @@ pub(crate) struct ImportDestination<'a> {
 }
 
 impl ImportDestination<'_> {
-    pub(crate) fn translate(&self, foreign: &ForeignSpec<'_>) -> Translated {
-        let mut left_out = Vec::new();
+    pub(crate) fn translate(&self, foreign_spec: &ForeignSpec<'_>) -> Translated {
+        let mut omissions = Vec::new();
         let mut spec = Spec {
             kind: self.kind,
             // An unknown architecture is refused when the instance starts.
-            architecture: spec::parse_architecture(foreign.architecture)
-                .unwrap_or_else(|_| foreign.architecture.to_owned()),
+            architecture: spec::parse_architecture(foreign_spec.architecture)
+                .unwrap_or_else(|_| foreign_spec.architecture.to_owned()),
             origin: Origin::External,
-            description: foreign.description.to_owned(),
-            ephemeral: foreign.ephemeral,
-            config: self.accepted_config(foreign.config, &mut left_out),
+            description: foreign_spec.description.to_owned(),
+            ephemeral: foreign_spec.ephemeral,
+            config: self.accepted_config(foreign_spec.config, &mut omissions),
             devices: Devices::new(),
-            profiles: self.existing_profiles(foreign.profiles, &mut left_out),
+            profiles: self.existing_profiles(foreign_spec.profiles, &mut omissions),
         };
-        for (name, properties) in foreign.devices.iter().filter(|(_, properties)| !is_root(properties)) {
-            let one = Devices::from([(name.clone(), properties.clone())]);
-            let why = match spec::validate_devices(self.view, one, &Devices::new()) {
+        for (name, device_config) in foreign_spec.devices.iter().filter(|(_, device_config)| !is_root(device_config)) {
+            let single_device = Devices::from([(name.clone(), device_config.clone())]);
+            let why = match spec::validate_devices(self.view, single_device, &Devices::new()) {
                 Err(why) => why.to_string(),
-                Ok(checked) => match engine_rejection(&spec, &checked) {
+                Ok(validated_devices) => match engine_rejection(&spec, &validated_devices) {
                     Some(why) => format!("devices.{name}.{}: {}", why.key, why.why),
                     None => {
-                        spec.devices.extend(checked);
+                        spec.devices.extend(validated_devices);
                         continue;
                     }
                 },
             };
-            left_out.push(why);
-            set_aside::device(self.view, self.project, &mut spec, name, properties);
+            omissions.push(why);
+            set_aside::device(self.view, self.project, &mut spec, name, device_config);
         }
-        self.keep_security_settings(&mut spec, foreign, &mut left_out);
-        let lost = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
-        set_aside::devices(self.view, self.project, &mut spec, lost.keys());
-        left_out.extend(adapt::describe_omissions(&[], &lost));
-        self.add_root_disk(&mut spec, foreign, &mut left_out);
-        Translated { spec, left_out }
+        self.keep_security_settings(&mut spec, foreign_spec, &mut omissions);
+        let broken_devices = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
+        set_aside::devices(self.view, self.project, &mut spec, broken_devices.keys());
+        omissions.extend(adapt::describe_omissions(&[], &broken_devices));
+        self.add_root_disk(&mut spec, foreign_spec, &mut omissions);
+        Translated { spec, left_out: omissions }
     }
 
     /// Copies into `spec` the security settings that the instance had from its profiles, and would lose with the
     /// profiles of this cluster.
-    fn keep_security_settings(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, left_out: &mut Vec<String>) {
-        let own = spec.devices.clone();
-        protection::keep_filters(self.view, self.project, spec, foreign.expanded_devices);
-        protection::keep_security(self.view, self.project, spec, foreign.expanded_config);
-        let mut added = spec.devices.clone();
-        added.retain(|name, _| !own.contains_key(name));
-        for (name, properties) in added {
+    fn keep_security_settings(&self, spec: &mut Spec, foreign_spec: &ForeignSpec<'_>, omissions: &mut Vec<String>) {
+        let original_devices = spec.devices.clone();
+        protection::keep_filters(self.view, self.project, spec, foreign_spec.expanded_devices);
+        protection::keep_security(self.view, self.project, spec, foreign_spec.expanded_config);
+        let mut added_devices = spec.devices.clone();
+        added_devices.retain(|name, _| !original_devices.contains_key(name));
+        for (name, device_config) in added_devices {
             if let Err(why) =
-                spec::validate_devices(self.view, [(name.clone(), properties.clone())].into(), &Devices::new())
+                spec::validate_devices(self.view, [(name.clone(), device_config.clone())].into(), &Devices::new())
             {
-                left_out.push(why.to_string());
-                set_aside::device(self.view, self.project, spec, &name, &properties);
+                omissions.push(why.to_string());
+                set_aside::device(self.view, self.project, spec, &name, &device_config);
             }
         }
     }
 
     /// Returns the keys that all members accept. Volatile keys belong to the other server and are dropped, except for
     /// the base image.
-    fn accepted_config(&self, foreign: &Map, left_out: &mut Vec<String>) -> Map {
-        let mut config = foreign.clone();
+    fn accepted_config(&self, foreign_config: &Map, omissions: &mut Vec<String>) -> Map {
+        let mut config = foreign_config.clone();
         config.retain(|key, value| {
             let is_portable =
                 instance::VOLATILE.wildcard_part(key).is_none() || key == instance::VOLATILE_BASE_IMAGE.name();
             is_portable && !value.is_empty()
         });
         config.retain(|key, value| {
-            let one = Map::from([(key.clone(), value.clone())]);
-            let rejection = spec::validate_config(self.view, one.clone()).err().map(|why| why.to_string());
-            let rejection = rejection.or_else(|| Some(keys::check_kind(&one, self.kind).err()?.first()?.to_string()));
+            let single_key = Map::from([(key.clone(), value.clone())]);
+            let rejection = spec::validate_config(self.view, single_key.clone()).err().map(|why| why.to_string());
+            let rejection =
+                rejection.or_else(|| Some(keys::check_kind(&single_key, self.kind).err()?.first()?.to_string()));
             let is_accepted = rejection.is_none();
-            left_out.extend(rejection);
+            omissions.extend(rejection);
             is_accepted
         });
         config
     }
 
-    fn existing_profiles(&self, foreign: &[String], left_out: &mut Vec<String>) -> Vec<ProfileName> {
+    fn existing_profiles(&self, foreign_names: &[String], omissions: &mut Vec<String>) -> Vec<ProfileName> {
         let mut profiles: Vec<ProfileName> = Vec::new();
-        for text in foreign {
-            let known = ProfileName::new(text.as_str()).ok();
-            match known.filter(|name| self.view.profile_of(self.project, name).is_some()) {
+        for text in foreign_names {
+            let valid_name = ProfileName::new(text.as_str()).ok();
+            match valid_name.filter(|name| self.view.profile_of(self.project, name).is_some()) {
                 Some(name) if profiles.contains(&name) => {}
                 Some(name) => profiles.push(name),
-                None => left_out.push(format!("profile {text:?}")),
+                None => omissions.push(format!("profile {text:?}")),
             }
         }
         profiles
     }
 
-    /// Gives the instance its root disk in the pool, unless a profile has the same.
-    fn add_root_disk(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, left_out: &mut Vec<String>) {
-        let mut all = foreign.devices.iter().chain(foreign.expanded_devices);
-        let (name, mut root) = match all.find(|(_, properties)| is_root(properties)) {
-            Some((name, properties)) => (name.clone(), properties.clone()),
+    /// Gives the instance its root disk in the destination pool, unless a profile has an identical root disk.
+    fn add_root_disk(&self, spec: &mut Spec, foreign_spec: &ForeignSpec<'_>, omissions: &mut Vec<String>) {
+        let mut devices = foreign_spec.devices.iter().chain(foreign_spec.expanded_devices);
+        let (name, mut root_device) = match devices.find(|(_, device_config)| is_root(device_config)) {
+            Some((name, device_config)) => (name.clone(), device_config.clone()),
             None => ("root".to_owned(), Map::new()),
         };
         let required_keys =
             [(disk::TYPE.name(), "disk"), (disk::PATH.name(), "/"), (disk::POOL.name(), self.pool.as_str())];
         let required_keys = required_keys.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        root.extend(required_keys.clone());
-        root.retain(|_, value| !value.is_empty());
-        if let Err(why) = spec::validate_devices(self.view, [(name.clone(), root.clone())].into(), &Devices::new()) {
-            left_out.push(why.to_string());
-            root = required_keys.into();
+        root_device.extend(required_keys.clone());
+        root_device.retain(|_, value| !value.is_empty());
+        if let Err(why) =
+            spec::validate_devices(self.view, [(name.clone(), root_device.clone())].into(), &Devices::new())
+        {
+            omissions.push(why.to_string());
+            root_device = required_keys.into();
         }
-        let inherited = self.view.root_device(self.project, spec);
-        if inherited.as_ref().is_none_or(|(_, same)| *same != root) {
+        let inherited_root = self.view.root_device(self.project, spec);
+        if inherited_root.as_ref().is_none_or(|(_, profile_root)| *profile_root != root_device) {
             // Use the name of the profile's root disk to override it, because there can be only one.
-            let name = inherited.map_or(name, |(name, _)| name);
-            spec.devices.insert(name, root);
+            let name = inherited_root.map_or(name, |(name, _)| name);
+            spec.devices.insert(name, root_device);
         }
     }
 
-    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if it is `is_renamed` or the
-    /// original is still in the cluster. Keeps the fixed addresses that are free, and describes the others in the
-    /// result.
-    pub(crate) fn assign_identity(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, is_renamed: bool) -> Vec<String> {
-        let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
-        let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
+    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if the instance is renamed or the
+    /// original is still in the cluster. Keeps the fixed addresses that are free, and returns descriptions of the
+    /// others.
+    pub(crate) fn assign_identity(
+        &self,
+        spec: &mut Spec,
+        foreign_spec: &ForeignSpec<'_>,
+        is_renamed: bool,
+    ) -> Vec<String> {
+        let foreign_value = |key: &str| foreign_spec.config.get(key).map(String::as_str).unwrap_or_default();
+        let [uuid_key, cloud_init_key] =
+            [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
         volatile::generate_identity(&mut spec.config);
-        let taken = address::unavailable_addresses(self.view, self.project, &spec.devices);
-        address::remove_source_addresses(&mut spec.devices, &taken, &Devices::new());
-        if is_renamed || exists_in_cluster(self.view, foreign.config) {
-            return address::describe_unavailable(&taken);
+        let unavailable_addresses = address::unavailable_addresses(self.view, self.project, &spec.devices);
+        address::remove_source_addresses(&mut spec.devices, &unavailable_addresses, &Devices::new());
+        if is_renamed || exists_in_cluster(self.view, foreign_spec.config) {
+            return address::describe_unavailable(&unavailable_addresses);
         }
-        for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
-            spec.config.insert(key.to_owned(), text(key).to_owned());
+        for key in [uuid_key, cloud_init_key].into_iter().filter(|key| Uuid::parse_str(foreign_value(key)).is_ok()) {
+            spec.config.insert(key.to_owned(), foreign_value(key).to_owned());
         }
-        spec.config.extend(generated_macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
-        address::describe_unavailable(&taken)
+        spec.config.extend(generated_macs(foreign_spec.config).map(|(key, mac)| (key.clone(), mac.to_string())));
+        address::describe_unavailable(&unavailable_addresses)
     }
 }
 
 /// Whether the instance with this configuration is in the cluster, under whatever name.
 pub(crate) fn exists_in_cluster(view: &StateView, config: &Map) -> bool {
     let key = instance::VOLATILE_UUID.name();
-    let has_uuid = |uuid: &String| view.instances.values().any(|other| other.spec.config.get(key) == Some(uuid));
+    let has_uuid = |uuid: &String| view.instances.values().any(|instance| instance.spec.config.get(key) == Some(uuid));
     config.get(key).is_some_and(has_uuid) || generated_macs(config).any(|(_, mac)| view.instances.has_mac(mac))
 }
 
@@ -186,14 +196,14 @@ fn generated_macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
 }
 
 /// Whether a device is the root disk of another server, whatever its pool is called.
-pub(super) fn is_root(properties: &Map) -> bool {
-    disk::TYPE.text(properties) == Some("disk") && disk::PATH.text(properties) == Some("/")
+pub(super) fn is_root(device_config: &Map) -> bool {
+    disk::TYPE.text(device_config) == Some("disk") && disk::PATH.text(device_config) == Some("/")
 }
 
-/// Says why the instance's engine cannot have the device.
+/// Returns why the instance's engine does not support the device, if it does not. `devices` holds that one device.
 fn engine_rejection(spec: &Spec, devices: &Devices) -> Option<InvalidKey> {
-    let parsed = devices.values().find_map(|properties| device::parse(properties).ok())?;
-    parsed.check_engine(spec.default_engine()).err()
+    let parsed_device = devices.values().find_map(|device_config| device::parse(device_config).ok())?;
+    parsed_device.check_engine(spec.default_engine()).err()
 }
 
 #[cfg(test)]
