@@ -53,7 +53,7 @@ pub struct MetadataYaml {
     architecture: String,
     creation_date: i64,
     expiry_date: i64,
-    properties: Texts,
+    properties: YamlProperties,
     templates: Option<BTreeMap<String, TemplateYaml>>,
 }
 
@@ -63,10 +63,10 @@ struct TemplateYaml {
     when: Option<Vec<String>>,
     create_only: bool,
     template: String,
-    properties: Texts,
+    properties: YamlProperties,
 }
 
-type Texts = Option<BTreeMap<String, Option<String>>>;
+type YamlProperties = Option<BTreeMap<String, Option<String>>>;
 
 impl From<MetadataYaml> for ImageMetadata {
     fn from(yaml: MetadataYaml) -> Self {
