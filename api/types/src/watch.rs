@@ -37,7 +37,7 @@ pub struct Row {
     #[serde(rename = "type")]
     pub kind: String,
     pub microvm: bool,
-    /// As for the instance, or `Unknown` for the guests of other members while this one has no quorum.
+    /// The instance's status, or `Unknown` for the guests of other members while the answering member has no quorum.
     pub status: String,
     /// The request in progress; empty if there is none.
     pub activity: String,
@@ -65,7 +65,7 @@ pub struct Row {
     pub failover: bool,
     pub backup: Option<Backup>,
     pub protection: super::protection::Protection,
-    /// The lost member from which it was taken over, if that was its last move.
+    /// The lost member from which the instance failed over, if that was its last move.
     pub taken_over_from: String,
     /// Why it is down, or why its last request failed.
     pub error: String,
@@ -92,15 +92,17 @@ pub struct Backup {
 #[serde(default)]
 pub struct Usage {
     pub id: String,
-    /// CPUs kept busy.
+    /// Number of busy CPUs.
     pub cpu: Option<f32>,
-    /// Bytes used, and available to the guest.
+    /// Bytes of memory used.
     pub memory: Option<u64>,
+    /// Bytes of memory available to the guest.
     pub memory_total: Option<u64>,
     /// Bytes used on the root disk.
     pub disk: Option<u64>,
-    /// Bytes per second.
+    /// Bytes per second received from networks.
     pub received: Option<f32>,
+    /// Bytes per second sent to networks.
     pub sent: Option<f32>,
     /// Seconds since the newest standby copy.
     pub standby_age: Option<u64>,

@@ -1,4 +1,4 @@
-//! Network zones and their records.
+//! DNS zones of networks, and their records.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,13 +25,13 @@ pub struct Entry {
     #[serde(rename = "type")]
     pub kind: String,
     /// Seconds; 0 for the default, 300.
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub ttl: u64,
     pub value: String,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn zero(ttl: &u64) -> bool {
+fn is_zero(ttl: &u64) -> bool {
     *ttl == 0
 }
 
