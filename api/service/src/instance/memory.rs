@@ -1,4 +1,4 @@
-//! Memory of virtual machines that clients want to keep (`stateful`).
+//! Checks the requests to save or resume the memory of a virtual machine (`stateful`).
 
 use basalt_model::ClusterState;
 use basalt_model::instance::{Instance, Kind, Memory};

@@ -1,4 +1,4 @@
-//! Image metadata and templates of an instance. They are on the instance's owner.
+//! Requests for the image metadata of an instance, which is stored on the instance's owner.
 
 use basalt_model::instance::Instance;
 use basalt_port::parts::is_template_name;
@@ -18,25 +18,25 @@ pub async fn get(mut call: Call, name: String) -> ObjectResult<ImageMetadata> {
     outcome::with_etag(metadata, &etag)
 }
 
-pub async fn put(mut call: Call, name: String, given: ImageMetadata) -> Outcome {
+pub async fn put(mut call: Call, name: String, new_metadata: ImageMetadata) -> Outcome {
     let instance = call.find_instance_or_forward(&name).await?;
     let _lock = lock_metadata(&call, &instance).await?;
-    update(&call, &instance, given).await
+    update(&call, &instance, new_metadata).await
 }
 
-pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
+pub async fn patch(mut call: Call, name: String, patch: Patch) -> Outcome {
     let instance = call.find_instance_or_forward(&name).await?;
     let _lock = lock_metadata(&call, &instance).await?;
     let mut metadata = call.ports.image_parts.metadata(instance.id).await?;
-    metadata.architecture = given.architecture.unwrap_or(metadata.architecture);
-    metadata.creation_date = given.creation_date.unwrap_or(metadata.creation_date);
-    metadata.expiry_date = given.expiry_date.unwrap_or(metadata.expiry_date);
-    metadata.properties = crate::spec::config_after_patch(&metadata.properties, given.properties);
-    metadata.templates.extend(given.templates);
+    metadata.architecture = patch.architecture.unwrap_or(metadata.architecture);
+    metadata.creation_date = patch.creation_date.unwrap_or(metadata.creation_date);
+    metadata.expiry_date = patch.expiry_date.unwrap_or(metadata.expiry_date);
+    metadata.properties = crate::spec::config_after_patch(&metadata.properties, patch.properties);
+    metadata.templates.extend(patch.templates);
     update(&call, &instance, metadata).await
 }
 
-/// Acquires the lock: changes to an instance's metadata are serialized, whichever member and URL path they came
+/// Acquires the lock that serializes the changes to an instance's metadata, whichever member and URL path they came
 /// through.
 async fn lock_metadata(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
     call.locks.acquire(format!("metadata of {}", instance.id)).await
@@ -44,8 +44,8 @@ async fn lock_metadata(call: &Call, instance: &Instance) -> Result<OwnedMutexGua
 
 async fn update(call: &Call, instance: &Instance, new_metadata: ImageMetadata) -> Outcome {
     if call.parameters.if_match.is_some() {
-        let current = call.ports.image_parts.metadata(instance.id).await?;
-        call.check_etag(|| etag::of(&current))?;
+        let current_metadata = call.ports.image_parts.metadata(instance.id).await?;
+        call.check_etag(|| etag::of(&current_metadata))?;
     }
     validate_metadata(&new_metadata)?;
     call.ports.image_parts.set_metadata(instance.id, new_metadata).await?;
@@ -59,17 +59,21 @@ fn validate_metadata(metadata: &ImageMetadata) -> Result<(), Error> {
         return Err(Error::invalid("metadata", "strings must not contain a NUL byte"));
     }
     for (path, template) in &metadata.templates {
-        let field = || format!("templates.{path}");
+        let field_name = || format!("templates.{path}");
         if !path.starts_with('/') || path.contains('\0') || path.split('/').any(|part| part == "..") {
-            return Err(Error::invalid(field(), "is not the absolute path of a file"));
+            return Err(Error::invalid(field_name(), "is not the absolute path of a file"));
         }
         if !is_template_name(&template.template) {
-            return Err(Error::invalid(field(), format!("{:?} is not the name of a template", template.template)));
+            return Err(Error::invalid(field_name(), format!("{:?} is not the name of a template", template.template)));
         }
-        // Some images have an empty string in `when`, which is ignored.
+        // Some images have an empty string in `trigger`, which is ignored.
         let valid_triggers = ["", "create", "copy", "rename", "start"];
-        if let Some(other) = template.when.iter().find(|when| !valid_triggers.contains(&when.as_str())) {
-            return Err(Error::invalid(field(), format!("when: {other:?} is not create, copy, rename or start")));
+        if let Some(invalid_trigger) = template.when.iter().find(|trigger| !valid_triggers.contains(&trigger.as_str()))
+        {
+            return Err(Error::invalid(
+                field_name(),
+                format!("when: {invalid_trigger:?} is not create, copy, rename or start"),
+            ));
         }
     }
     Ok(())

@@ -60,11 +60,13 @@ impl MoveProposal {
     ) -> Result<Self, Error> {
         fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
         let plan = build_move_plan(call, instance, body)?;
-        let to = match call.target() {
+        let unchanged_owner = match call.target() {
             Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owning_member(instance)),
             None => owning_member(instance),
         };
-        if plan.project != instance.project && to.is_some_and(|owner| !call.view.may_be_on(&plan.project, owner)) {
+        if plan.project != instance.project
+            && unchanged_owner.is_some_and(|owner| !call.view.may_be_on(&plan.project, owner))
+        {
             let why = format!(
                 "project {} may not use the instance's member ({RESTRICTED_CLUSTER_GROUPS}): choose another one \
                  with --target",
@@ -75,40 +77,55 @@ impl MoveProposal {
         let is_unchanged =
             (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
         let is_settled = instance.runs() && instance.placement.moving().is_none();
-        if is_unchanged && is_settled && to.is_some() && call.target().is_some() {
+        if is_unchanged && is_settled && unchanged_owner.is_some() && call.target().is_some() {
             return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
         }
-        let guest = guest_effect(&call.view, instance, &plan, to);
+        let guest = guest_effect(&call.view, instance, &plan, unchanged_owner);
         let id = instance.id;
-        let expect = Some(instance.generation);
-        let planned = Box::new(plan.clone());
+        let expected_generation = Some(instance.generation);
+        let boxed_plan = Box::new(plan.clone());
         let command = Command::Instance(match guest {
             GuestEffect::KeepsRunning => {
                 let budget_ms = downtime::final_transfer_budget(body.max_downtime_ms, measured_downtime)?;
-                InstanceCommand::MoveRunning { id, to, plan: planned, expect, budget_ms, may_restart: false }
+                InstanceCommand::MoveRunning {
+                    id,
+                    to: unchanged_owner,
+                    plan: boxed_plan,
+                    expect: expected_generation,
+                    budget_ms,
+                    may_restart: false,
+                }
             }
             GuestEffect::MustStop(_) | GuestEffect::NotRunning => {
-                InstanceCommand::Move { id, to, plan: planned, expect }
+                InstanceCommand::Move { id, to: unchanged_owner, plan: boxed_plan, expect: expected_generation }
             }
         });
         Ok(MoveProposal { command, plan, guest })
     }
 }
 
-/// Returns what happens to the guest. This depends on whether the instance runs, not on `live`, which some clients send
-/// for stopped instances and others never send. `to` is set only if the instance stays on its member.
-fn guest_effect(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<NodeId>) -> GuestEffect {
-    let stops = |why: &str| GuestEffect::MustStop(why.to_owned());
+/// Returns what happens to the guest. This depends on whether the instance runs, not on the request's field `live`,
+/// which some clients send for stopped instances and others never send. `unchanged_owner` is set only if the instance
+/// stays on its member.
+fn guest_effect(
+    view: &StateView,
+    instance: &Instance,
+    plan: &MovePlan,
+    unchanged_owner: Option<NodeId>,
+) -> GuestEffect {
+    let must_stop = |why: &str| GuestEffect::MustStop(why.to_owned());
     match view.bound_device(&plan.project, &plan.spec) {
         _ if !instance.runs() => GuestEffect::NotRunning,
-        _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
+        _ if unchanged_owner.is_some() => {
+            must_stop("it stays on its member, where nothing else can change while it is running")
+        }
         Some(device) => GuestEffect::MustStop(format!("device {device} is tied to this member")),
         None if let Some(why) = view.paused_migration_blocker(instance) => GuestEffect::MustStop(why),
         None if view.can_move_unstopped(instance) => view
             .volume_live_migration_blocker(instance, &plan.project, &plan.spec)
             .map_or(GuestEffect::KeepsRunning, GuestEffect::MustStop),
-        None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
-        None => stops("it is about to start or stop"),
+        None if instance.phase() == Some(Phase::Frozen) => must_stop("it is frozen"),
+        None => must_stop("it is about to start or stop"),
     }
 }
 
@@ -124,23 +141,23 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     if let GuestEffect::MustStop(why) = guest {
         stopped::require_stopped(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
-    let planned = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
+    let planned_choice = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
     let warning =
         spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
     let MovePlan { name, project, .. } = plan;
     let without_snapshots = body.instance_only || body.container_only;
     let new_epoch = propose_move(&call, &instance, command).await?;
-    if let (Some(Choice { node, why }), Some(epoch)) = (planned, new_epoch) {
-        // This only records why the instance is there, and is refused if the move has already ended.
+    if let (Some(Choice { node, why }), Some(epoch)) = (planned_choice, new_epoch) {
+        // This only records why the scheduler chose that member, and is refused if the move has already ended.
         let _ = call.propose(Command::Instance(InstanceCommand::Choose { id: instance.id, epoch, node, why })).await;
     }
     // The operation stays in the project of the request, where the client looks for it.
-    let new = OperationSpec {
+    let operation_spec = OperationSpec {
         resources: instance_resources(&name),
         may_cancel: is_live,
         ..call.instance_operation("Migrating instance", &instance)
     };
-    let operation = call.continue_in_operation(new, |call, handle| async move {
+    let operation = call.continue_in_operation(operation_spec, |call, handle| async move {
         let mut result = Map::new();
         if let Some(new_epoch) = new_epoch
             && let Some(downtime_metadata) = wait_for_move(&call, instance.id, new_epoch, is_live, &handle).await?
@@ -164,15 +181,22 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
 pub(crate) async fn move_running(
     call: &Call,
     instance: &Instance,
-    to: NodeId,
+    target_member: NodeId,
     handle: &OperationHandle,
 ) -> Result<(), Error> {
     let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
     let url = format!("/1.0/instances/{name}");
     let plan = Box::new(MovePlan { target, project, name, spec });
-    let to = Some(to);
-    let expect = Some(generation);
-    let move_command = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
+    let target_member = Some(target_member);
+    let expected_generation = Some(generation);
+    let move_command = InstanceCommand::MoveRunning {
+        id,
+        to: target_member,
+        plan,
+        expect: expected_generation,
+        budget_ms: None,
+        may_restart: false,
+    };
     if let Some(new_epoch) = propose_move(call, instance, Command::Instance(move_command)).await? {
         wait_for_move(call, id, new_epoch, true, handle).await?;
     }
@@ -190,7 +214,7 @@ async fn propose_move(call: &Call, instance: &Instance, command: Command) -> Res
     Ok(highest_epoch.filter(|new_epoch| *new_epoch > instance.pending.highest_epoch))
 }
 
-/// Waits for the end of a move. Returns metadata on the downtime, if the move was `is_live`.
+/// Waits for the end of a move. For a live move, returns metadata about the downtime.
 async fn wait_for_move(
     call: &Call,
     id: InstanceId,
@@ -199,9 +223,9 @@ async fn wait_for_move(
     handle: &OperationHandle,
 ) -> Result<Option<Map<String, Value>>, Error> {
     let abort_guard = is_live.then(|| AbortGuard::new(call, id, new_epoch));
-    let moved = wait::moved(&call.tasks, id, new_epoch, is_live, handle).await;
+    let result = wait::moved(&call.tasks, id, new_epoch, is_live, handle).await;
     abort_guard.into_iter().for_each(AbortGuard::disarm);
-    moved
+    result
 }
 
 /// Aborts a migration when it is dropped, which happens when the operation is cancelled.
@@ -237,7 +261,7 @@ impl Drop for AbortGuard {
     }
 }
 
-/// Returns the command with which a user ends a move.
+/// Returns the command that aborts a move at a user's request.
 pub(crate) fn abort_command(id: InstanceId, target_epoch: Epoch) -> InstanceCommand {
     InstanceCommand::AbortMove { id, target_epoch, reason: "it was cancelled".into() }
 }
@@ -286,8 +310,8 @@ fn build_move_plan(call: &Call, instance: &Instance, body: &Rename) -> Result<Mo
     Ok(MovePlan { target, project, name, spec })
 }
 
-/// Refuses a move after which the instance would write to the volume of another instance, only because that has the same name
-/// in the new `project`.
+/// Refuses a move after which the instance would write to the volume of another instance, only because that volume has
+/// the same name in the new `project`.
 fn check_foreign_volumes(
     view: &StateView,
     instance: &Instance,
@@ -303,8 +327,8 @@ fn check_foreign_volumes(
         if disk.readonly || is_requested || !instance.spec.devices.contains_key(&device) {
             continue;
         }
-        let mut namesakes = view.volumes_named(&disk.pool, project, &disk.volume);
-        if namesakes.any(|volume| view.instances_using(volume).next().is_some()) {
+        let mut same_name_volumes = view.volumes_named(&disk.pool, project, &disk.volume);
+        if same_name_volumes.any(|volume| view.instances_using(volume).next().is_some()) {
             let volume = &disk.volume;
             let why = format!(
                 "project {project} has another storage volume {volume}, which an instance there uses: detach the \
@@ -317,23 +341,23 @@ fn check_foreign_volumes(
 }
 
 fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &Rename) -> Result<Spec, Error> {
-    let current = &instance.spec;
-    let mut given = current.config.clone();
-    given.extend(body.config.clone().unwrap_or_default());
-    let mut devices = current.devices.clone();
+    let current_spec = &instance.spec;
+    let mut requested_config = current_spec.config.clone();
+    requested_config.extend(body.config.clone().unwrap_or_default());
+    let mut devices = current_spec.devices.clone();
     devices.extend(body.devices.clone().unwrap_or_default());
     let profile_names: Vec<String> = match &body.profiles {
         Some(names) => names.clone(),
-        None => current.profiles.iter().map(ToString::to_string).collect(),
+        None => current_spec.profiles.iter().map(ToString::to_string).collect(),
     };
     let mut spec = Spec {
-        config: spec::validate_config(&call.view, spec::config_after_put(&current.config, given))?,
-        devices: spec::validate_devices(&call.view, devices, &current.devices)?,
+        config: spec::validate_config(&call.view, spec::config_after_put(&current_spec.config, requested_config))?,
+        devices: spec::validate_devices(&call.view, devices, &current_spec.devices)?,
         profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
-        ..current.clone()
+        ..current_spec.clone()
     };
     if call.view.root_disk(project, &spec).is_none() {
-        adapt::keep_root_disk(&call.view, &instance.project, current, &mut spec);
+        adapt::keep_root_disk(&call.view, &instance.project, current_spec, &mut spec);
     }
     if !body.pool.is_empty() {
         let pool = PoolName::new(body.pool.as_str()).map_err(|e| Error::invalid("pool", e))?;
@@ -341,21 +365,21 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
             return Err(Error::NotFound(format!("Storage pool {:?}", pool.as_str())));
         }
         set_root_pool(&call.view, project, &mut spec, &pool)?;
-    } else if !body.devices.iter().flatten().any(|(_, properties)| device::is_root(properties)) {
+    } else if !body.devices.iter().flatten().any(|(_, device_config)| device::is_root(device_config)) {
         // Clients send the current profiles in every move. Only different profiles count as a request for their pool.
-        let has_new_profiles = spec.profiles != current.profiles;
+        let has_new_profiles = spec.profiles != current_spec.profiles;
         stay_in_pool(&call.view, instance, project, &mut spec, has_new_profiles)?;
     }
     spec::check_ineffective_settings(&call.view, project, &spec, Some(instance))?;
     spec::unfulfilled::check_failover(&call.view, project, &spec, Some(instance))?;
-    spec::complete(&call.view, project, spec, Some(current))
+    spec::complete(&call.view, project, spec, Some(current_spec))
 }
 
-/// Keeps the pool of an instance whose root disk comes from a profile, whichever pool the profiles of `project` name,
-/// unless they were `has_new_profiles`.
+/// Keeps an instance whose root disk comes from a profile in its current pool, whichever pool the profiles of `project`
+/// name, unless the request has chosen other profiles.
 ///
 /// # Errors
-/// The instance cannot stay there.
+/// The instance would have two root disks, or `project` may not use its current pool.
 fn stay_in_pool(
     view: &StateView,
     instance: &Instance,
@@ -365,11 +389,11 @@ fn stay_in_pool(
 ) -> Result<(), Error> {
     let Some(current_pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(()) };
     let devices = view.parsed_devices(project, spec);
-    let mut profile_pool = devices.iter().filter_map(|(_, device)| Some(&device.root()?.pool));
-    match (profile_pool.next(), profile_pool.next()) {
-        (Some(one), Some(other)) => {
+    let mut root_pools = devices.iter().filter_map(|(_, device)| Some(&device.root()?.pool));
+    match (root_pools.next(), root_pools.next()) {
+        (Some(first_pool), Some(second_pool)) => {
             let why = format!(
-                "the instance would have two root disks, in the pools {one} and {other}: choose other profiles with \
+                "the instance would have two root disks, in the pools {first_pool} and {second_pool}: choose other profiles with \
                  --profile, or --no-profiles"
             );
             Err(Error::invalid("profiles", why))
@@ -390,9 +414,10 @@ fn stay_in_pool(
 
 /// Gives `spec` its own root disk in `pool`, otherwise identical to the current one.
 fn set_root_pool(view: &StateView, project: &ProjectName, spec: &mut Spec, pool: &PoolName) -> Result<(), Error> {
-    let root = view.root_device(project, spec);
-    let (name, mut properties) = root.ok_or_else(|| Error::invalid("pool", "the instance has no root disk"))?;
-    properties.insert("pool".into(), pool.to_string());
-    spec.devices.insert(name, properties);
+    let current_root = view.root_device(project, spec);
+    let (name, mut root_device) =
+        current_root.ok_or_else(|| Error::invalid("pool", "the instance has no root disk"))?;
+    root_device.insert("pool".into(), pool.to_string());
+    spec.devices.insert(name, root_device);
     Ok(())
 }

@@ -9,12 +9,13 @@ use crate::error::Error;
 
 pub(super) const IMPORT_WITHOUT_VOLUMES_HINT: &str = "basalt import --without-volumes";
 
-/// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from the
-/// list, and returned as left out.
+/// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from
+/// the list, and the result describes them as omitted.
 pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> Result<Vec<String>, Error> {
     if files.is_empty() {
-        let left_out = |AttachedVolume { pool, name, .. }| format!("the exported data of storage volume {pool}/{name}");
-        return Ok(index.volumes.drain(..).map(left_out).collect());
+        let describe_omission =
+            |AttachedVolume { pool, name, .. }| format!("the exported data of storage volume {pool}/{name}");
+        return Ok(index.volumes.drain(..).map(describe_omission).collect());
     }
     if !files.iter().map(|file| &file.index().backup_id).eq(index.volumes.iter().map(|volume| &volume.id)) {
         let why = "must be those of one export: the instance, and then each volume in the order of its index";
@@ -23,34 +24,38 @@ pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> R
     Ok(Vec::new())
 }
 
-/// Returns a member that owns all of the instance's existing volumes, preferring `me`. The LXD and Incus clients cannot
-/// name a member. If the request `has_volumes`, the exported volumes are ignored, because they are restored as new
-/// volumes.
+/// Returns a member that owns all of the instance's existing volumes, preferring `local_member`. This is needed because
+/// the LXD and Incus clients cannot name a member. If the request includes volume files, the exported volumes are
+/// ignored, because they are restored as new volumes.
 pub fn member_owning_volumes(
     view: &StateView,
     project: &ProjectName,
     index: &Index,
-    has_volumes: bool,
-    me: NodeId,
+    has_volume_files: bool,
+    local_member: NodeId,
 ) -> Option<MemberName> {
-    let is_copied = |device: &String| has_volumes && index.volumes.iter().any(|volume| volume.devices.contains(device));
+    let is_copied =
+        |device: &String| has_volume_files && index.volumes.iter().any(|volume| volume.devices.contains(device));
     let devices = index.config.container.as_ref()?.devices.iter().filter(|(name, _)| !is_copied(name));
     let owners = devices.filter_map(|(_, device)| {
         let pool = PoolName::new(keys::disk::POOL.text(device)?).ok()?;
-        // A directory in the volume may follow its name.
+        // The `source` may name a directory in the volume, as `VOLUME/DIRECTORY`.
         let name = VolumeName::new(keys::disk::SOURCE.text(device)?.split('/').next()?).ok()?;
         let owners: Vec<NodeId> = view.volumes_named(&pool, project, &name).map(|volume| volume.owner).collect();
         (!owners.is_empty()).then_some(owners)
     });
-    let owners = owners.reduce(|all, next| all.into_iter().filter(|owner| next.contains(owner)).collect())?;
-    let owner = owners.iter().find(|owner| **owner == me).or(owners.first())?;
+    let owners = owners.reduce(|common_owners, volume_owners| {
+        common_owners.into_iter().filter(|owner| volume_owners.contains(owner)).collect()
+    })?;
+    let owner = owners.iter().find(|owner| **owner == local_member).or(owners.first())?;
     view.members.get(owner).map(|member| member.name.clone())
 }
 
-/// Whether a volume is provably not one of those that the saved instance had, or that it can attach now.
+/// Whether a volume is provably unrelated to the saved instance: it was not attached at the time of the backup, and the
+/// original instance, if it exists, uses the volumes of another project.
 pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
-    let Some(saved) = &index.config.container else { return false };
-    // A project that is gone may have used the volumes of the default project.
+    let Some(saved_instance) = &index.config.container else { return false };
+    // A deleted project may have used the volumes of the default project.
     let uses_other_volumes =
         |project: &ProjectName| view.projects.contains_key(project) && view.volume_project(project) != volume.project;
     let was_not_attached = if index.volume_ids.is_empty() {
@@ -62,7 +67,8 @@ pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &Cust
         !was_moved && !index.volume_ids.contains(&volume.id.to_string())
     };
     let key = keys::instance::VOLATILE_UUID.name();
-    let uuid = saved.config.get(key);
-    let mut originals = view.instances.values().filter(|found| uuid.is_some() && found.spec.config.get(key) == uuid);
-    was_not_attached && originals.all(|original| uses_other_volumes(&original.project))
+    let uuid = saved_instance.config.get(key);
+    let mut original_instances =
+        view.instances.values().filter(|instance| uuid.is_some() && instance.spec.config.get(key) == uuid);
+    was_not_attached && original_instances.all(|original_instance| uses_other_volumes(&original_instance.project))
 }
