@@ -69,7 +69,7 @@ fn run_to_wire(view: &StateView, volume: VolumeId, series: &Series) -> Option<wi
         source,
         running: series.current.is_some(),
         succeeded_at: clock::text(series.newest),
-        error: series.last.as_ref().and_then(|last| last.failed.clone()).unwrap_or_default(),
+        error: series.last.as_ref().and_then(|last_run| last_run.failed.clone()).unwrap_or_default(),
     })
 }
 

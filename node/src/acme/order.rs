@@ -87,8 +87,8 @@ async fn answer_challenge(cluster: &dyn Cluster, order: &mut Order, settings: &S
     }
     let mut challenge =
         authorization.challenge(ChallengeType::TlsAlpn01).context("the authority does not offer TLS-ALPN-01")?;
-    let answer = challenge_certificate(settings, challenge.key_authorization().digest().as_ref())?;
-    cluster.propose(Command::Cluster(ClusterCommand::SetAcmeChallenge(Some(answer)))).await?;
+    let answer_certificate = challenge_certificate(settings, challenge.key_authorization().digest().as_ref())?;
+    cluster.propose(Command::Cluster(ClusterCommand::SetAcmeChallenge(Some(answer_certificate)))).await?;
     challenge.set_ready().await.map_err(without_sources)
 }
 

@@ -50,7 +50,9 @@ impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.0, " {value:?}"),
-            name if SHOWN_FIELDS.split(' ').any(|shown| shown == name) => write!(self.0, " {name}={value:?}"),
+            name if SHOWN_FIELDS.split(' ').any(|shown_field| shown_field == name) => {
+                write!(self.0, " {name}={value:?}")
+            }
             name => write!(self.0, " {name}=<omitted>"),
         };
     }

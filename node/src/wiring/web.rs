@@ -75,7 +75,7 @@ pub(super) fn config(secrets: &Secrets) -> Option<Arc<ServerConfig>> {
         Some(web) => (&web.certificate, &web.key),
         None => (&secrets.api_certificate, &secrets.api_key),
     };
-    let challenge = secrets.acme_challenge.as_ref().map(|answer| (&*answer.certificate, &*answer.key));
+    let challenge = secrets.acme_challenge.as_ref().map(|challenge| (&*challenge.certificate, &*challenge.key));
     let config = tls::web_config(certificate, key, challenge);
     config.inspect_err(|error| tracing::error!(%error, "cannot serve the web certificate")).ok()
 }
