@@ -1,12 +1,13 @@
-//! Virtual machines that keep their memory when they are moved.
+//! The requests that the target of a VM's live migration makes to the source. The VM's data travels on several
+//! connections, called lines.
 //!
 //! ```text
 //!   target: target::vm                      source: source::vm
-//!     hardware ---------------------------------->  what the VM needs at each start, also if it is stopped
-//!     describe ---------------------------------->  the VM as it is
-//!     copies the disks, makes the VM, which waits
-//!     one connection for each Line -------------->  sends the VM, and tells the cluster how far it is
-//!     rounds ------------------------------------>  how often it has copied what changes on the disk meanwhile
+//!     hardware ---------------------------------->  returns the virtual hardware that the VM needs at each start
+//!     describe ---------------------------------->  returns the description of the running VM
+//!     copies the disks, starts a waiting QEMU
+//!     opens one connection for each Line -------->  sends the VM, and reports each stage to the cluster
+//!     rounds ------------------------------------>  returns how often it has copied the disk changes so far
 //! ```
 
 use std::io;
@@ -27,18 +28,20 @@ pub struct OutgoingId {
     pub target_epoch: Epoch,
 }
 
-/// Parallel connections for the pages of the memory. The target chooses them, and tells the source with [`Line::Memory`].
+/// The multifd settings: parallel connections for memory pages. The target chooses them, and tells the source with
+/// [`Line::Memory`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Channels {
     pub count: u8,
     pub compress: bool,
 }
 
-/// What a connection between the two engines is for.
+/// The purpose of a connection between the QEMU processes of the source and the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
+    /// The main migration stream.
     Memory(Channels),
-    /// One of the memory's channels.
+    /// One of the multifd channels.
     Channel(u8),
     /// The root disk, unless that is shared.
     Disk,
@@ -71,17 +74,18 @@ impl Line {
     }
 }
 
-/// Returns the devices of a VM that each need a [`Line::Volume`]. They do not change during its move.
-pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
-    let all = layout::attached_volumes(view, moving.from, instance).into_iter();
-    let written = all.filter(|(_, disk, volume)| {
+/// Returns the device names of the storage volumes that a VM writes to and that are copied. Each needs a
+/// [`Line::Volume`]. They do not change during the move.
+pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, current_move: &Move) -> Vec<String> {
+    let attached_volumes = layout::attached_volumes(view, current_move.from, instance).into_iter();
+    let copied_disks = attached_volumes.filter(|(_, disk, volume)| {
         let is_copied = view.instance_moving_volume(volume.id).is_some() && !view.is_shared_pool(&volume.pool);
         volume.content == Content::Block && !disk.readonly && is_copied
     });
-    written.map(|(device, ..)| device).collect()
+    copied_disks.map(|(device, ..)| device).collect()
 }
 
-/// Transport for VMs of other members.
+/// Sends the requests of a live migration to the source member.
 #[async_trait]
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
     /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none.
@@ -90,13 +94,13 @@ pub trait VmTransport: Send + Sync + std::fmt::Debug {
     /// Asks the source for the VM's description.
     ///
     /// # Errors
-    /// [`StepError::Refused`] if it cannot be moved while it runs.
+    /// [`StepError::Refused`] if the VM cannot be live-migrated.
     async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
 
-    /// Asks the source for the rounds in which it copies disk changes of an outgoing VM. `None` if it does not answer.
+    /// Asks the source how many rounds of disk changes it has copied for an outgoing VM. `None` if it does not answer.
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds>;
 
-    /// Connects to the source's engine.
+    /// Opens a connection to the source's QEMU.
     async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
 }
 

@@ -1,7 +1,8 @@
-//! Storage volumes that come with an instance. They are fetched like its root volume, under the epoch of its move.
+//! Fetches the storage volumes that move with an instance. They are fetched like its root volume, under the target
+//! epoch of its move.
 //!
-//! **Failure.** Received data is kept while the move is in progress. After that, the volumes' own tasks remove it: see
-//! `custom` in the agent.
+//! **Failure.** Received data is kept while the move is in progress. If the move is aborted, each volume's own task
+//! removes the data: see `custom` in the agent.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +27,11 @@ pub(super) struct MovingVolumes<'a> {
 }
 
 struct MovingVolume<'a> {
+    /// The volume's entry in the cluster state.
     record: &'a CustomVolume,
     store: Store,
     source: Source,
-    to: NewVolume,
+    new_volume: NewVolume,
     /// Whether this member has a complete copy, which may be missing later changes.
     has_copy: bool,
 }
@@ -40,7 +42,7 @@ impl<'a> MovingVolumes<'a> {
         agent: &'a dyn Agent,
         view: &'a ClusterState,
         instance: &Instance,
-        moving: &Move,
+        current_move: &Move,
     ) -> Result<Self, StepError> {
         let ctx = agent.migration_context();
         let mut volumes = Vec::new();
@@ -52,19 +54,19 @@ impl<'a> MovingVolumes<'a> {
                 ctx.pools.get(&record.pool)?.volumes.space().await?;
                 continue;
             }
-            let found = MovingVolume::find(ctx, view, record, moving).await;
-            volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
+            let result = MovingVolume::find(ctx, view, record, current_move).await;
+            volumes.push(result.map_err(|error| error.of_volume(&record.name))?);
         }
         Ok(MovingVolumes { ctx, instance: instance.id, volumes })
     }
 
-    /// Makes the missing volumes from this member's standby copies, as far as it has any.
+    /// Creates the missing volumes from this member's standby copies, where it has any.
     pub(super) async fn seed(&mut self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-        for MovingVolume { record, store, to, has_copy, .. } in &mut self.volumes {
+        for MovingVolume { record, store, new_volume, has_copy, .. } in &mut self.volumes {
             if !*has_copy {
-                let _held = self.ctx.pools.lock(record.id).write().await;
-                let seeded = standby::seed_from_copy(self.ctx, view, instance, store, &record.pool, to).await;
-                *has_copy = seeded.map_err(|why| why.of_volume(&record.name))?;
+                let _lock = self.ctx.pools.lock(record.id).write().await;
+                let result = standby::seed_from_copy(self.ctx, view, instance, store, &record.pool, new_volume).await;
+                *has_copy = result.map_err(|error| error.of_volume(&record.name))?;
             }
         }
         Ok(())
@@ -75,9 +77,10 @@ impl<'a> MovingVolumes<'a> {
         self.volumes.iter().all(|volume| volume.has_copy)
     }
 
-    /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
+    /// Refuses volumes whose data exceeds the free space of their pools here. It uses their actual usage, because their
+    /// configured sizes are only limits.
     pub(super) async fn check_space(&self) -> Result<(), StepError> {
-        let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
+        let mut reserved_by_pool: BTreeMap<&PoolName, u64> = BTreeMap::new();
         for MovingVolume { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
             let CustomVolume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
@@ -86,23 +89,24 @@ impl<'a> MovingVolumes<'a> {
                 continue;
             };
             let space = store.volumes.space().await?;
-            let reserved = needed.entry(pool).or_default();
-            let free = space.total.saturating_sub(space.used).saturating_sub(*reserved);
-            if bytes > free {
+            let reserved_bytes = reserved_by_pool.entry(pool).or_default();
+            let free_bytes = space.total.saturating_sub(space.used).saturating_sub(*reserved_bytes);
+            if bytes > free_bytes {
                 let bytes = size(bytes as f64);
-                let free = size(free as f64);
-                let why = format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free}");
-                return Err(StepError::NoSpace(why));
+                let free_bytes = size(free_bytes as f64);
+                let message =
+                    format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free_bytes}");
+                return Err(StepError::NoSpace(message));
             }
-            *reserved += bytes;
+            *reserved_bytes += bytes;
         }
         Ok(())
     }
 
-    /// Fetches the volumes, or what they are missing. More changes follow if the guest `is_guest_running`.
+    /// Fetches the volumes, or the changes that they lack. If `is_guest_running` is set, more changes will follow.
     pub(super) async fn fetch(&mut self, is_guest_running: bool) -> Result<(), StepError> {
         let ctx = self.ctx;
-        for MovingVolume { record, store, source, to, has_copy } in &mut self.volumes {
+        for MovingVolume { record, store, source, new_volume, has_copy } in &mut self.volumes {
             // An ISO image never changes.
             if *has_copy && record.content == Content::Iso {
                 continue;
@@ -110,10 +114,11 @@ impl<'a> MovingVolumes<'a> {
             let source = Source { is_guest_running, ..source.clone() };
             let progress = Progress::new();
             // Users query the progress of the instance, not of the volume.
-            let _shown = ctx.pools.transfers.publish_progress(self.instance.into(), &progress);
-            let _held = ctx.pools.lock(record.id).write().await;
-            let brought = copy_or_fetch(&ctx.transfers, &source, store, &record.pool, to, *has_copy, &progress).await;
-            brought.map_err(|why| why.of_volume(&record.name))?;
+            let _published_progress = ctx.pools.transfers.publish_progress(self.instance.into(), &progress);
+            let _lock = ctx.pools.lock(record.id).write().await;
+            let result =
+                copy_or_fetch(&ctx.transfers, &source, store, &record.pool, new_volume, *has_copy, &progress).await;
+            result.map_err(|error| error.of_volume(&record.name))?;
             *has_copy = true;
         }
         Ok(())
@@ -125,18 +130,18 @@ impl<'a> MovingVolume<'a> {
         ctx: &Context,
         view: &ClusterState,
         record: &'a CustomVolume,
-        moving: &Move,
+        current_move: &Move,
     ) -> Result<Self, StepError> {
         let id = record.id;
-        let epoch = moving.target_epoch;
+        let epoch = current_move.target_epoch;
         let store = ctx.pools.get(&record.pool)?;
-        // Its own task may be removing what an earlier move has left.
-        let _held = ctx.pools.lock(id).write().await;
+        // The volume's own task may be removing the leftovers of an earlier move.
+        let _lock = ctx.pools.lock(id).write().await;
         let has_copy = match store.volumes.find(id).await? {
-            Some(found) if found.complete && found.epoch == epoch => true,
-            Some(found) if found.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
-            Some(found) => {
-                preserve::preserve_volume(ctx, view, &store, &record.pool, &found).await?;
+            Some(volume) if volume.complete && volume.epoch == epoch => true,
+            Some(volume) if volume.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
+            Some(volume) => {
+                preserve::preserve_volume(ctx, view, &store, &record.pool, &volume).await?;
                 store.volumes.destroy(id).await?;
                 false
             }
@@ -145,7 +150,7 @@ impl<'a> MovingVolume<'a> {
         let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
         // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
         // snapshots.
-        let to = NewVolume { epoch, is_idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
+        let new_volume = NewVolume { epoch, is_idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {
             node: record.owner,
             pool: record.pool.clone(),
@@ -154,6 +159,6 @@ impl<'a> MovingVolume<'a> {
             selection: Selection { point: Point::Now, snapshots },
             is_guest_running: false,
         };
-        Ok(MovingVolume { record, store, source, to, has_copy })
+        Ok(MovingVolume { record, store, source, new_volume, has_copy })
     }
 }

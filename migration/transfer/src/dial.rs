@@ -1,4 +1,5 @@
-//! Keeps a receiver's session connected.
+//! Keeps the receiver's side of a transfer session connected. A session carries one volume transfer, and survives the
+//! loss of its connection.
 
 use std::io;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::frame::{self, Frame, Hello, invalid_frame_error};
 use crate::link::{Connection, Link};
 use crate::session::Session;
 
-/// How long a session may go without any progress. The sender keeps it a little longer.
+/// How long a session may go without any progress. The sender keeps the session a little longer.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(240);
 /// A connection that has lasted this long counts as progress.
 const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(30);
@@ -34,12 +35,12 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
     let mut position = 0;
     let mut last_progress = Instant::now();
     loop {
-        let connected = tokio::select! {
-            connected = connect(link, &session, is_new) => connected,
+        let connect_result = tokio::select! {
+            connect_result = connect(link, &session, is_new) => connect_result,
             () = session.window.until_done() => return Ok(()),
         };
-        let began = Instant::now();
-        let error = match connected {
+        let connected_at = Instant::now();
+        let error = match connect_result {
             Ok(Some((connection, peer_hello))) => {
                 is_new = false;
                 match session.run(connection, peer_hello).await {
@@ -56,8 +57,8 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
             // Retry even the first connection: the other end may be about to start.
             Err(error) => error,
         };
-        // The sender may have had nothing to send for long, because it waited for the volume.
-        if session.window.position() > position || began.elapsed() > STABLE_CONNECTION_AGE {
+        // A long-lived connection counts as progress, because the sender may have been waiting for the volume's lock.
+        if session.window.position() > position || connected_at.elapsed() > STABLE_CONNECTION_AGE {
             position = session.window.position();
             last_progress = Instant::now();
             backoff.reset();
@@ -83,8 +84,8 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
         let answer = frame::read(&mut *connection).await?;
         Ok::<_, io::Error>((connection, answer))
     };
-    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member is not responding");
-    let (connection, answer) = timeout(GREETING_TIMEOUT, greet).await.map_err(silent)??;
+    let timeout_error = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member is not responding");
+    let (connection, answer) = timeout(GREETING_TIMEOUT, greet).await.map_err(timeout_error)??;
     match answer {
         Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),
         Frame::Unknown => Ok(None),

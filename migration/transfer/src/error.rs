@@ -1,4 +1,4 @@
-//! Errors of transfers.
+//! Errors of volume transfers between members.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use basalt_step::StepError;
 
 use crate::request::Refusal;
 
-/// Why a volume did not arrive.
+/// Why a volume could not be received.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The receiving pool failed.
@@ -35,12 +35,12 @@ impl From<io::Error> for Error {
 
 impl From<Error> for StepError {
     fn from(error: Error) -> Self {
-        let why = chain(&error);
+        let message = chain(&error);
         match error {
             Error::Store(error) => error.into(),
-            Error::Refused(refusal) if refusal.passes => StepError::Busy(why),
-            Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(why),
-            Error::PeerUnreachable(_) => StepError::PeerGone(why),
+            Error::Refused(refusal) if refusal.passes => StepError::Busy(message),
+            Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(message),
+            Error::PeerUnreachable(_) => StepError::PeerGone(message),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The sender's side of one session: authorizes the request, and sends the volume's states in order.
+//! The sender's side of one transfer session: authorizes the request, and sends the volume's states in order. A state
+//! is a snapshot or the current content.
 
 mod plan;
 
@@ -22,37 +23,39 @@ pub(crate) use plan::{common_native_format, open_state, store_checksums, update_
 /// The volumes that this member sends.
 #[async_trait]
 pub trait VolumeProvider: Send + Sync + Debug {
-    /// Finds a volume, checks that this request may have it, and locks it. Dropped if the receiver goes away.
+    /// Finds a volume, checks that this request may read it, and locks it. The future is dropped if the receiver
+    /// disconnects.
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal>;
 
-    /// Completes when other work needs the volume and the export must end. The receiver may be gone permanently.
+    /// Completes when other work needs the volume and the export must end. Without this, a receiver that is gone would
+    /// keep the volume locked.
     async fn until_recalled(&self, _request: &Request) {
         std::future::pending().await
     }
 
-    /// Called once if an exported volume waits for its receiver, which may be cut off for minutes.
+    /// Called once if the export has to wait for its receiver, which may be unreachable for minutes.
     fn report_stall(&self, _request: &Request) {}
 }
 
 /// How long a receiver may keep a transfer waiting before that is reported to the [`VolumeProvider`].
 const STALL_LIMIT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// A volume that can be read.
+/// A volume that is locked and ready to be sent.
 #[derive(Debug)]
 pub struct VolumeExport {
-    /// The pool that has it.
+    /// The pool that holds the volume.
     pub store: Store,
     /// Whether a snapshot is sent instead of the live volume.
     pub freeze: Freeze,
     /// Rate limit in bytes per second on the wire.
     pub rate: Option<u64>,
-    /// Whether it is compressed for receivers that can read that.
+    /// Whether the data is compressed for receivers that accept compression.
     pub compress: bool,
     /// The lock that prevents the volume from being replaced or removed.
     pub lock: Box<dyn Debug + Send + Sync>,
 }
 
-/// Whether a snapshot of the present state is sent instead of the volume itself.
+/// Whether a snapshot of the current content is sent instead of the live volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freeze {
     /// No snapshot, because it would cost as much as a copy.
@@ -61,19 +64,19 @@ pub enum Freeze {
     IfPossible,
     /// A snapshot is required, because a guest writes to the disk.
     Always,
-    /// If possible, and under this id. It stays as the base for the next round of a move, until the [`VolumeProvider`]
-    /// removes it.
+    /// A snapshot with this id, if possible. It is kept as the base for the next precopy round of a move, until the
+    /// [`VolumeProvider`] removes it.
     Keep(SnapshotId),
     /// The [`VolumeProvider`] has taken this snapshot, and removes it with the export.
     Taken(SnapshotId),
 }
 
-/// Answers one request.
+/// Serves one request for a volume.
 pub(crate) async fn send(
-    library: &dyn VolumeProvider,
+    provider: &dyn VolumeProvider,
     scratch: &TemporarySnapshots,
     limit: &RateLimit,
-    packing: &CompressionSwitch,
+    compression: &CompressionSwitch,
     request: &Request,
     mut input: Input,
     mut output: Output,
@@ -83,7 +86,7 @@ pub(crate) async fn send(
     let cancelled = async {
         tokio::select! {
             () = window.until_ended() => {}
-            () = library.until_recalled(request) => {
+            () = provider.until_recalled(request) => {
                 tracing::info!(volume = %request.source, "it is not sent any more");
                 // A connected receiver would wait forever. Ending the session makes it request the rest again.
                 window.end();
@@ -91,24 +94,24 @@ pub(crate) async fn send(
         }
     };
     tokio::pin!(cancelled);
-    let exported = tokio::select! {
-        exported = export_volume(library, request) => exported,
+    let export_result = tokio::select! {
+        export_result = export_volume(provider, request) => export_result,
         () = &mut cancelled => return Ok(()),
     };
-    let (export, is_described) = match exported {
-        Ok(exported) => exported,
+    let (export, is_described) = match export_result {
+        Ok(locked_volume) => locked_volume,
         Err(refusal) => return Ok(output.write_message(&Response::Refused(refusal)).await?),
     };
     limit.set([request.rate, export.rate].into_iter().flatten().filter(|rate| *rate > 0).min());
-    packing.set(export.compress);
-    let frozen = match (request.point, export.freeze) {
+    compression.set(export.compress);
+    let frozen_snapshot = match (request.point, export.freeze) {
         (Some(_), _) | (None, Freeze::Never) => None,
         (None, Freeze::Taken(snapshot)) => Some(snapshot),
-        (None, need) => match snapshot_present_state(&export.store, scratch, request.source, need).await {
+        (None, freeze) => match snapshot_present_state(&export.store, scratch, request.source, freeze).await {
             Ok(snapshot) => Some(snapshot),
-            Err(error) if need == Freeze::Always => {
-                let why = format!("cannot take a snapshot: {}", chain(&error));
-                return Ok(output.write_message(&Response::Refused(Refusal { why, passes: false })).await?);
+            Err(error) if freeze == Freeze::Always => {
+                let message = format!("cannot take a snapshot: {}", chain(&error));
+                return Ok(output.write_message(&Response::Refused(Refusal { why: message, passes: false })).await?);
             }
             Err(error) => {
                 let volume = request.source;
@@ -118,48 +121,49 @@ pub(crate) async fn send(
             }
         },
     };
-    let keeps = frozen.map(Freeze::Keep) == Some(export.freeze);
-    let source = Source { store: &export.store, request, is_described, keeps_snapshot: keeps };
+    let keeps_snapshot = frozen_snapshot.map(Freeze::Keep) == Some(export.freeze);
+    let source = Source { store: &export.store, request, is_described, keeps_snapshot };
     let report_stall = async {
         window.until_stalled(STALL_LIMIT).await;
-        library.report_stall(request);
+        provider.report_stall(request);
         std::future::pending().await
     };
-    let sent = tokio::select! {
+    let result = tokio::select! {
         biased;
-        sent = source.send(frozen, &mut input, &mut output) => sent,
+        result = source.send(frozen_snapshot, &mut input, &mut output) => result,
         () = &mut cancelled => Ok(()),
         never = report_stall => never,
     };
-    if let Some(frozen) = frozen
-        && !keeps
-        && export.freeze != Freeze::Taken(frozen)
+    if let Some(frozen_snapshot) = frozen_snapshot
+        && !keeps_snapshot
+        && export.freeze != Freeze::Taken(frozen_snapshot)
     {
-        scratch.remove_snapshot(&export.store, request.source, frozen).await;
+        scratch.remove_snapshot(&export.store, request.source, frozen_snapshot).await;
     }
-    sent
+    result
 }
 
-/// Locks the volume, and prepares it for a comparison if the receiver has to describe what it has.
-async fn export_volume(library: &dyn VolumeProvider, request: &Request) -> Result<(VolumeExport, bool), Refusal> {
-    let export = library.export_volume(request).await?;
-    let refused = |error: basalt_storage::Error| Refusal { why: chain(&error), passes: false };
-    let is_described = is_described(&export, request).await.map_err(refused)?;
+/// Locks the volume. Also returns whether the receiver has to describe its files by checksums, and in that case updates
+/// the volume's own checksums.
+async fn export_volume(provider: &dyn VolumeProvider, request: &Request) -> Result<(VolumeExport, bool), Refusal> {
+    let export = provider.export_volume(request).await?;
+    let to_refusal = |error: basalt_storage::Error| Refusal { why: chain(&error), passes: false };
+    let is_described = is_described(&export, request).await.map_err(to_refusal)?;
     if is_described && request.point.is_none() {
-        // Before a snapshot is taken, which then has the checksums, too.
+        // Do this before a snapshot is taken, so that the snapshot contains the checksums too.
         update_checksums(&export.store, request.source).await;
     }
     Ok((export, is_described))
 }
 
-/// Takes a snapshot of the present state.
+/// Takes a snapshot of the volume's current content.
 async fn snapshot_present_state(
     store: &Store,
     scratch: &TemporarySnapshots,
     volume: VolumeId,
-    need: Freeze,
+    freeze: Freeze,
 ) -> Result<SnapshotId, Error> {
-    let snapshot = match need {
+    let snapshot = match freeze {
         Freeze::Keep(snapshot) => scratch.record(volume, snapshot).await.map(|()| snapshot)?,
         Freeze::Taken(snapshot) => return Ok(snapshot),
         Freeze::Never | Freeze::IfPossible | Freeze::Always => scratch.record_new(volume).await?,
@@ -176,15 +180,20 @@ async fn snapshot_present_state(
 struct Source<'a> {
     store: &'a Store,
     request: &'a Request,
-    /// Whether the first state is compared with what the receiver describes.
+    /// Whether the first state is compared with the receiver's description of its files.
     is_described: bool,
-    /// Whether the snapshot of the present state stays.
+    /// Whether the snapshot of the current content is kept for the next precopy round.
     keeps_snapshot: bool,
 }
 
 impl Source<'_> {
-    async fn send(&self, frozen: Option<SnapshotId>, input: &mut Input, output: &mut Output) -> Result<(), Error> {
-        let plan = match Plan::make(self.store, self.request, frozen, self.is_described).await {
+    async fn send(
+        &self,
+        frozen_snapshot: Option<SnapshotId>,
+        input: &mut Input,
+        output: &mut Output,
+    ) -> Result<(), Error> {
+        let plan = match Plan::make(self.store, self.request, frozen_snapshot, self.is_described).await {
             Ok(plan) => plan,
             Err(error) => {
                 let refusal = Refusal { why: chain(&error), passes: false };
@@ -200,51 +209,59 @@ impl Source<'_> {
 
     /// Sends the states in the format of the pool's file system.
     async fn send_native(&self, native: &dyn Native, plan: &Plan, output: &mut Output) -> Result<(), Error> {
-        let mut before = plan.base_snapshot.map(|(snapshot, _)| snapshot);
+        let mut previous_snapshot = plan.base_snapshot.map(|(snapshot, _)| snapshot);
         for StateToSend { point, snapshot, guid } in &plan.states {
-            let Point::Snapshot(taken) = *point else { continue };
+            let Point::Snapshot(source_snapshot) = *point else { continue };
             let snapshot = Some(snapshot.unwrap_or(self.request.last));
             output.write_message(&StateHeader { snapshot, guid: *guid, disk: None }).await?;
             let mut section = output.section();
-            let sent = native.send(self.request.source, before, taken, &mut section, &Progress::new()).await;
-            finish_section(section, sent).await?;
-            before = Some(taken);
+            let result = native
+                .send(self.request.source, previous_snapshot, source_snapshot, &mut section, &Progress::new())
+                .await;
+            finish_section(section, result).await?;
+            previous_snapshot = Some(source_snapshot);
         }
         Ok(())
     }
 
     /// Sends the changes from each state to the next one.
     async fn send_changes(&self, plan: &Plan, input: &mut Input, output: &mut Output) -> Result<(), Error> {
-        let mut before = match (&plan.base_tree, plan.is_described) {
+        let mut receiver_content = match (&plan.base_tree, plan.is_described) {
             (Some(state), _) => ReceiverContent::Tree(state.clone()),
             (None, true) => ReceiverContent::Described(input),
             (None, false) => ReceiverContent::Nothing,
         };
         for StateToSend { point, snapshot, guid } in &plan.states {
-            let opened = self.open(*point).await;
-            let disk = opened.as_ref().ok().and_then(|(_, disk)| *disk);
-            output.write_message(&StateHeader { snapshot: *snapshot, guid: *guid, disk }).await?;
+            let open_result = self.open(*point).await;
+            let disk_size = open_result.as_ref().ok().and_then(|(_, disk_size)| *disk_size);
+            output.write_message(&StateHeader { snapshot: *snapshot, guid: *guid, disk: disk_size }).await?;
             let mut section = output.section();
-            let (sent, now) = match opened {
-                Ok((now, _)) => (delta::send_changes(before, &now, &mut section).await, Some(now)),
+            let (result, sent_state) = match open_result {
+                Ok((sent_state, _)) => {
+                    (delta::send_changes(receiver_content, &sent_state, &mut section).await, Some(sent_state))
+                }
                 Err(error) => (Err(error), None),
             };
-            finish_section(section, sent).await?;
-            before = now.map_or(ReceiverContent::Nothing, ReceiverContent::Tree);
+            finish_section(section, result).await?;
+            receiver_content = sent_state.map_or(ReceiverContent::Nothing, ReceiverContent::Tree);
         }
         Ok(())
     }
 
+    /// Opens a state for reading. Also returns the size of its disk, if it has one.
     async fn open(&self, point: Point) -> Result<(State, Option<u64>), basalt_storage::Error> {
         let state = open_state(self.store, self.request.source, point).await?;
-        let disk = delta::disk_size(state.clone()).await?;
-        Ok((state, disk))
+        let disk_size = delta::disk_size(state.clone()).await?;
+        Ok((state, disk_size))
     }
 }
 
-/// Finishes a section, or marks it as failed if sending failed.
-async fn finish_section(section: SectionWriter<'_>, sent: Result<(), basalt_storage::Error>) -> Result<(), Error> {
-    match sent {
+/// Finishes a section, the part of the stream with one state, or marks it as failed if sending failed.
+async fn finish_section(
+    section: SectionWriter<'_>,
+    send_result: Result<(), basalt_storage::Error>,
+) -> Result<(), Error> {
+    match send_result {
         Ok(()) => Ok(section.finish().await?),
         Err(error) => {
             section.fail(&chain(&error)).await?;

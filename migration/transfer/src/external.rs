@@ -1,11 +1,13 @@
-//! Content of volumes that comes from outside the cluster: an upload, a backup file, another server.
+//! Passes volume content that comes from outside the cluster (an upload, a backup file, another server) from the API
+//! request to the agent.
 //!
 //! ```text
 //!   request --propose--> state: a volume with External content --view--> agent: creates it from the offer
 //!      '------offer: the rest of the request----------------------------------------^
 //! ```
-//! Only the agent creates volumes, so whoever has the content offers it on the volume's owner, after the proposal. The
-//! content is sent only once: if this process exits meanwhile, the next one reports the volume as failed.
+//! Only the agent creates volumes. So the request first proposes the volume to the cluster, and then offers the content
+//! to the agent on the volume's owner. The content is sent only once: if this process exits meanwhile, the next agent
+//! reports the volume as failed.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -22,17 +24,17 @@ use basalt_storage::{NewVolume, Store};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-/// How long the agent waits for the offer: it follows at once on the proposal that the agent has seen.
+/// How long the agent waits for the offer, which normally follows the proposal immediately.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const ABANDONED_MESSAGE: &str =
     "nothing waits for this content any more: it was deleted, took too long, or this member is stopping";
 
-/// Content for one volume, of a user or an instance.
+/// A source of content for one storage volume or root volume.
 #[async_trait]
 pub trait Fill: Send + Debug {
-    /// Creates volume `to` in this pool, or refreshes it if that is what was proposed: with
-    /// [`build`](basalt_storage::Streams::build), so that nothing is visible before all of it has come. The agent holds the
-    /// volume's lock. When the volume is deleted, the future is dropped.
+    /// Creates volume `to` in this pool, or updates it if that was proposed. Must use
+    /// [`build`](basalt_storage::Streams::build), so that nothing is visible before all content has arrived. The agent
+    /// holds the volume's lock. When the volume is deleted, the future is dropped.
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError>;
 }
 
@@ -41,16 +43,16 @@ pub trait Fill: Send + Debug {
 pub struct IncomingVolumes {
     cluster: Arc<dyn Cluster>,
     offers: Mutex<BTreeMap<VolumeId, Offer>>,
-    /// The last refresh of each volume that has got its content, by the number of its request.
+    /// For each volume, the request number of the last refresh (update from its source) that has received its content.
     last_refresh: Mutex<BTreeMap<VolumeId, u64>>,
     /// Signals a new offer.
-    offered: watch::Sender<()>,
+    offer_signal: watch::Sender<()>,
 }
 
 #[derive(Debug)]
 struct Offer {
     content: Box<dyn Fill>,
-    /// Receives the result. It is closed when nobody waits for that any more.
+    /// Sends the result to the request. The channel is closed if the request was cancelled.
     result_sender: oneshot::Sender<Result<(), StepError>>,
 }
 
@@ -70,29 +72,29 @@ impl IncomingVolumes {
             cluster,
             offers: Mutex::default(),
             last_refresh: Mutex::default(),
-            offered: watch::channel(()).0,
+            offer_signal: watch::channel(()).0,
         }
     }
 
-    /// Passes content to the agent for a volume whose origin or work is waiting to receive it. An instance's root
-    /// volume has the instance's id. Returns once the agent has created the volume; the cluster is notified next.
-    /// Dropping the future aborts the transfer, and the volume fails.
+    /// Passes content to the agent, for a volume that the cluster state shows as waiting for it. An instance's root
+    /// volume has the instance's id. Returns once the agent has created the volume, before the agent reports that to
+    /// the cluster. Dropping the future aborts the transfer, and the volume fails.
     ///
     /// # Errors
     /// The content could not be stored, or nothing waits for it any more.
     pub async fn offer(&self, id: VolumeId, content: Box<dyn Fill>) -> Result<(), StepError> {
-        let (filled, result) = oneshot::channel();
+        let (result_sender, result) = oneshot::channel();
         {
             let mut offers = self.offers.lock();
             if offers.contains_key(&id) {
                 return Err(StepError::Busy("its content is already being sent".into()));
             }
-            offers.insert(id, Offer { content, result_sender: filled });
+            offers.insert(id, Offer { content, result_sender });
         }
         let _withdrawal = Withdrawal(self, id);
-        self.offered.send_replace(());
+        self.offer_signal.send_replace(());
         tokio::select! {
-            // The result comes before the report that ends the wait.
+            // Check the result first: after the agent has reported it, the volume does not await content either.
             biased;
             result = result => result.unwrap_or_else(|_| Err(ABANDONED_MESSAGE.into())),
             () = self.until_abandoned(id) => Err(ABANDONED_MESSAGE.into()),
@@ -106,22 +108,22 @@ impl IncomingVolumes {
         }
     }
 
-    /// Refreshes a volume like [`accept`](Self::accept). The request is repeated if its execution could not be reported
-    /// to the cluster. The content is not.
-    pub async fn refresh(&self, store: &Store, to: &NewVolume, request: u64) -> Result<(), StepError> {
-        let done = || self.last_refresh.lock();
-        if done().get(&to.id) == Some(&request) {
+    /// Refreshes a volume like [`accept`](Self::accept). The agent repeats a refresh if it could not report the result
+    /// to the cluster. The content is sent only once, so a repeated `request_number` succeeds without doing anything.
+    pub async fn refresh(&self, store: &Store, to: &NewVolume, request_number: u64) -> Result<(), StepError> {
+        let completed_refreshes = || self.last_refresh.lock();
+        if completed_refreshes().get(&to.id) == Some(&request_number) {
             return Ok(());
         }
         self.accept(store, to).await?;
-        done().insert(to.id, request);
+        completed_refreshes().insert(to.id, request_number);
         Ok(())
     }
 
     /// Creates or refreshes a volume from the content that is offered for it, or is about to be.
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let offer = tokio::time::timeout(OFFER_TIMEOUT, self.wait_for_offer(to.id)).await;
-        let Ok(Offer { content, result_sender: mut filled }) = offer else {
+        let Ok(Offer { content, result_sender: mut result_sender }) = offer else {
             return Err(Problem::new(Cause::NeverArrived, NEVER_ARRIVED).into());
         };
         let fill = async {
@@ -133,22 +135,22 @@ impl IncomingVolumes {
         let result = tokio::select! {
             biased;
             result = fill => result,
-            () = filled.closed() => Err("the transfer was cancelled".into()),
+            () = result_sender.closed() => Err("the transfer was cancelled".into()),
         };
         // Nobody needs the result of a cancelled transfer.
-        let _ = filled.send(result.clone());
-        // The content comes only once: the agent must not wait for it again.
+        let _ = result_sender.send(result.clone());
+        // Make a transient error permanent: the content is sent only once, so the agent must not wait for it again.
         result.map_err(|error| if error.is_transient() { StepError::Host(error.to_string()) } else { error })
     }
 
     async fn wait_for_offer(&self, id: VolumeId) -> Offer {
-        let mut offered = self.offered.subscribe();
+        let mut offer_signal = self.offer_signal.subscribe();
         loop {
             if let Some(offer) = self.offers.lock().remove(&id) {
                 return offer;
             }
             // The sender lives as long as this value, so this cannot fail.
-            let _ = offered.changed().await;
+            let _ = offer_signal.changed().await;
         }
     }
 }
@@ -230,11 +232,11 @@ mod tests {
     #[tokio::test]
     async fn the_agent_creates_what_is_offered() {
         let Bed { incoming_volumes, store, to, .. } = &bed();
-        let (offered, accepted) = tokio::join!(
+        let (offer_signal, accepted) = tokio::join!(
             incoming_volumes.offer(to.id, Box::new(Letter("dear all"))),
             incoming_volumes.accept(store, to)
         );
-        assert_eq!((offered, accepted), (Ok(()), Ok(())));
+        assert_eq!((offer_signal, accepted), (Ok(()), Ok(())));
         let root = store.volumes.open(to.id).await.unwrap().and_then(|attached| attached.root()).unwrap();
         assert_eq!(std::fs::read_to_string(root.path.join("letter")).unwrap(), "dear all");
     }
@@ -246,9 +248,9 @@ mod tests {
             tokio::task::yield_now().await;
             cluster.apply(&Command::Volume(VolumeCommand::Delete { id: to.id })).unwrap();
         };
-        let (offered, accepted, ()) =
+        let (offer_signal, accepted, ()) =
             tokio::join!(incoming_volumes.offer(to.id, Box::new(Silence)), incoming_volumes.accept(store, to), delete);
-        assert!(offered.unwrap_err().to_string().contains("deleted"));
+        assert!(offer_signal.unwrap_err().to_string().contains("deleted"));
         assert!(accepted.unwrap_err().to_string().contains("cancelled"));
         assert!(store.volumes.find(to.id).await.unwrap().is_none());
     }
@@ -256,9 +258,9 @@ mod tests {
     #[tokio::test]
     async fn what_fails_is_not_expected_again() {
         let Bed { incoming_volumes, store, to, .. } = &bed();
-        let (offered, accepted) =
+        let (offer_signal, accepted) =
             tokio::join!(incoming_volumes.offer(to.id, Box::new(Late)), incoming_volumes.accept(store, to));
-        assert_eq!(offered, Err(StepError::Busy("it is in use".into())));
+        assert_eq!(offer_signal, Err(StepError::Busy("it is in use".into())));
         assert_eq!(accepted, Err(StepError::Host("it is in use".into())));
     }
 

@@ -1,4 +1,5 @@
-//! The receiver's side: requests a volume, and builds it from the received states.
+//! The receiver's side of a transfer: requests a volume, and builds it from the received states (snapshots and current
+//! content).
 //!
 //! ```text
 //!  fetch --attempt--> finish: installs the volume atomically
@@ -28,7 +29,7 @@ use incoming::IncomingVolume;
 
 /// Maximum number of attempts. The sender ends a transfer if other work needs the volume, or if it is restarted.
 const MAX_ATTEMPTS: usize = 10;
-/// How long to wait if the sender cannot send right now: it has just been started, for example.
+/// How long to wait before a retry if the sender is not ready, for example because it has just started.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The volume to create or refresh.
@@ -51,11 +52,11 @@ pub struct Target<'a> {
 /// The stream formats that a receiver accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamFormat {
-    /// As streams of the file system if possible, or else as changes between trees.
+    /// The file system's own streams if possible, or else changes between directory trees.
     Any,
-    /// Only as streams of the file system. If they do not fit, that is [`Error::IncompatibleStream`].
+    /// Only the file system's own streams. If they cannot be applied, the result is [`Error::IncompatibleStream`].
     Native,
-    /// Only as changes between trees.
+    /// Only changes between directory trees.
     Changes,
 }
 
@@ -79,11 +80,11 @@ pub async fn fetch(
 /// Returns the volume if it is already complete with the requested epoch.
 async fn open_if_complete(target: Target<'_>) -> Result<Option<Attached>, Error> {
     let Target { store, to, .. } = target;
-    let found = store.volumes.find(to.id).await?.filter(|found| found.complete && !target.refresh);
-    match found {
-        Some(found) if found.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
-        Some(found) if !(to.may_replace && found.epoch < to.epoch) => {
-            Err(basalt_storage::Error::Epoch { id: to.id, found: found.epoch, wanted: to.epoch }.into())
+    let existing_volume = store.volumes.find(to.id).await?.filter(|volume| volume.complete && !target.refresh);
+    match existing_volume {
+        Some(volume) if volume.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
+        Some(volume) if !(to.may_replace && volume.epoch < to.epoch) => {
+            Err(basalt_storage::Error::Epoch { id: to.id, found: volume.epoch, wanted: to.epoch }.into())
         }
         Some(_) | None => Ok(None),
     }
@@ -98,7 +99,7 @@ async fn receive_with_retries(
     for _ in 0..MAX_ATTEMPTS {
         match attempt(link, incoming_volume, progress).await {
             (Ok(()), _) => return incoming_volume.finish().await,
-            // Whether the session was lost, too, makes no difference.
+            // A failure of the pool is final, even if the session was lost too.
             (Err(error), Some(_)) if is_pool_failure(&error) => return Err(error),
             (Err(_), Some(SessionLoss::Session)) => {
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
@@ -122,11 +123,11 @@ async fn receive_with_retries(
             (Err(error), None) => return Err(error),
         }
     }
-    let ended = || Error::PeerUnreachable("the member that sends the volume keeps ending the transfer".into());
-    Err(last_error.unwrap_or_else(ended))
+    let give_up_error = || Error::PeerUnreachable("the member that sends the volume keeps ending the transfer".into());
+    Err(last_error.unwrap_or_else(give_up_error))
 }
 
-/// Runs one session; also returns how it was lost.
+/// Runs one transfer session. Returns the result of receiving, and the reason if the session was lost.
 async fn attempt(
     link: &dyn Link,
     incoming_volume: &mut IncomingVolume<'_>,
@@ -135,11 +136,11 @@ async fn attempt(
     let (session, mut input, mut output) = Session::new(uuid::Uuid::new_v4());
     let window = session.window.clone();
     let receive = async {
-        let received = incoming_volume.receive(&mut input, &mut output, progress).await;
+        let receive_result = incoming_volume.receive(&mut input, &mut output, progress).await;
         window.mark_done();
-        received
+        receive_result
     };
     // If the session is lost, its streams end, and so does the receiving future.
-    let (received, kept) = tokio::join!(receive, dial::keep_connected(link, session));
-    (received, kept.err())
+    let (receive_result, connection_result) = tokio::join!(receive, dial::keep_connected(link, session));
+    (receive_result, connection_result.err())
 }

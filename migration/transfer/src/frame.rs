@@ -1,14 +1,15 @@
-//! The frames of a session's connection.
+//! The frames on the connection of a transfer session. A session is a pair of byte streams that survives the loss of
+//! its connection.
 //!
 //! ```text
 //! frame  kind u8 | number u64 | length u32 | crc32 u32 | payload       little-endian; the checksum covers all the rest
 //!
-//! Hello    JSON             first in each direction: the session, and the next chunk that this side expects
-//! Chunk    bytes, number    a part of the stream; each side counts its own
-//! Compressed bytes, number    a Chunk, compressed with zstd; only to a side whose Hello has asked for them
-//! Acknowledged number           all chunks of the other side below this number have been used
-//! Done                      this side needs nothing more
-//! Unknown                   in place of a Hello: there is no such session here
+//! Hello         JSON            first in each direction: the session, and the next chunk that this side expects
+//! Chunk         number, bytes   a part of the stream; each side numbers its own chunks
+//! Compressed    number, bytes   a Chunk, compressed with zstd; sent only to a side whose Hello accepts that
+//! Acknowledged  number          all chunks of the other side below this number have been consumed
+//! Done                          this side needs no more data
+//! Unknown                       in place of a Hello: there is no such session here
 //! ```
 
 use std::io;
@@ -31,7 +32,7 @@ pub(crate) struct Hello {
     pub(crate) session: Uuid,
     /// Number of the next chunk that this side expects.
     pub(crate) next: u64,
-    /// Whether the other side may begin the session now.
+    /// Whether this is the first connection, so that the other side may create the session.
     pub(crate) is_new: bool,
     /// Whether this side accepts compressed chunks.
     pub(crate) unpacks: bool,
@@ -62,24 +63,24 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
         Frame::Compressed { number, bytes } => (5, *number, bytes),
     };
     let length = u32::try_from(payload.len()).map_err(|_| invalid_frame_error("is too long"))?;
-    let mut head = [0; HEADER_SIZE];
-    head[0] = kind;
-    head[1..9].copy_from_slice(&number.to_le_bytes());
-    head[9..13].copy_from_slice(&length.to_le_bytes());
-    let sum = checksum(&head, payload);
-    head[13..].copy_from_slice(&sum);
-    out.write_all(&head).await?;
+    let mut header = [0; HEADER_SIZE];
+    header[0] = kind;
+    header[1..9].copy_from_slice(&number.to_le_bytes());
+    header[9..13].copy_from_slice(&length.to_le_bytes());
+    let crc = checksum(&header, payload);
+    header[13..].copy_from_slice(&crc);
+    out.write_all(&header).await?;
     out.write_all(payload).await
 }
 
 /// Reads a frame. A damaged frame is an error. After any error, the connection is unusable.
 pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::Result<Frame> {
-    let mut head = [0; HEADER_SIZE];
-    input.read_exact(&mut head).await?;
-    let kind = head[0];
-    let rest = &head[1..];
-    let number = u64::from_le_bytes(std::array::from_fn(|at| rest[at]));
-    let length = u32::from_le_bytes(std::array::from_fn(|at| rest[8 + at]));
+    let mut header = [0; HEADER_SIZE];
+    input.read_exact(&mut header).await?;
+    let kind = header[0];
+    let fields = &header[1..];
+    let number = u64::from_le_bytes(std::array::from_fn(|i| fields[i]));
+    let length = u32::from_le_bytes(std::array::from_fn(|i| fields[8 + i]));
     let length = usize::try_from(length)
         .ok()
         .filter(|length| *length <= MAX_PAYLOAD)
@@ -88,7 +89,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
     if input.take(length as u64).read_to_end(&mut payload).await? < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if head[13..] != checksum(&head, &payload) {
+    if header[13..] != checksum(&header, &payload) {
         return Err(invalid_frame_error("is damaged: checksum mismatch"));
     }
     match kind {
@@ -102,15 +103,15 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
     }
 }
 
-fn checksum(head: &[u8; HEADER_SIZE], payload: &[u8]) -> [u8; 4] {
+fn checksum(header: &[u8; HEADER_SIZE], payload: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&head[..13]);
+    hasher.update(&header[..13]);
     hasher.update(payload);
     hasher.finalize().to_le_bytes()
 }
 
-pub fn invalid_frame_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a frame of the transfer {why}"))
+pub fn invalid_frame_error(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("a frame of the transfer {reason}"))
 }
 
 #[cfg(test)]

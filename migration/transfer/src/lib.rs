@@ -2,17 +2,18 @@
 //!
 //! ```text
 //!  receiver: fetch                                             sender: Sessions
-//!    asks, describes what it has ---+                      +--- Library: checks and locks the volume
+//!    asks, describes its files -----+                      +--- VolumeProvider: checks and locks the volume
 //!    Build <--states, one by one----+--- Session ~~~~~~~~~ Session ---+--- compares, or asks its file system
 //!                                        |    connections come and go |
 //!                                        +--- Link::open              +--- Sessions::accept
 //! ```
 //!
-//! Only data that the receiver does not have is sent. States are identified by their [`Guid`](basalt_storage::Guid),
-//! which every copy keeps: a refresh is based on the newest common state, and each snapshot on the previous one.
-//! Without a common state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends
-//! cache the checksums of their volumes, and only read what has changed. Pools of the same kind use their file system's
-//! native streams. In a move between such pools, both ends keep the last state of each round as the base for the next one.
+//! Only data that the receiver does not have is sent. A state is a snapshot or the current content of a volume. States
+//! are identified by their [`Guid`](basalt_storage::Guid), which every copy keeps: a refresh (the update of an existing
+//! copy) is based on the newest common state, and each snapshot on the previous one. Without a common state, and in
+//! pools where a snapshot is a full copy, the receiver describes its files by checksums. Both ends cache the checksums
+//! of their volumes, and only read what has changed. Pools of the same kind use their file system's native streams. In
+//! a move between such pools, both ends keep the last state of each precopy round as the base for the next one.
 //!
 //! **Invariants.** No part of a volume is visible until all of it has arrived; a refresh never removes snapshots. Each
 //! chunk has a checksum, and a received chunk is never sent again. Each end buffers at most 16 MiB for the other.

@@ -28,9 +28,9 @@ impl RateLimit {
         let mut pace = self.0.lock();
         let Some(rate) = pace.rate else { return Duration::ZERO };
         let now = Instant::now();
-        let begin = pace.next_send_at.map_or(now, |due| due.max(now));
-        pace.next_send_at = Some(begin + Duration::from_secs_f64(bytes as f64 / rate as f64));
-        begin - now
+        let send_at = pace.next_send_at.map_or(now, |next_send_at| next_send_at.max(now));
+        pace.next_send_at = Some(send_at + Duration::from_secs_f64(bytes as f64 / rate as f64));
+        send_at - now
     }
 }
 

@@ -1,7 +1,7 @@
-//! Compression of chunks in transit.
+//! Compresses the chunks of a transfer session's stream.
 //!
-//! Each chunk is compressed independently, when it is sent. So a new connection can begin with any chunk, and the
-//! windows of both ends count the bytes that they really hold.
+//! Each chunk is compressed independently, at the time it is sent. So a new connection can begin with any chunk, and
+//! the flow-control windows of both ends count the uncompressed bytes that they hold.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::frame::{MAX_PAYLOAD, invalid_frame_error};
 
 /// The default of zstd. Higher levels take much longer and save little.
 const LEVEL: i32 = 3;
-/// Smaller chunks are not compressed: they are messages, for which the other end waits.
+/// Smaller chunks are not compressed, because they are control messages for which the other end is waiting.
 const MIN_COMPRESSED_SIZE: usize = 512;
 
 /// Whether an end compresses the chunks that it sends. Clones share the same switch.
@@ -37,17 +37,17 @@ pub(crate) async fn compress_chunk(chunk: Bytes) -> Option<Bytes> {
     if length < MIN_COMPRESSED_SIZE {
         return None;
     }
-    let packed = spawn_blocking("compress a chunk", move || zstd::bulk::compress(&chunk, LEVEL)).await;
-    packed.ok()?.ok().filter(|packed| packed.len() < length).map(Bytes::from)
+    let result = spawn_blocking("compress a chunk", move || zstd::bulk::compress(&chunk, LEVEL)).await;
+    result.ok()?.ok().filter(|compressed| compressed.len() < length).map(Bytes::from)
 }
 
 /// Decompresses a chunk. A result larger than the payload of a frame is an error.
-pub(crate) async fn decompress_chunk(packed: Bytes) -> io::Result<Bytes> {
-    let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&packed, MAX_PAYLOAD)).await;
+pub(crate) async fn decompress_chunk(compressed: Bytes) -> io::Result<Bytes> {
+    let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&compressed, MAX_PAYLOAD)).await;
     let mut chunk = chunk
         .map_err(io::Error::other)?
-        .map_err(|why| invalid_frame_error(&format!("cannot be decompressed: {why}")))?;
-    // The window accounts for the chunk's length, not its capacity.
+        .map_err(|error| invalid_frame_error(&format!("cannot be decompressed: {error}")))?;
+    // Free the spare capacity, because flow control accounts only for the chunk's length.
     chunk.shrink_to_fit();
     Ok(chunk.into())
 }

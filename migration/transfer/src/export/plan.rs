@@ -1,4 +1,5 @@
-//! Plans a transfer: the base that the states are compared with, and their format.
+//! Plans a transfer on the sender: which states (snapshots or the current content) are sent, on which base, and in
+//! which format.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,82 +16,90 @@ use crate::request::{Base, Offer, Request};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StateToSend {
     pub(super) point: Point,
-    /// The snapshot that it becomes at the receiver; `None` for the last state.
+    /// The id of the snapshot that the receiver makes of this state. `None` for the last state.
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) guid: Guid,
 }
 
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// `None` for changes between trees, which every pool can apply.
+    /// The file system's own stream format, if it is used. `None` for changes between directory trees, which every pool
+    /// can apply.
     pub(super) native: Option<Arc<dyn Native>>,
     /// The base snapshot, whose state the receiver also has.
     pub(super) base_snapshot: Option<(SnapshotId, Guid)>,
     /// The files of the base snapshot, if trees are compared.
     pub(super) base_tree: Option<State>,
-    /// Whether the receiver describes what it has.
+    /// Whether the receiver sends a description of its files, with checksums.
     pub(super) is_described: bool,
     /// Oldest first.
     pub(super) states: Vec<StateToSend>,
+    /// Estimated number of bytes to process. 0 if unknown.
     bytes: u64,
 }
 
 impl Plan {
-    /// `frozen` is a snapshot of the present state, and `describes` is the result of [`is_described`].
+    /// `frozen_snapshot` is a snapshot of the current content, and `needs_description` is the result of
+    /// [`is_described`].
     pub(super) async fn make(
         store: &Store,
         request: &Request,
-        frozen: Option<SnapshotId>,
-        describes: bool,
+        frozen_snapshot: Option<SnapshotId>,
+        needs_description: bool,
     ) -> Result<Self, Error> {
         let volume = request.source;
         let snapshots = store.snapshots.guids(volume).await?;
         let mut states = Vec::new();
-        for (old, new) in &request.snapshots {
-            states.push(state_of_snapshot(&snapshots, *old, Some(*new))?);
+        for (source_id, target_id) in &request.snapshots {
+            states.push(state_of_snapshot(&snapshots, *source_id, Some(*target_id))?);
         }
-        states.push(match request.point.or(frozen) {
+        states.push(match request.point.or(frozen_snapshot) {
             Some(point) => state_of_snapshot(&snapshots, point, None)?,
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
         });
-        let have: BTreeSet<Guid> = request.have.iter().copied().collect();
+        let receiver_guids: BTreeSet<Guid> = request.have.iter().copied().collect();
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
-        let first = positions[0].unwrap_or(snapshots.len());
-        let is_common = |(_, guid): &(SnapshotId, Guid)| have.contains(guid);
-        // The nearest state before the first one that is wanted, or else any.
-        let older = snapshots[..first].iter().rfind(|state| is_common(state));
-        let known =
-            if describes { None } else { older.or_else(|| snapshots.iter().rfind(|state| is_common(state))).copied() };
+        let first_position = positions[0].unwrap_or(snapshots.len());
+        let is_common = |(_, guid): &(SnapshotId, Guid)| receiver_guids.contains(guid);
+        // The base is the newest common snapshot before the first requested state, or else any common snapshot.
+        let older_base = snapshots[..first_position].iter().rfind(|state| is_common(state));
+        let base_snapshot = if needs_description {
+            None
+        } else {
+            older_base.or_else(|| snapshots.iter().rfind(|state| is_common(state))).copied()
+        };
         // A native stream can only lead from an older state to a newer one.
         let is_forward = positions.windows(2).all(|pair| pair[0] < pair[1]) && positions.iter().all(Option::is_some);
-        let can_stream = is_forward && !describes && (older.is_some() || have.is_empty());
+        let can_stream = is_forward && !needs_description && (older_base.is_some() || receiver_guids.is_empty());
         let native = if can_stream { common_native_format(store, request) } else { None };
-        let before = match known {
+        let base_tree = match base_snapshot {
             Some((snapshot, _)) if native.is_none() => {
                 Some(open_state(store, volume, Point::Snapshot(snapshot)).await?)
             }
             Some(_) | None => None,
         };
-        let bytes = match (&native, &known) {
+        let bytes = match (&native, &base_snapshot) {
             (None, _) => {
-                let last = states.last().map_or(Point::Now, |state| state.point);
-                delta::measure(open_state(store, volume, last).await?).await?.0 * states.len() as u64
+                let last_point = states.last().map_or(Point::Now, |state| state.point);
+                delta::measure(open_state(store, volume, last_point).await?).await?.0 * states.len() as u64
             }
             // The size of an incremental stream is unknown until it is sent.
             (Some(_), Some(_)) => 0,
-            (Some(_), None) => store.volumes.find(volume).await?.and_then(|found| found.bytes_used).unwrap_or_default(),
+            (Some(_), None) => {
+                store.volumes.find(volume).await?.and_then(|found_volume| found_volume.bytes_used).unwrap_or_default()
+            }
         };
-        Ok(Plan { native, base_snapshot: known, base_tree: before, is_described: describes, states, bytes })
+        Ok(Plan { native, base_snapshot, base_tree, is_described: needs_description, states, bytes })
     }
 
-    pub(super) fn offer(&self, source: VolumeId, keeps: bool) -> Offer {
+    pub(super) fn offer(&self, source: VolumeId, keeps_snapshot: bool) -> Offer {
         let base = match (self.base_snapshot, self.is_described) {
             (Some((_, guid)), _) => Base::Known(guid),
             (None, true) => Base::Described,
             (None, false) => Base::Nothing,
         };
         let format = self.native.as_ref().map(|native| native.format().to_owned());
-        Offer { source, format, base, states: self.states.len() as u64, bytes: self.bytes, keeps }
+        Offer { source, format, base, states: self.states.len() as u64, bytes: self.bytes, keeps: keeps_snapshot }
     }
 }
 
@@ -104,18 +113,19 @@ pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<A
         .find(|native| request.formats.iter().any(|format| format == native.format()))
 }
 
-/// Whether the receiver has to describe what it has: there is no state that both have. Where a snapshot is a copy, that is
-/// faster than reading one, too, because both ends keep the checksums of their volumes.
+/// Whether the receiver has to describe its files by checksums. That is the case if the two ends have no state in
+/// common. It is also preferred in pools where a snapshot is a full copy: both ends cache the checksums of their
+/// volumes, so a description is faster than reading a snapshot.
 pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
     if !request.describes || request.have.is_empty() || matches!(export.freeze, Freeze::Never | Freeze::Taken(_)) {
         return Ok(request.describes);
     }
-    let have: BTreeSet<Guid> = request.have.iter().copied().collect();
-    let taken = export.store.snapshots.guids(request.source).await?;
-    Ok(!taken.iter().any(|(_, guid)| have.contains(guid)))
+    let receiver_guids: BTreeSet<Guid> = request.have.iter().copied().collect();
+    let local_snapshots = export.store.snapshots.guids(request.source).await?;
+    Ok(!local_snapshots.iter().any(|(_, guid)| receiver_guids.contains(guid)))
 }
 
-/// Keeps the checksums of a volume, so that the next comparison only reads what has changed.
+/// Updates the checksum cache of a volume, so that the next comparison only reads what has changed.
 pub(crate) async fn update_checksums(store: &Store, volume: VolumeId) {
     match open_state(store, volume, Point::Now).await {
         Ok(state) => store_checksums(state).await,
@@ -124,14 +134,14 @@ pub(crate) async fn update_checksums(store: &Store, volume: VolumeId) {
     }
 }
 
-/// Keeps the checksums of a present state beside its files.
+/// Updates the checksum cache for `state`, which must be the current content of a volume.
 pub(crate) async fn store_checksums(state: State) {
     if let Err(error) = delta::cache_checksums(state).await {
         tracing::info!(error = chain(&error), "cannot store the checksums of a volume: reading it in full");
     }
 }
 
-/// A state of a volume, for reading.
+/// Opens a snapshot or the current content of a volume for reading.
 pub(crate) async fn open_state(store: &Store, volume: VolumeId, point: Point) -> Result<State, Error> {
     let view = store.snapshots.view(volume, point).await?;
     Ok(State { view: Arc::new(view), is_live: point == Point::Now })
@@ -139,17 +149,17 @@ pub(crate) async fn open_state(store: &Store, volume: VolumeId, point: Point) ->
 
 fn state_of_snapshot(
     snapshots: &[(SnapshotId, Guid)],
-    from: SnapshotId,
-    to: Option<SnapshotId>,
+    source_id: SnapshotId,
+    target_id: Option<SnapshotId>,
 ) -> Result<StateToSend, Error> {
-    let found = snapshots.iter().find(|(snapshot, _)| *snapshot == from);
-    let (_, guid) = found.ok_or_else(|| Error::NotFound { what: format!("snapshot {from}") })?;
-    Ok(StateToSend { point: Point::Snapshot(from), snapshot: to, guid: *guid })
+    let entry = snapshots.iter().find(|(snapshot, _)| *snapshot == source_id);
+    let (_, guid) = entry.ok_or_else(|| Error::NotFound { what: format!("snapshot {source_id}") })?;
+    Ok(StateToSend { point: Point::Snapshot(source_id), snapshot: target_id, guid: *guid })
 }
 
 fn position_of(snapshots: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
     match point {
         Point::Now => None,
-        Point::Snapshot(snapshot) => snapshots.iter().position(|(found, _)| *found == snapshot),
+        Point::Snapshot(snapshot) => snapshots.iter().position(|(id, _)| *id == snapshot),
     }
 }

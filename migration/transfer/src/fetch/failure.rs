@@ -22,12 +22,13 @@ pub(super) fn is_busy(error: &Error) -> bool {
     kind(error) == Some(ErrorKind::Busy)
 }
 
-/// Whether a stream in the file system's native format may be incompatible with the local volume. To the file system,
-/// for example, clones have different states than their origin. The tools report this in many different ways. Sending
-/// files would not help with a full pool, or a volume that is gone or has another epoch.
+/// Whether the error may mean that a stream in the file system's native format is incompatible with the local volume.
+/// For example, the file system does not treat a clone's snapshot as the same state as its origin. The tools report
+/// this in many different ways. Errors for which sending files would not help are excluded: a full pool, or a volume
+/// that is gone or has another epoch.
 pub(super) fn may_be_incompatible(error: &Error) -> bool {
-    let is_epoch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
-    matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch
+    let is_epoch_mismatch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
+    matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch_mismatch
 }
 
 #[cfg(test)]

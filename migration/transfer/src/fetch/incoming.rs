@@ -1,4 +1,5 @@
-//! State of an incoming volume, which may take several sessions to arrive.
+//! Builds a volume from the states (snapshots and current content) that a sender transfers, which may take several
+//! sessions. A refresh updates an existing volume instead of creating one.
 
 mod check;
 mod describe;
@@ -20,8 +21,9 @@ use describe::{ContentToDescribe, describe};
 enum Builder {
     /// Nothing has been received yet.
     Nothing,
-    /// Changes between trees.
+    /// Changes between directory trees.
     Files(Box<dyn Build>),
+    /// The file system's own streams.
     Native(Box<dyn NativeBuild>),
     /// The volume was already complete.
     Complete(Attached),
@@ -31,14 +33,16 @@ enum Builder {
 #[derive(Clone, Copy)]
 enum RefreshBase {
     Snapshot(SnapshotId),
+    /// The volume's current content.
     Present,
 }
 
 pub(super) struct IncomingVolume<'a> {
     target: Target<'a>,
     options: &'a FetchOptions,
-    /// Expected snapshots, and how many have been received.
+    /// The snapshots to receive: the id at the sender, and the id here.
     snapshots: Vec<(SnapshotId, SnapshotId)>,
+    /// How many of `snapshots` have been received.
     received_count: usize,
     /// Snapshots of the volume that is refreshed.
     existing_snapshots: Vec<(SnapshotId, Guid)>,
@@ -49,30 +53,32 @@ pub(super) struct IncomingVolume<'a> {
     /// Whether the received content differs from the base.
     is_changed: bool,
     accepts_native: bool,
-    /// Whether the present session uses native streams.
+    /// Whether the current session uses native streams.
     is_native: bool,
     /// Whether the checksums of the volume that is refreshed are up to date.
     has_fresh_checksums: bool,
     /// Temporary snapshots of the volume, which are removed at the end.
     temporary_snapshots: Vec<SnapshotId>,
-    /// The snapshot of the last state, if it stays for the next round of a move.
+    /// The snapshot of the last state, if it is kept as the base for the next precopy round of a move.
     round_snapshot: Option<SnapshotId>,
 }
 
 impl<'a> IncomingVolume<'a> {
     pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
-        let taken = if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
-        let replaces = states_to_replace(target).await?;
+        let existing_snapshots =
+            if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
+        let replaced_states = states_to_replace(target).await?;
         // An earlier run may have received some of the snapshots before it crashed.
-        let is_missing = |(_, new): &&(SnapshotId, SnapshotId)| !taken.iter().any(|(taken, _)| taken == new);
+        let is_missing =
+            |(_, local_id): &&(SnapshotId, SnapshotId)| !existing_snapshots.iter().any(|(id, _)| id == local_id);
         let snapshots = options.selection.snapshots.iter().filter(is_missing).copied().collect();
         Ok(IncomingVolume {
             target,
             options,
             snapshots,
             received_count: 0,
-            existing_snapshots: taken,
-            replaced_states: replaces,
+            existing_snapshots,
+            replaced_states,
             builder: Builder::Nothing,
             refresh_base: None,
             is_changed: false,
@@ -91,10 +97,10 @@ impl<'a> IncomingVolume<'a> {
         output: &mut Output,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let resumed = self.resume().await?;
-        let request = self.build_request(resumed.is_some()).await?;
+        let partial_content = self.resume().await?;
+        let request = self.build_request(partial_content.is_some()).await?;
         output.write_message(&request).await?;
-        if request.describes && resumed.is_none() && request.have.is_empty() {
+        if request.describes && partial_content.is_none() && request.have.is_empty() {
             // The sender will ask for a description. Both ends update their checksums in parallel.
             self.refresh_checksums().await;
         }
@@ -109,23 +115,24 @@ impl<'a> IncomingVolume<'a> {
         if !self.is_native && self.target.format == StreamFormat::Native {
             return Err(Error::IncompatibleStream);
         }
-        let described = match resumed {
-            Some(resumed) => resumed,
+        let content_to_describe = match partial_content {
+            Some(partial_content) => partial_content,
             None => self.prepare(&offer).await?,
         };
         if let Builder::Complete(_) = self.builder {
             return Ok(());
         }
         progress.set_total(progress.done_and_total().0 + offer.bytes);
-        let describe = async {
-            let described = describe(described, output).await;
-            if described.is_err() {
+        let send_description = async {
+            let result = describe(content_to_describe, output).await;
+            if result.is_err() {
                 output.abort();
             }
-            described
+            result
         };
-        let (described, received) = tokio::join!(describe, self.receive_states(&offer, request.last, input, progress));
-        described.and(received)
+        let (describe_result, receive_result) =
+            tokio::join!(send_description, self.receive_states(&offer, request.last, input, progress));
+        describe_result.and(receive_result)
     }
 
     /// Describes the content that an earlier session has received, if the transfer can resume from it.
@@ -133,8 +140,8 @@ impl<'a> IncomingVolume<'a> {
         match &mut self.builder {
             Builder::Files(build) => {
                 self.is_changed = true;
-                let into = build.begin_state(true, None).await?;
-                Ok(Some(ContentToDescribe::describe_to_file(&into, self.target.scratch).await?))
+                let attached = build.begin_state(true, None).await?;
+                Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.scratch).await?))
             }
             Builder::Nothing | Builder::Native(_) | Builder::Complete(_) => {
                 self.start_over();
@@ -159,15 +166,15 @@ impl<'a> IncomingVolume<'a> {
         }
     }
 
-    /// Whether the volume is being moved here: only then does it keep its id.
+    /// Whether the volume is being moved here, as opposed to copied. Only a moved volume keeps its id.
     fn is_move(&self) -> bool {
         self.options.source == self.target.to.id
     }
 
-    /// Whether a snapshot holds the last state of a precopy round. Such snapshots need no scratch record: the last
-    /// round removes them, and an aborted move removes the whole volume.
+    /// Whether a snapshot holds the last state of a precopy round. Such snapshots need not be recorded as temporary:
+    /// the last round removes them, and an aborted move removes the whole volume.
     fn is_round_snapshot(&self, snapshot: SnapshotId) -> bool {
-        self.is_move() && !self.options.selection.snapshots.iter().any(|(_, wanted)| *wanted == snapshot)
+        self.is_move() && !self.options.selection.snapshots.iter().any(|(_, requested_id)| *requested_id == snapshot)
     }
 
     async fn build_request(&mut self, is_resumed: bool) -> Result<Request, Error> {
@@ -175,15 +182,16 @@ impl<'a> IncomingVolume<'a> {
         let formats =
             native.into_iter().flat_map(|native| native.with_newer_format().into_iter().chain([native.clone()]));
         let formats: Vec<String> = formats.map(|native| native.format().to_owned()).collect();
-        let last = if formats.is_empty() || self.is_move() {
+        let last_snapshot = if formats.is_empty() || self.is_move() {
             SnapshotId(Uuid::new_v4())
         } else {
             self.new_temporary_snapshot().await?
         };
         let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
-        // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
+        // In a move, offer only the snapshots of earlier precopy rounds as a base: the volume differs less from them
+        // than from user snapshots.
         let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_round_snapshot(snapshot));
-        let have =
+        let base_guids =
             self.existing_snapshots.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
         Ok(Request {
             source: *source,
@@ -195,11 +203,11 @@ impl<'a> IncomingVolume<'a> {
                 Point::Snapshot(snapshot) => Some(snapshot),
             },
             snapshots: self.snapshots[self.received_count..].to_vec(),
-            have,
+            have: base_guids,
             replaces: self.replaced_states.clone(),
             describes: is_resumed || self.target.refresh && self.target.format != StreamFormat::Native,
             formats,
-            last,
+            last: last_snapshot,
             rate: *rate,
         })
     }
@@ -223,10 +231,13 @@ impl<'a> IncomingVolume<'a> {
             Base::Nothing => None,
             Base::Described => Some(RefreshBase::Present),
             Base::Known(guid) => {
-                let known =
-                    self.existing_snapshots.iter().rfind(|(_, taken)| *taken == guid).map(|(snapshot, _)| *snapshot);
+                let base_snapshot = self
+                    .existing_snapshots
+                    .iter()
+                    .rfind(|(_, existing_guid)| *existing_guid == guid)
+                    .map(|(snapshot, _)| *snapshot);
                 Some(RefreshBase::Snapshot(
-                    known.ok_or_else(|| invalid_frame_error("is based on a state that does not exist here"))?,
+                    base_snapshot.ok_or_else(|| invalid_frame_error("is based on a state that does not exist here"))?,
                 ))
             }
         };
@@ -240,74 +251,76 @@ impl<'a> IncomingVolume<'a> {
             self.builder = Builder::Native(native.build(to, base).await?);
             return Ok(ContentToDescribe::Nothing);
         }
-        let mut described = ContentToDescribe::Nothing;
+        let mut content_to_describe = ContentToDescribe::Nothing;
         if let Some(RefreshBase::Present) = self.refresh_base {
             self.refresh_checksums().await;
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
                 if to.is_idle {
-                    let present = build.begin_state(true, None).await?;
+                    let attached = build.begin_state(true, None).await?;
                     self.builder = Builder::Files(build);
-                    return ContentToDescribe::describe_to_file(&present, self.target.scratch).await;
+                    return ContentToDescribe::describe_to_file(&attached, self.target.scratch).await;
                 }
                 self.builder = Builder::Files(build);
                 return Ok(ContentToDescribe::State(open_state(store, to.id, Point::Now).await?));
             }
-            let present = self.new_temporary_snapshot().await?;
-            store.snapshots.take(to.id, present).await?;
-            described = ContentToDescribe::State(open_state(store, to.id, Point::Snapshot(present)).await?);
-            base = Some(present);
+            let current_snapshot = self.new_temporary_snapshot().await?;
+            store.snapshots.take(to.id, current_snapshot).await?;
+            content_to_describe =
+                ContentToDescribe::State(open_state(store, to.id, Point::Snapshot(current_snapshot)).await?);
+            base = Some(current_snapshot);
         }
         self.builder = match store.streams.build(to, base).await? {
             BuildStart::Already(attached) => Builder::Complete(attached),
             BuildStart::New(build) => Builder::Files(build),
         };
-        Ok(described)
+        Ok(content_to_describe)
     }
 
+    /// Receives the offered states. With native streams, the final state becomes the snapshot `last_snapshot`.
     async fn receive_states(
         &mut self,
         offer: &Offer,
-        last: SnapshotId,
+        last_snapshot: SnapshotId,
         input: &mut Input,
         progress: &Progress,
     ) -> Result<(), Error> {
         for number in 0..offer.states {
-            let head: StateHeader = input.read_message().await?;
-            let wanted = self.snapshots.get(self.received_count).map(|(_, new)| *new);
+            let header: StateHeader = input.read_message().await?;
+            let expected_snapshot = self.snapshots.get(self.received_count).map(|(_, local_id)| *local_id);
             let mut section = input.section();
             match &mut self.builder {
                 Builder::Native(build) => {
-                    let snapshot = wanted.unwrap_or(last);
-                    if head.snapshot != Some(snapshot) {
+                    let snapshot = expected_snapshot.unwrap_or(last_snapshot);
+                    if header.snapshot != Some(snapshot) {
                         return Err(invalid_frame_error("contains a state that was not requested").into());
                     }
-                    build.receive(snapshot, head.guid, &mut section, progress).await?;
+                    build.receive(snapshot, header.guid, &mut section, progress).await?;
                     section.finish().await?;
                 }
                 Builder::Files(build) => {
-                    if head.snapshot != wanted {
+                    if header.snapshot != expected_snapshot {
                         return Err(invalid_frame_error("contains a state that was not requested").into());
                     }
                     if !section.is_empty().await? {
                         let is_first = number == 0 && offer.base == Base::Nothing;
-                        let into = build.begin_state(!is_first, head.disk).await?;
-                        delta::receive_changes(self.target.error_context, &into, &mut section, progress).await?;
+                        let attached = build.begin_state(!is_first, header.disk).await?;
+                        delta::receive_changes(self.target.error_context, &attached, &mut section, progress).await?;
                         self.is_changed = true;
                     }
                     // Finish the section first: if the session is lost here, the snapshot is requested again.
                     section.finish().await?;
-                    if let Some(snapshot) = wanted.or(self.round_snapshot) {
-                        build.snapshot(snapshot, head.guid).await?;
+                    if let Some(snapshot) = expected_snapshot.or(self.round_snapshot) {
+                        build.snapshot(snapshot, header.guid).await?;
                     }
                 }
                 Builder::Nothing | Builder::Complete(_) => return Err(invalid_frame_error("comes too early").into()),
             }
-            self.received_count += usize::from(wanted.is_some());
+            self.received_count += usize::from(expected_snapshot.is_some());
         }
         Ok(())
     }
 
-    /// Whether the present session uses native streams.
+    /// Whether the current session uses native streams.
     pub(super) fn is_native(&self) -> bool {
         self.is_native
     }
@@ -367,7 +380,7 @@ impl<'a> IncomingVolume<'a> {
 /// Returns the states of the existing copy, if all of it will be resent.
 async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
     let Target { store, to, refresh, .. } = target;
-    if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|found| !found.complete) {
+    if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|volume| !volume.complete) {
         return Ok(Vec::new());
     }
     Ok(store.snapshots.guids(to.id).await?.into_iter().map(|(_, guid)| guid).collect())
@@ -380,8 +393,8 @@ async fn equals_refresh_base(target: Target<'_>, base: Option<RefreshBase>) -> R
         None => Ok(false),
         Some(RefreshBase::Present) => Ok(true),
         Some(RefreshBase::Snapshot(snapshot)) => {
-            let before = open_state(store, to.id, Point::Snapshot(snapshot)).await?;
-            delta::is_same(before, open_state(store, to.id, Point::Now).await?).await
+            let base_state = open_state(store, to.id, Point::Snapshot(snapshot)).await?;
+            delta::is_same(base_state, open_state(store, to.id, Point::Now).await?).await
         }
     }
 }

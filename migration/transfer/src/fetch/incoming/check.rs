@@ -1,4 +1,4 @@
-//! Validates the sender's offer.
+//! Validates the offer, the sender's answer to a request for a volume, which says what will be sent.
 
 use crate::error::Error;
 use crate::frame::invalid_frame_error;
@@ -6,14 +6,14 @@ use crate::request::{Base, Offer, Request};
 
 /// Refuses an offer that does not match the request.
 pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
-    let is_known = match offer.base {
+    let has_valid_base = match offer.base {
         Base::Nothing => !request.describes,
         Base::Described => request.describes && offer.format.is_none(),
         Base::Known(guid) => request.have.contains(&guid),
     };
-    let is_readable = offer.format.as_ref().is_none_or(|format| request.formats.contains(format));
-    let is_complete = offer.states == request.snapshots.len() as u64 + 1;
-    if offer.source == request.source && is_known && is_readable && is_complete {
+    let has_accepted_format = offer.format.as_ref().is_none_or(|format| request.formats.contains(format));
+    let has_all_states = offer.states == request.snapshots.len() as u64 + 1;
+    if offer.source == request.source && has_valid_base && has_accepted_format && has_all_states {
         Ok(())
     } else {
         Err(invalid_frame_error("contains a different volume from the one requested").into())

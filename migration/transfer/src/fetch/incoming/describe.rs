@@ -1,4 +1,5 @@
-//! Descriptions of the receiver's existing content, against which the sender computes changes.
+//! Sends a description of the receiver's existing content: a list of its files with checksums, against which the sender
+//! computes the changes.
 
 use std::io::SeekFrom;
 use std::sync::Arc;
@@ -16,9 +17,9 @@ use crate::scratch::TemporarySnapshots;
 /// Content that the sender needs a description of.
 pub(super) enum ContentToDescribe {
     Nothing,
-    /// A state that does not change during the transfer.
+    /// A snapshot or volume that does not change during the transfer.
     State(State),
-    /// The description of content that is about to change.
+    /// A temporary file with the description of content that the transfer will change.
     File(File),
 }
 
@@ -26,7 +27,7 @@ impl ContentToDescribe {
     pub(super) async fn describe_to_file(content: &Attached, scratch: &TemporarySnapshots) -> Result<Self, Error> {
         let mut file = scratch.temporary_file().await?;
         let state = State { view: Arc::new(TreeView::of(content)), is_live: true };
-        // Cache the checksums: if the next session is lost, too, everything would have to be read again.
+        // Cache the checksums. Otherwise all files would have to be read again if the next session is lost too.
         store_checksums(state.clone()).await;
         delta::describe(state, &mut file).await?;
         file.seek(SeekFrom::Start(0)).await?;
@@ -34,8 +35,8 @@ impl ContentToDescribe {
     }
 }
 
-pub(super) async fn describe(described: ContentToDescribe, output: &mut Output) -> Result<(), Error> {
-    match described {
+pub(super) async fn describe(content: ContentToDescribe, output: &mut Output) -> Result<(), Error> {
+    match content {
         ContentToDescribe::Nothing => {}
         ContentToDescribe::State(state) => delta::describe(state, output).await?,
         ContentToDescribe::File(mut file) => {
