@@ -19,13 +19,13 @@ impl Pools {
     ///
     /// # Errors
     /// The pool is not on a loop file, or is larger already.
-    pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
+    pub async fn grow(&self, local_member: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
         // The lock excludes the removal of the pool and concurrent size changes.
         let _guard = self.lock_pool(name).await?;
         let Some(PoolState::Open(_, pool)) = self.states.lock().get(name).cloned() else {
             return Err(Error::NotFound { what: format!("pool {name}") });
         };
-        let mut config = config_of(&pool, me);
+        let mut config = config_of(&pool, local_member);
         config.insert(keys::pool::SIZE.name().to_owned(), size.to_string());
         basalt_storage::grow_pool(&self.host, name, pool.kind, &config).await
     }
@@ -34,10 +34,10 @@ impl Pools {
     ///
     /// # Errors
     /// The kernel refuses the options.
-    pub async fn remount(&self, me: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
+    pub async fn remount(&self, local_member: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
         let _guard = self.lock_pool(name).await?;
         let Some(PoolState::Open(_, pool)) = self.states.lock().get(name).cloned() else { return Ok(()) };
-        let mut config = config_of(&pool, me);
+        let mut config = config_of(&pool, local_member);
         config.insert(keys::pool::BTRFS_MOUNT_OPTIONS.name().to_owned(), options.to_owned());
         basalt_storage::update_pool(&self.host, name, pool.kind, &config).await
     }
@@ -50,14 +50,14 @@ impl Pools {
 }
 
 /// Returns the CLI command that enlarges a pool on a member, if the pool is on a loop file that Basalt manages there.
-pub fn cli_command(view: &ClusterState, pool: &Pool, me: NodeId) -> Option<String> {
-    let member = view.members.get(&me)?;
+pub fn cli_command(view: &ClusterState, pool: &Pool, member_id: NodeId) -> Option<String> {
+    let member = view.members.get(&member_id)?;
     let version = member.announced.storage_drivers.get(pool.kind.as_str()).map(String::as_str);
-    if !pool.kind.can_grow(version) || keys::pool::SOURCE.text(&config_of(pool, me)).is_some() {
+    if !pool.kind.can_grow(version) || keys::pool::SOURCE.text(&config_of(pool, member_id)).is_some() {
         return None;
     }
-    let target = if view.members.len() > 1 { format!(" --target {}", member.name) } else { String::new() };
-    Some(format!("basalt storage set {} size=SIZE{target}", pool.name))
+    let target_option = if view.members.len() > 1 { format!(" --target {}", member.name) } else { String::new() };
+    Some(format!("basalt storage set {} size=SIZE{target_option}", pool.name))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const WINDOW: Duration = Duration::from_secs(6 * 3600);
 /// Shortest period from which a growth rate is computed.
 const MIN_RATE_PERIOD: Duration = Duration::from_secs(3600);
-const DAY: u64 = 24 * 3600;
+const DAY_SECS: u64 = 24 * 3600;
 /// Warning thresholds in percent of free space. Crossing each one produces a new warning.
 const LOW_SPACE_PERCENTS: [u64; 3] = [10, 5, 2];
 /// Hysteresis in percentage points, so that the warning does not flap when free space is near a threshold.
@@ -27,45 +27,52 @@ pub(super) struct Growth {
 
 impl Growth {
     /// Records a measurement and updates the warning state.
-    pub(super) fn record_sample(&mut self, at: Instant, free: u64, total: u64) {
-        if self.samples.back().is_none_or(|(last, _)| at.duration_since(*last) >= SAMPLE_INTERVAL) {
-            self.samples.push_back((at, free));
-            self.samples.retain(|(then, _)| at.duration_since(*then) <= WINDOW);
+    pub(super) fn record_sample(&mut self, measured_at: Instant, free_bytes: u64, total_bytes: u64) {
+        if self
+            .samples
+            .back()
+            .is_none_or(|(last_sample_at, _)| measured_at.duration_since(*last_sample_at) >= SAMPLE_INTERVAL)
+        {
+            self.samples.push_back((measured_at, free_bytes));
+            self.samples.retain(|(sample_at, _)| measured_at.duration_since(*sample_at) <= WINDOW);
         }
-        let is_below = |percent: u64| u128::from(free) * 100 < u128::from(total) * u128::from(percent);
-        let low = LOW_SPACE_PERCENTS.into_iter().rev().find(|step| is_below(*step));
+        let is_below = |percent: u64| u128::from(free_bytes) * 100 < u128::from(total_bytes) * u128::from(percent);
+        let lowest_threshold = LOW_SPACE_PERCENTS.into_iter().rev().find(|threshold| is_below(*threshold));
         self.crossed_threshold = match self.crossed_threshold {
-            Some(previous) if low.is_none_or(|low| low > previous) && is_below(previous + HYSTERESIS_PERCENT) => {
-                Some(previous)
+            Some(previous_threshold)
+                if lowest_threshold.is_none_or(|lowest_threshold| lowest_threshold > previous_threshold)
+                    && is_below(previous_threshold + HYSTERESIS_PERCENT) =>
+            {
+                Some(previous_threshold)
             }
-            Some(_) | None => low,
+            Some(_) | None => lowest_threshold,
         };
         let days = if self.is_full_soon { 2 } else { 1 };
         let rate = self.fill_rate();
-        self.is_full_soon = rate > 0 && is_below(50) && free / rate < days * DAY;
+        self.is_full_soon = rate > 0 && is_below(50) && free_bytes / rate < days * DAY_SECS;
     }
 
     /// Returns the fill rate in bytes per second: the lower of the recent and the overall rate, so that a single large
     /// write does not count as growth for long.
     pub(super) fn fill_rate(&self) -> u64 {
-        let Some((now, free)) = self.samples.back() else { return 0 };
-        let rate_since = |(then, before): &(Instant, u64)| {
-            let seconds = now.duration_since(*then).as_secs();
-            before.saturating_sub(*free) / seconds.max(1)
+        let Some((now, free_bytes)) = self.samples.back() else { return 0 };
+        let rate_since = |(sample_at, earlier_free_bytes): &(Instant, u64)| {
+            let seconds = now.duration_since(*sample_at).as_secs();
+            earlier_free_bytes.saturating_sub(*free_bytes) / seconds.max(1)
         };
         let is_old_enough = |sample: &&(Instant, u64)| now.duration_since(sample.0) >= MIN_RATE_PERIOD;
-        let recent = self.samples.iter().rev().find(is_old_enough).map(rate_since);
-        let all = self.samples.front().map(rate_since);
-        recent.and_then(|recent| all.map(|all| all.min(recent))).unwrap_or(0)
+        let recent_rate = self.samples.iter().rev().find(is_old_enough).map(rate_since);
+        let overall_rate = self.samples.front().map(rate_since);
+        recent_rate.and_then(|recent_rate| overall_rate.map(|overall_rate| overall_rate.min(recent_rate))).unwrap_or(0)
     }
 
     /// Returns the warning about low space, if any. The text has no exact figures, so it rarely changes.
     pub(super) fn warning(&self) -> Option<String> {
-        let soon = "it will be full within a day at the current rate";
+        let full_soon_text = "it will be full within a day at the current rate";
         match (self.crossed_threshold, self.is_full_soon) {
-            (Some(low), true) => Some(format!("Less than {low}% is free, and {soon}")),
-            (Some(low), false) => Some(format!("Less than {low}% is free")),
-            (None, true) => Some(format!("It is more than half full, and {soon}")),
+            (Some(threshold), true) => Some(format!("Less than {threshold}% is free, and {full_soon_text}")),
+            (Some(threshold), false) => Some(format!("Less than {threshold}% is free")),
+            (None, true) => Some(format!("It is more than half full, and {full_soon_text}")),
             (None, false) => None,
         }
     }

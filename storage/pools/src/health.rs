@@ -1,5 +1,5 @@
-//! Health of this member's pools: faults of their disks, free space, and volumes that the cluster does not know.
-//! Watched in the background, for warnings, metrics and errors.
+//! Monitors the health of this member's pools: faults of their disks, free space, and volumes that the cluster does not
+//! know. The results are used for warnings, metrics and error messages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,8 +41,8 @@ pub struct Health {
 }
 
 /// Returns the complete volumes that this cluster has neither created nor deleted.
-pub fn unknown_volumes(state: &ClusterState, found: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
-    found.into_iter().filter(|volume| volume.complete && !state.may_remove_volume_data(volume.id, volume.epoch))
+pub fn unknown_volumes(state: &ClusterState, found_volumes: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
+    found_volumes.into_iter().filter(|volume| volume.complete && !state.may_remove_volume_data(volume.id, volume.epoch))
 }
 
 /// Watches the pools of this member.
@@ -100,53 +100,53 @@ impl PoolWatch {
     /// Records the space measurements of all open pools. Returns the pools that are due for a health check.
     fn record_space(&self, monitors: &mut BTreeMap<PoolName, PoolMonitor>) -> Vec<(PoolName, Store)> {
         let now = Instant::now();
-        let open = self.pools.ready_pools();
+        let open_pools = self.pools.ready_pools();
         let space = self.space.free_and_total();
         monitors.retain(|name, _| {
-            let is_open = open.iter().any(|(open, _)| open == name);
+            let is_open = open_pools.iter().any(|(open_name, _)| open_name == name);
             if !is_open {
                 self.metrics.remove_pool(name);
             }
             is_open
         });
-        let mut due = Vec::new();
-        for (name, store) in open {
-            let pool = monitors.entry(name.clone()).or_default();
-            if let Some(&(free, total)) = space.get(name.as_str()) {
-                pool.growth.record_sample(now, free, total);
-                self.metrics.set_space(&name, free, total, pool.growth.fill_rate());
+        let mut due_pools = Vec::new();
+        for (name, store) in open_pools {
+            let monitor = monitors.entry(name.clone()).or_default();
+            if let Some(&(free_bytes, total_bytes)) = space.get(name.as_str()) {
+                monitor.growth.record_sample(now, free_bytes, total_bytes);
+                self.metrics.set_space(&name, free_bytes, total_bytes, monitor.growth.fill_rate());
             }
-            match pool.check_started {
-                Some(since) if now.duration_since(since) > CHECK_TIMEOUT => {
-                    pool.last_result.get_or_insert_default().fault = Some("it is not responding".into());
+            match monitor.check_started {
+                Some(started_at) if now.duration_since(started_at) > CHECK_TIMEOUT => {
+                    monitor.last_result.get_or_insert_default().fault = Some("it is not responding".into());
                 }
                 Some(_) => {}
-                None if pool.next_check.is_none_or(|next| next <= now) => {
-                    pool.check_started = Some(now);
-                    due.push((name, store));
+                None if monitor.next_check.is_none_or(|next_check_at| next_check_at <= now) => {
+                    monitor.check_started = Some(now);
+                    due_pools.push((name, store));
                 }
                 None => {}
             }
         }
-        due
+        due_pools
     }
 
     /// Publishes the health of all pools that have been checked.
     fn publish(&self, monitors: &BTreeMap<PoolName, PoolMonitor>) {
-        let health = monitors.iter().filter_map(|(name, pool)| {
-            let CheckResult { fault, unknown_volumes: unknown, is_overcommitted } = pool.last_result.clone()?;
+        let health = monitors.iter().filter_map(|(name, monitor)| {
+            let CheckResult { fault, unknown_volumes, is_overcommitted } = monitor.last_result.clone()?;
             Some((
                 name.clone(),
-                Health { fault, unknown_volumes: unknown, is_overcommitted, space_warning: pool.growth.warning() },
+                Health { fault, unknown_volumes, is_overcommitted, space_warning: monitor.growth.warning() },
             ))
         });
         let health: BTreeMap<PoolName, Health> = health.collect();
         for (name, health) in &health {
             self.metrics.set_health(name, health.fault.is_none(), health.unknown_volumes);
         }
-        self.pools.health.send_if_modified(|published| {
-            let is_new = *published != health;
-            *published = health;
+        self.pools.health.send_if_modified(|published_health| {
+            let is_new = *published_health != health;
+            *published_health = health;
             is_new
         });
     }
@@ -154,26 +154,27 @@ impl PoolWatch {
 
 async fn check_pool(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: PathBuf) -> CheckResult {
     // A file that cannot be read is reported as a fault of its pool.
-    let overcommitted = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
-    let is_overcommitted = matches!(overcommitted, Ok(Ok(pools)) if pools.contains(name));
+    let overcommit_result = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
+    let is_overcommitted = matches!(overcommit_result, Ok(Ok(pools)) if pools.contains(name));
     let fault = store.volumes.fault().await;
     let volumes = store.volumes.list().await;
-    // An earlier view could miss volumes that were created in the meantime.
+    // The view is taken after the listing, because an earlier view could miss volumes that were created in the
+    // meantime.
     let view = cluster.view();
-    let (unknown, failed) = match volumes {
+    let (unknown_count, list_error) = match volumes {
         Ok(volumes) => (unknown_volumes(&view, volumes).count(), None),
         Err(error) => (0, Some(chain(&error))),
     };
     CheckResult {
-        fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed),
-        unknown_volumes: unknown,
+        fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(list_error),
+        unknown_volumes: unknown_count,
         is_overcommitted,
     }
 }
 
 fn finish_check(monitors: &mut BTreeMap<PoolName, PoolMonitor>, name: &PoolName, result: CheckResult) {
-    let Some(pool) = monitors.get_mut(name) else { return };
-    let took = pool.check_started.take().map(|since| since.elapsed()).unwrap_or_default();
-    pool.next_check = Some(Instant::now() + (took * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
-    pool.last_result = Some(result);
+    let Some(monitor) = monitors.get_mut(name) else { return };
+    let check_duration = monitor.check_started.take().map(|started_at| started_at.elapsed()).unwrap_or_default();
+    monitor.next_check = Some(Instant::now() + (check_duration * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
+    monitor.last_result = Some(result);
 }

@@ -25,7 +25,7 @@ use crate::{Pools, forgotten_images};
 #[async_trait]
 pub trait ImageFetcher: Send + Sync + std::fmt::Debug {
     /// Fetches the image's files into `store` and verifies them; the error names the member and the reason.
-    async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String>;
+    async fn fetch(&self, image: &Image, holder: NodeId, store: &ImageStore) -> Result<(), String>;
 }
 
 /// Image files of this host.
@@ -35,7 +35,7 @@ pub struct ImageCache {
     fetcher: Arc<dyn ImageFetcher>,
     /// Serialises work on the same image: a second caller waits, and then finds the work done.
     locks: KeyedLocks<LockKey>,
-    /// Images that were uploaded or fetched but are not in the replicated state yet; the sweep spares them.
+    /// Images that were uploaded or fetched but are not in the replicated state yet. `sweep` does not remove them.
     pending: Mutex<BTreeMap<Fingerprint, PendingImage>>,
 }
 
@@ -45,14 +45,14 @@ type LockKey = (Fingerprint, Option<PoolName>);
 /// Files whose image is not in the replicated state yet.
 #[derive(Debug)]
 struct PendingImage {
-    since: Instant,
+    protected_at: Instant,
     /// Projects that already had an image with these files. The awaited image belongs to another project.
     earlier_projects: BTreeSet<ProjectName>,
 }
 
 impl PendingImage {
     fn is_registered(&self, fingerprint: &Fingerprint, view: &StateView) -> bool {
-        projects_with_image(view, fingerprint).any(|owner| !self.earlier_projects.contains(owner))
+        projects_with_image(view, fingerprint).any(|project| !self.earlier_projects.contains(project))
     }
 }
 
@@ -62,26 +62,26 @@ fn projects_with_image<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) ->
 
 /// Whether the unpacked copy of an image takes space that no quota covers. A tenant is charged only for the packed
 /// files, and for the root disks that are made from them.
-fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
+fn is_uncharged(view: &StateView, local_member: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
     let has_quota = |project: &Project| {
         restriction::is_restricted(project)
             && (quota::has_disk_quota(project, pool) || project.config.contains_key(LIMITS_IMAGES.name()))
     };
-    let is_of_tenant = |image: &Image| view.projects.get(image.quota_project()).is_some_and(has_quota);
-    let uses = |user: &Instance| {
-        matches!(&user.spec.origin, instance::Origin::Image(origin) if origin == fingerprint)
-            && (user.has_root_volume() || !user.is_settled())
-            && view.root_pool(&user.project, &user.spec).as_ref() == Some(pool)
+    let is_tenant_image = |image: &Image| view.projects.get(image.quota_project()).is_some_and(has_quota);
+    let uses_image = |instance_record: &Instance| {
+        matches!(&instance_record.spec.origin, instance::Origin::Image(origin) if origin == fingerprint)
+            && (instance_record.has_root_volume() || !instance_record.is_settled())
+            && view.root_pool(&instance_record.project, &instance_record.spec).as_ref() == Some(pool)
     };
     let mut images = view.images.values().filter(|image| image.fingerprint == *fingerprint).peekable();
     let is_used = || {
         if view.is_shared_pool(pool) {
-            view.instances.values().any(uses)
+            view.instances.values().any(uses_image)
         } else {
-            view.instances_on_or_moving_to(me).any(uses)
+            view.instances_on_or_moving_to(local_member).any(uses_image)
         }
     };
-    images.peek().is_some() && images.all(is_of_tenant) && !is_used()
+    images.peek().is_some() && images.all(is_tenant_image) && !is_used()
 }
 
 /// How long the files of a pending image are protected. If the image is not in the replicated state by then, the
@@ -89,17 +89,15 @@ fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fin
 const PENDING_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl ImageCache {
-    /// Creates a cache that keeps images in `store` and gets missing ones through `fetch`.
-    pub fn new(store: ImageStore, fetch: Arc<dyn ImageFetcher>) -> Self {
-        ImageCache { store, fetcher: fetch, locks: KeyedLocks::default(), pending: Mutex::default() }
+    /// Creates a cache that keeps images in `store` and gets missing ones through `fetcher`.
+    pub fn new(store: ImageStore, fetcher: Arc<dyn ImageFetcher>) -> Self {
+        ImageCache { store, fetcher, locks: KeyedLocks::default(), pending: Mutex::default() }
     }
 
-    /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
+    /// Protects `fingerprint` from `sweep` until the image is added to a project that does not have it in `view`.
     pub fn protect(&self, fingerprint: Fingerprint, view: &StateView) {
-        let earlier_owners = projects_with_image(view, &fingerprint).cloned().collect();
-        self.pending
-            .lock()
-            .insert(fingerprint, PendingImage { since: Instant::now(), earlier_projects: earlier_owners });
+        let earlier_projects = projects_with_image(view, &fingerprint).cloned().collect();
+        self.pending.lock().insert(fingerprint, PendingImage { protected_at: Instant::now(), earlier_projects });
     }
 
     /// Ends the protection of files that will not become an image, because the project already has the image or has
@@ -108,7 +106,8 @@ impl ImageCache {
         self.pending.lock().remove(fingerprint);
     }
 
-    /// Ends the protection of images that the replicated state now has: they may be swept once they are removed there.
+    /// Ends the protection of images that the replicated state has, so that `sweep` may remove them once they are
+    /// deleted there.
     pub fn release_registered(&self, view: &StateView) {
         self.pending.lock().retain(|fingerprint, entry| !entry.is_registered(fingerprint, view));
     }
@@ -120,14 +119,14 @@ impl ImageCache {
 
     /// Takes all locks of an image in order to remove it; `None` if any of them is in use.
     fn try_lock_all(&self, fingerprint: &Fingerprint, pools: &[PoolName]) -> Option<Vec<OwnedMutexGuard<()>>> {
-        let all = std::iter::once(None).chain(pools.iter().map(Some));
-        all.map(|pool| self.lock(fingerprint, pool).try_lock_owned().ok()).collect()
+        let lock_pools = std::iter::once(None).chain(pools.iter().map(Some));
+        lock_pools.map(|pool| self.lock(fingerprint, pool).try_lock_owned().ok()).collect()
     }
 
     /// Returns the files of an image, fetched from another holder if necessary.
     pub async fn ensure_files(
         &self,
-        me: NodeId,
+        local_member: NodeId,
         image: &Image,
         is_online: impl Fn(NodeId) -> bool,
     ) -> Result<ImageFiles, StepError> {
@@ -136,24 +135,24 @@ impl ImageCache {
         if let Some(files) = self.store.get(fingerprint).await? {
             return Ok(files);
         }
-        self.fetch_from_any_holder(me, image, is_online).await?;
+        self.fetch_from_any_holder(local_member, image, is_online).await?;
         let files = self.store.get(fingerprint).await?;
         files.ok_or_else(|| StepError::Host(format!("image {fingerprint} disappeared after it was fetched")))
     }
 
     async fn fetch_from_any_holder(
         &self,
-        me: NodeId,
+        local_member: NodeId,
         image: &Image,
         is_online: impl Fn(NodeId) -> bool,
     ) -> Result<(), StepError> {
         let mut reasons = Vec::new();
-        let mut holders: Vec<NodeId> = image.holders.iter().copied().filter(|node| *node != me).collect();
+        let mut holders: Vec<NodeId> = image.holders.iter().copied().filter(|node| *node != local_member).collect();
         holders.sort_by_key(|node| !is_online(*node));
         for holder in holders {
             match self.fetcher.fetch(image, holder, &self.store).await {
                 Ok(()) => return Ok(()),
-                Err(why) => reasons.push(why),
+                Err(reason) => reasons.push(reason),
             }
         }
         let image = &image.fingerprint;
@@ -170,19 +169,20 @@ impl ImageCache {
         store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        // Lock even if the pool has the image: `evict` may have decided to remove it before the instance existed.
+        // Lock even if the pool has the image: `evict_uncharged` may have decided to remove it before the instance
+        // existed.
         let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
             let image = view.image_with(fingerprint);
-            let gone = || StepError::Refused(format!("image {fingerprint} no longer exists"));
-            let image = image.ok_or_else(gone)?;
-            let me = cluster.raft_status().me;
-            let files = self.ensure_files(me, image, |node| view.is_online(node)).await?;
+            let deleted_error = || StepError::Refused(format!("image {fingerprint} no longer exists"));
+            let image = image.ok_or_else(deleted_error)?;
+            let local_member = cluster.raft_status().me;
+            let files = self.ensure_files(local_member, image, |node| view.is_online(node)).await?;
             tracing::info!(image = %fingerprint, %pool, "unpacking");
             store.images.ensure(fingerprint, &files, &Progress::new()).await?;
-            if !image.holders.contains(&me) {
-                let command = ImageCommand::AddHolder { fingerprint: fingerprint.clone(), node: me };
-                // Only a hint for the next member that needs the image: not worth failing for.
+            if !image.holders.contains(&local_member) {
+                let command = ImageCommand::AddHolder { fingerprint: fingerprint.clone(), node: local_member };
+                // The record is only a hint for the next member that needs the image, so a failure is not an error.
                 if let Err(error) = cluster.propose(Command::Image(command)).await {
                     tracing::debug!(%error, "the new copy of the image was not announced");
                 }
@@ -205,15 +205,15 @@ impl ImageCache {
     /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
     pub async fn evict_uncharged(&self, cluster: &dyn Cluster, pools: &Pools) {
         for (pool, store) in pools.ready_pools() {
-            let stored = match store.images.list().await {
-                Ok(stored) => stored,
+            let fingerprints = match store.images.list().await {
+                Ok(fingerprints) => fingerprints,
                 Err(error) => {
                     tracing::warn!(%pool, %error, "cannot list the unpacked images: unused ones stay until the next attempt");
                     continue;
                 }
             };
-            for fingerprint in stored {
-                let Ok(_idle) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
+            for fingerprint in fingerprints {
+                let Ok(_guard) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
                 if is_uncharged(&cluster.view(), cluster.raft_status().me, &pool, &fingerprint)
                     && let Err(error) = store.images.destroy(&fingerprint).await
                 {
@@ -225,13 +225,14 @@ impl ImageCache {
 
     /// Preserves the files of all images that are missing from the replicated state.
     async fn preserve_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
-        let mut unknown = self.store.list().await.map_err(|error| error.to_string())?;
-        // In this order: an image enters the replicated state before its protection ends.
-        unknown.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
+        let mut unknown_images = self.store.list().await.map_err(|error| error.to_string())?;
+        // The protection is checked before the state is read, because an image enters the replicated state before its
+        // protection ends.
+        unknown_images.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
         let confirmed_view = cluster.linearizable().await.map_err(|error| error.to_string())?;
-        let registered = confirmed_view.fingerprints();
-        unknown.retain(|fingerprint| !registered.contains(fingerprint));
-        forgotten_images::preserve(self.store.directory(), &unknown, confirmed_view.version)
+        let registered_images = confirmed_view.fingerprints();
+        unknown_images.retain(|fingerprint| !registered_images.contains(fingerprint));
+        forgotten_images::preserve(self.store.directory(), &unknown_images, confirmed_view.version)
             .await
             .map_err(|error| error.to_string())
     }
@@ -245,27 +246,30 @@ impl ImageCache {
             tracing::warn!(error, "cannot keep the images that a recovered state lacks; removing none yet");
             return;
         }
-        let mut stored: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
+        let mut stored_images: BTreeSet<Fingerprint> =
+            self.store.list().await.unwrap_or_default().into_iter().collect();
         for (_, store) in pools.ready_pools() {
-            stored.extend(store.images.list().await.unwrap_or_default());
+            stored_images.extend(store.images.list().await.unwrap_or_default());
         }
         {
-            let mut pending = self.pending.lock();
-            pending.retain(|fingerprint, entry| {
-                !entry.is_registered(fingerprint, view) && entry.since.elapsed() < PENDING_TIMEOUT
+            let mut pending_images = self.pending.lock();
+            pending_images.retain(|fingerprint, entry| {
+                !entry.is_registered(fingerprint, view) && entry.protected_at.elapsed() < PENDING_TIMEOUT
             });
-            let registered = view.fingerprints();
-            stored.retain(|fingerprint| !registered.contains(fingerprint) && !pending.contains_key(fingerprint));
+            let registered_images = view.fingerprints();
+            stored_images.retain(|fingerprint| {
+                !registered_images.contains(fingerprint) && !pending_images.contains_key(fingerprint)
+            });
         }
-        if stored.is_empty() {
+        if stored_images.is_empty() {
             return;
         }
         let Ok(confirmed_view) = cluster.linearizable().await else { return };
-        let registered = confirmed_view.fingerprints();
-        for fingerprint in stored.into_iter().filter(|fingerprint| !registered.contains(fingerprint)) {
+        let registered_images = confirmed_view.fingerprints();
+        for fingerprint in stored_images.into_iter().filter(|fingerprint| !registered_images.contains(fingerprint)) {
             let pools = pools.ready_pools();
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
-            let Some(_idle) = self.try_lock_all(&fingerprint, &names) else { continue };
+            let Some(_guards) = self.try_lock_all(&fingerprint, &names) else { continue };
             // Check again, in this order: an image enters the replicated state before its protection ends.
             if self.pending.lock().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
                 continue;

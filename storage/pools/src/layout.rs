@@ -1,4 +1,5 @@
-//! How the volumes of the replicated state are created in a pool, and which of them an instance uses.
+//! Derives the parameters for creating volumes in a pool from the replicated state, and finds the volumes that an
+//! instance uses.
 
 use basalt_model::device::{Root, VolumeDisk};
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -26,7 +27,7 @@ pub fn root_disk_for_spec(view: &ClusterState, project: &ProjectName, spec: &Spe
     Ok(Root { size, ..root })
 }
 
-/// Returns the volume that an instance has on this root disk.
+/// Returns the parameters for creating an instance's volume on this root disk.
 pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
     let volume = NewVolume::root(instance.id, epoch, instance.spec.kind.into(), root.size);
     let has_layers = |pool: &Pool| match pool.kind {
@@ -34,10 +35,10 @@ pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root:
         PoolKind::Zfs | PoolKind::Btrfs => false,
         PoolKind::Ceph | PoolKind::Shared => true,
     };
-    let layered = view.pools.get(&root.pool).is_some_and(has_layers)
+    let is_layered = view.pools.get(&root.pool).is_some_and(has_layers)
         && instance.spec.kind == Kind::VirtualMachine
         && !microvm::is_microvm(&view.expanded_config(&instance.project, &instance.spec));
-    NewVolume { accounting: root_accounting(view, &root.pool), layered, ..volume }
+    NewVolume { accounting: root_accounting(view, &root.pool), layered: is_layered, ..volume }
 }
 
 /// Returns how a pool accounts for the size of root volumes, which follows its defaults for storage volumes.
@@ -60,22 +61,22 @@ pub fn attached_volumes<'a>(
     if state.volumes.is_empty() {
         return Vec::new();
     }
-    let found = |(name, disk): (String, VolumeDisk)| {
+    let with_volume = |(name, disk): (String, VolumeDisk)| {
         let volume = state.volume_on_or_arriving(node, &instance.project, &disk)?;
         Some((name, disk, volume))
     };
-    state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(found).collect()
+    state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(with_volume).collect()
 }
 
 /// Returns the parameters for creating a storage volume in its pool.
 pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
-    let initial =
+    let initial_permissions =
         InitialPermissions { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
     let size = supported_size(store, volume, volume.size());
     let block_size = ZFS_BLOCKSIZE.of(config);
     let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
-    NewVolume { accounting: volume_accounting(volume), initial, block_size, ..new_volume }
+    NewVolume { accounting: volume_accounting(volume), initial: initial_permissions, block_size, ..new_volume }
 }
 
 /// Returns how the pool accounts for the size of a storage volume.

@@ -70,7 +70,7 @@ pub struct Pools {
     shared: Arc<SharedPools>,
     volume_locks: Locks,
     pool_locks: KeyedLocks<PoolName>,
-    /// Space of each pool when it was last checked.
+    /// Free and total bytes of each pool when it was last checked.
     space: Mutex<BTreeMap<String, (u64, u64)>>,
     /// Pools whose status this host has reported since their last reconciliation began.
     reported_pools: Mutex<BTreeSet<PoolName>>,
@@ -166,11 +166,11 @@ impl Pools {
 
     /// Returns all pools that are ready here.
     pub fn ready_pools(&self) -> Vec<(PoolName, Store)> {
-        let open = |(name, slot): (&PoolName, &PoolState)| match slot {
+        let open_store = |(name, state): (&PoolName, &PoolState)| match state {
             PoolState::Open(store, _) => Some((name.clone(), store.clone())),
             PoolState::Failed(..) => None,
         };
-        self.states.lock().iter().filter_map(open).collect()
+        self.states.lock().iter().filter_map(open_store).collect()
     }
 
     /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
@@ -179,20 +179,21 @@ impl Pools {
         self.space.lock().clone()
     }
 
-    /// Whether a pool is missing the status that this host reported: another pool of the same name has replaced it.
-    pub fn has_replaced_pool(&self, view: &StateView, me: NodeId) -> bool {
-        let reported = self.reported_pools.lock();
-        view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
+    /// Whether a pool lacks the status that this host reported, which means that another pool of the same name has
+    /// replaced it.
+    pub fn has_replaced_pool(&self, view: &StateView, local_member: NodeId) -> bool {
+        let reported_pools = self.reported_pools.lock();
+        view.pools.values().any(|pool| !pool.status.contains_key(&local_member) && reported_pools.contains(&pool.name))
     }
 
     /// Whether this host has tried to open the pool with its current definition.
     pub fn has_tried_to_open(&self, pool: &Pool) -> bool {
-        self.states.lock().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
+        self.states.lock().get(&pool.name).is_some_and(|state| is_same_definition(state.definition(), pool))
     }
 
     /// Whether the pool is open on this member but has failed to report its free space.
-    pub fn is_unresponsive(&self, view: &StateView, me: NodeId, name: &PoolName) -> bool {
-        let status = view.pools.get(name).and_then(|pool| pool.status.get(&me));
+    pub fn is_unresponsive(&self, view: &StateView, local_member: NodeId, name: &PoolName) -> bool {
+        let status = view.pools.get(name).and_then(|pool| pool.status.get(&local_member));
         matches!(status, Some(PoolStatus::Failed { .. })) && self.get(name).is_ok()
     }
 
@@ -206,45 +207,48 @@ impl Pools {
         self.pool_locks.try_lock(name.clone())
     }
 
-    /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
-    pub async fn reconcile(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
+    /// Opens a defined pool, closes and removes a pool whose definition was deleted, and reports any change.
+    pub async fn reconcile(&self, cluster: &Arc<dyn Cluster>, local_member: NodeId, view: &StateView, name: &PoolName) {
         self.reported_pools.lock().remove(name);
-        let Some(pool) = view.pools.get(name) else { return self.remove_undefined(cluster, me, name).await };
-        let previous = self.states.lock().get(name).cloned();
-        if let Some(previous) = previous.filter(|previous| has_other_storage(previous.definition(), pool, me)) {
-            self.remove_data(cluster, me, name, &previous).await;
+        let Some(pool) = view.pools.get(name) else { return self.remove_undefined(cluster, local_member, name).await };
+        let previous_state = self.states.lock().get(name).cloned();
+        if let Some(previous_state) =
+            previous_state.filter(|previous_state| has_other_storage(previous_state.definition(), pool, local_member))
+        {
+            self.remove_data(cluster, local_member, name, &previous_state).await;
             self.states.lock().remove(name);
         }
+        // `None` means that the pool must be opened.
         let has_new_config = match self.states.lock().get_mut(name) {
             Some(PoolState::Open(_, definition)) if is_same_definition(definition, pool) => {
-                let changed = definition.config != pool.config;
+                let has_changed = definition.config != pool.config;
                 *definition = pool.clone();
-                Some(changed)
+                Some(has_changed)
             }
             Some(_) | None => None,
         };
         match has_new_config {
-            None => self.open_pool(cluster, me, pool).await,
-            Some(true) => self.apply_options(me, pool).await,
+            None => self.open_pool(cluster, local_member, pool).await,
+            Some(true) => self.apply_options(local_member, pool).await,
             Some(false) => {}
         }
-        self.report_status(&**cluster, me, pool).await;
+        self.report_status(&**cluster, local_member, pool).await;
     }
 
-    async fn apply_options(&self, me: NodeId, pool: &Pool) {
-        let config = config_of(pool, me);
+    async fn apply_options(&self, local_member: NodeId, pool: &Pool) {
+        let config = config_of(pool, local_member);
         if let Err(error) = basalt_storage::update_pool(&self.host, &pool.name, pool.kind, &config).await {
             tracing::warn!(pool = %pool.name, %error, "the storage pool keeps its previous options");
         }
     }
 
-    async fn open_pool(&self, cluster: &Arc<dyn Cluster>, me: NodeId, pool: &Pool) {
-        let opened = if pool.kind.is_shared() {
+    async fn open_pool(&self, cluster: &Arc<dyn Cluster>, local_member: NodeId, pool: &Pool) {
+        let open_result = if pool.kind.is_shared() {
             self.shared.open(&self.host, cluster, pool).await
         } else {
-            basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config_of(pool, me)).await
+            basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config_of(pool, local_member)).await
         };
-        let slot = match opened {
+        let state = match open_result {
             Ok(store) => PoolState::Open(store, pool.clone()),
             Err(error) => {
                 tracing::warn!(pool = %pool.name, %error, "the storage pool cannot be opened");
@@ -255,17 +259,17 @@ impl Pools {
                 PoolState::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
             }
         };
-        self.states.lock().insert(pool.name.clone(), slot);
+        self.states.lock().insert(pool.name.clone(), state);
     }
 
     /// Reports the pool's status to the cluster if it changed. Free space is telemetry and does not count as a change.
-    async fn report_status(&self, cluster: &dyn Cluster, me: NodeId, pool: &Pool) {
-        let slot = self.states.lock().get(&pool.name).cloned();
-        let status = match slot {
+    async fn report_status(&self, cluster: &dyn Cluster, local_member: NodeId, pool: &Pool) {
+        let state = self.states.lock().get(&pool.name).cloned();
+        let status = match state {
             Some(PoolState::Open(store, _)) => match store.volumes.space().await {
                 Ok(space) => {
-                    let figures = (space.total.saturating_sub(space.used), space.total);
-                    self.space.lock().insert(pool.name.to_string(), figures);
+                    let free_and_total = (space.total.saturating_sub(space.used), space.total);
+                    self.space.lock().insert(pool.name.to_string(), free_and_total);
                     PoolStatus::Ready { total: space.total }
                 }
                 Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
@@ -273,20 +277,23 @@ impl Pools {
             Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
             None => return,
         };
-        // Before the check: from here on, `has_replaced_pool` notices if the pool loses its status.
+        // This precedes the check below, so that `has_replaced_pool` notices if the pool loses its status afterwards.
         self.reported_pools.lock().insert(pool.name.clone());
         loop {
             let view = cluster.view();
-            // If the pool has another definition by now, another pass follows.
-            let current = view
-                .pools
-                .get(&pool.name)
-                .filter(|current| is_same_definition(current, pool) && !has_other_storage(pool, current, me));
-            let Some(current) = current else { return };
-            if current.status.get(&me).is_some_and(|previous| is_same_status(previous, &status)) {
+            // If the pool's definition has changed in the meantime, another pass follows.
+            let current_pool = view.pools.get(&pool.name).filter(|current_pool| {
+                is_same_definition(current_pool, pool) && !has_other_storage(pool, current_pool, local_member)
+            });
+            let Some(current_pool) = current_pool else { return };
+            if current_pool
+                .status
+                .get(&local_member)
+                .is_some_and(|previous_status| is_same_status(previous_status, &status))
+            {
                 return;
             }
-            let command = PoolCommand::Status { name: pool.name.clone(), node: me, status: status.clone() };
+            let command = PoolCommand::Status { name: pool.name.clone(), node: local_member, status: status.clone() };
             if let Err(error) = cluster.propose(Command::Pool(command)).await {
                 tracing::warn!(pool = %pool.name, %error, "the pool's state could not be reported; trying again");
                 return;
@@ -294,16 +301,16 @@ impl Pools {
         }
     }
 
-    /// Removes a pool that is no longer defined: only if it is empty, and only after the quorum has confirmed the
-    /// removal.
-    async fn remove_undefined(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName) {
+    /// Removes a pool whose definition was deleted, but only if it is empty, and only after the quorum has confirmed
+    /// the deletion.
+    async fn remove_undefined(&self, cluster: &Arc<dyn Cluster>, local_member: NodeId, name: &PoolName) {
         let Ok(confirmed_view) = cluster.linearizable().await else { return };
         if confirmed_view.pools.contains_key(name) {
             return;
         }
-        let slot = self.states.lock().get(name).cloned();
-        if let Some(slot) = slot
-            && !self.remove_data(cluster, me, name, &slot).await
+        let state = self.states.lock().get(name).cloned();
+        if let Some(state) = state
+            && !self.remove_data(cluster, local_member, name, &state).await
         {
             return;
         }
@@ -312,22 +319,28 @@ impl Pools {
     }
 
     /// Removes a pool's data from this host. Returns `false` if the removal should be retried.
-    async fn remove_data(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName, slot: &PoolState) -> bool {
-        let (pool, opened) = match slot {
+    async fn remove_data(
+        &self,
+        cluster: &Arc<dyn Cluster>,
+        local_member: NodeId,
+        name: &PoolName,
+        state: &PoolState,
+    ) -> bool {
+        let (pool, was_opened) = match state {
             PoolState::Open(_, pool) => (pool, true),
             PoolState::Failed(failure, pool) if failure.needs_clean_up => (pool, false),
             PoolState::Failed(..) => return true,
         };
-        let removed = if pool.kind.is_shared() {
+        let result = if pool.kind.is_shared() {
             self.shared.remove(&self.host, cluster, pool).await
         } else {
-            basalt_storage::remove_pool(&self.host, name, pool.kind, &config_of(pool, me)).await
+            basalt_storage::remove_pool(&self.host, name, pool.kind, &config_of(pool, local_member)).await
         };
-        if let Err(error) = &removed {
+        if let Err(error) = &result {
             tracing::warn!(pool = %name, %error, "the removed storage pool could not be cleaned up");
         }
         // What prevented the opening of a pool usually prevents its removal too.
-        removed.is_ok() || !opened
+        result.is_ok() || !was_opened
     }
 }
 
@@ -342,46 +355,49 @@ impl PoolState {
 
 /// Whether a pool was removed and defined again with other storage before this host noticed. An update only ever
 /// increases the generation.
-fn has_other_storage(previous: &Pool, pool: &Pool, me: NodeId) -> bool {
+fn has_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
     let storage_location = |pool: &Pool| {
-        let mut config = config_of(pool, me);
+        let mut config = config_of(pool, local_member);
         config.retain(|key, _| {
             keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local)
                 || keys::pool::CEPH.contains(&key.as_str())
         });
         (pool.kind, config)
     };
-    pool.generation <= previous.generation && storage_location(previous) != storage_location(pool)
+    pool.generation <= previous_pool.generation && storage_location(previous_pool) != storage_location(pool)
 }
 
-fn config_of(pool: &Pool, me: NodeId) -> BTreeMap<String, String> {
+/// Returns the configuration of a pool, including the keys that are specific to a member.
+fn config_of(pool: &Pool, member_id: NodeId) -> BTreeMap<String, String> {
     let mut config = pool.config.clone();
-    config.extend(pool.member_config.get(&me).cloned().unwrap_or_default());
+    config.extend(pool.member_config.get(&member_id).cloned().unwrap_or_default());
     config
 }
 
 /// Whether two definitions differ only in keys that can be applied to an open pool. Reopening a pool would interrupt
 /// all work on its volumes.
-fn is_same_definition(previous: &Pool, pool: &Pool) -> bool {
+fn is_same_definition(previous_pool: &Pool, pool: &Pool) -> bool {
     let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.live);
-    let fixed = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
+    let fixed_keys = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
         config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()
     };
-    let of_members = |pool: &Pool| -> BTreeMap<NodeId, BTreeMap<String, String>> {
-        let all = pool.member_config.iter().map(|(node, config)| (*node, fixed(config)));
-        all.filter(|(_, config)| !config.is_empty()).collect()
+    let fixed_member_keys = |pool: &Pool| -> BTreeMap<NodeId, BTreeMap<String, String>> {
+        let member_keys = pool.member_config.iter().map(|(node, config)| (*node, fixed_keys(config)));
+        member_keys.filter(|(_, config)| !config.is_empty()).collect()
     };
-    previous.kind == pool.kind
-        && of_members(previous) == of_members(pool)
-        && fixed(&previous.config) == fixed(&pool.config)
+    previous_pool.kind == pool.kind
+        && fixed_member_keys(previous_pool) == fixed_member_keys(pool)
+        && fixed_keys(&previous_pool.config) == fixed_keys(&pool.config)
 }
 
 /// Whether two reports are equivalent. Small changes of the total are ignored: it changes constantly if a pool shares
 /// its disk.
 fn is_same_status(previous: &PoolStatus, current: &PoolStatus) -> bool {
     match (previous, current) {
-        (PoolStatus::Ready { total: a }, PoolStatus::Ready { total: b }) => a.abs_diff(*b) <= a / 20,
-        (PoolStatus::Failed { reason: a }, PoolStatus::Failed { reason: b }) => a == b,
+        (PoolStatus::Ready { total: old_value }, PoolStatus::Ready { total: new_value }) => {
+            old_value.abs_diff(*new_value) <= old_value / 20
+        }
+        (PoolStatus::Failed { reason: old_value }, PoolStatus::Failed { reason: new_value }) => old_value == new_value,
         (PoolStatus::Ready { .. }, PoolStatus::Failed { .. })
         | (PoolStatus::Failed { .. }, PoolStatus::Ready { .. }) => false,
     }

@@ -1,4 +1,4 @@
-//! Locks of volumes.
+//! Locks of volumes. The table shows which modes can be held at the same time; `send` is the mode of an export.
 //!
 //! ```text
 //!  at the same time   read   send   snapshot   write
@@ -8,7 +8,7 @@
 //!  write
 //! ```
 //! A volume is exported while it is sent to a standby copy. That may take days, and its snapshots are taken and removed
-//! meanwhile. A caller that needs the whole volume waits until the export has ended; the exporter
+//! meanwhile. A caller that needs the whole volume recalls the export, and waits until it has ended; the exporter
 //! [watches](VolumeLock::wait_for_recall) for such callers.
 
 use std::fmt::Debug;
@@ -54,14 +54,14 @@ impl Drop for VolumeLock {
 /// Holds a volume lock until dropped.
 #[derive(Debug)]
 pub struct VolumeGuard {
-    _parts: Box<dyn Debug + Send + Sync>,
+    _inner_guards: Box<dyn Debug + Send + Sync>,
     /// Dropped last, to signal the release.
     _lock: VolumeLock,
 }
 
 impl VolumeLock {
-    fn guard(self, parts: impl Debug + Send + Sync + 'static) -> VolumeGuard {
-        VolumeGuard { _parts: Box::new(parts), _lock: self }
+    fn guard(self, inner_guards: impl Debug + Send + Sync + 'static) -> VolumeGuard {
+        VolumeGuard { _inner_guards: Box::new(inner_guards), _lock: self }
     }
 
     /// Locks the volume for reading it or running the guest on it.
@@ -79,9 +79,9 @@ impl VolumeLock {
     /// Like [`Self::lock_for_export`], for a size estimate. Only one estimate runs at a time, as any user may request
     /// many.
     pub async fn lock_for_estimate(self) -> VolumeGuard {
-        let turn = self.0.estimates.clone().lock_owned().await;
+        let estimate_guard = self.0.estimates.clone().lock_owned().await;
         let exports = self.0.exports.clone().read_owned().await;
-        self.guard((exports, turn))
+        self.guard((exports, estimate_guard))
     }
 
     /// Locks the volume for taking or removing a snapshot that no export needs.
@@ -106,12 +106,12 @@ impl VolumeLock {
     /// Locks the volume exclusively, for changing it as a whole or for excluding all other users.
     pub async fn write(self) -> VolumeGuard {
         let content = self.0.content.clone().write_owned().await;
-        let mut queued = pin!(self.0.exports.clone().write_owned());
+        let mut exports_future = pin!(self.0.exports.clone().write_owned());
         let exports = poll_fn(|context| {
             // The poll queues this caller, so the signal must follow it.
-            let polled = queued.as_mut().poll(context);
+            let poll_result = exports_future.as_mut().poll(context);
             self.0.changes.notify_waiters();
-            polled
+            poll_result
         })
         .await;
         self.guard((content, exports))
@@ -120,8 +120,9 @@ impl VolumeLock {
     /// Like [`Self::write`], but returns `None` if the volume is in use. Unlike a waiting writer, this blocks no
     /// reader.
     pub fn try_write(self) -> Option<VolumeGuard> {
-        let parts = (self.0.content.clone().try_write_owned().ok()?, self.0.exports.clone().try_write_owned().ok()?);
-        Some(self.guard(parts))
+        let inner_guards =
+            (self.0.content.clone().try_write_owned().ok()?, self.0.exports.clone().try_write_owned().ok()?);
+        Some(self.guard(inner_guards))
     }
 
     /// Whether a caller needs the whole volume and is waiting for all exports to end.
@@ -136,11 +137,11 @@ impl VolumeLock {
 
     async fn wait_until<T>(&self, attempt: impl Fn() -> Option<T>) -> T {
         loop {
-            let changed = self.0.changes.notified();
-            if let Some(done) = attempt() {
-                return done;
+            let notification = self.0.changes.notified();
+            if let Some(value) = attempt() {
+                return value;
             }
-            changed.await;
+            notification.await;
         }
     }
 }

@@ -31,19 +31,20 @@ impl SharedPools {
     ) -> Result<Store, Error> {
         let member = local_member(cluster, pool);
         let settings = Settings::of(&pool.name, pool.kind, &pool.config, &member)?;
-        let open = self.all().get(&pool.name).cloned();
-        match open {
-            // A second object for the same pool would have other locks, while calls to the first may be under way.
-            Some(open) if *open.settings() == settings => return Ok(Store::new(open)),
-            Some(open) if !open.list().await?.is_empty() => {
-                let why = "this member still has volumes of an earlier pool of that name: choose another name";
-                return Err(Error::invalid(format!("pool {}", pool.name), why));
+        let open_pool = self.all().get(&pool.name).cloned();
+        match open_pool {
+            // The open pool is reused: a second object for the same pool would have other locks, while calls to the
+            // first may be under way.
+            Some(open_pool) if *open_pool.settings() == settings => return Ok(Store::new(open_pool)),
+            Some(open_pool) if !open_pool.list().await?.is_empty() => {
+                let reason = "this member still has volumes of an earlier pool of that name: choose another name";
+                return Err(Error::invalid(format!("pool {}", pool.name), reason));
             }
             Some(_) | None => {}
         }
-        let opened = SharedPool::open(host, settings, member).await?;
-        self.all().insert(pool.name.clone(), Arc::clone(&opened));
-        Ok(Store::new(opened))
+        let new_pool = SharedPool::open(host, settings, member).await?;
+        self.all().insert(pool.name.clone(), Arc::clone(&new_pool));
+        Ok(Store::new(new_pool))
     }
 
     pub(crate) async fn remove(
@@ -75,8 +76,8 @@ impl SharedPools {
 
     /// Returns the pool in which a guest on this host has the volume.
     fn pool_of_guest_volume(&self, id: VolumeId) -> Result<Arc<SharedPool>, BoxError> {
-        let newest = self.pools_with_volume(id).into_iter().max_by_key(|pool| pool.epoch(id));
-        Ok(newest.ok_or("no shared pool has its volume on this member")?)
+        let newest_pool = self.pools_with_volume(id).into_iter().max_by_key(|pool| pool.epoch(id));
+        Ok(newest_pool.ok_or("no shared pool has its volume on this member")?)
     }
 }
 
@@ -94,17 +95,18 @@ impl DiskClients for SharedPools {
 fn local_member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
     let node = cluster.raft_status().me;
     let custodian = Arc::new(ClusterCustodian { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
-    let may_map = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
+    let may_use_kernel_client = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
     Member {
         cluster: cluster.view().cluster_id,
         node,
         custodian,
         ceph_config_file: std::env::var("CEPH_CONF").ok(),
-        may_use_kernel_client: may_map,
+        may_use_kernel_client,
     }
 }
 
-/// Answers the driver's questions about volume custody from the replicated state.
+/// Answers the driver's questions about custody (what this member may do with a volume's data) from the replicated
+/// state.
 #[derive(Debug)]
 struct ClusterCustodian {
     cluster: Arc<dyn Cluster>,
@@ -119,9 +121,9 @@ impl Custodian for ClusterCustodian {
     }
 
     async fn confirm_custody(&self, id: VolumeId) -> Result<Custody, Error> {
-        let busy = |error: String| Error::Busy { what: format!("volume {id}"), why: error };
-        let fresh = self.cluster.linearizable().await.map_err(|error| busy(error.to_string()))?;
-        Ok(fresh.custody(self.node, &self.pool, id))
+        let busy_error = |error: String| Error::Busy { what: format!("volume {id}"), why: error };
+        let confirmed_view = self.cluster.linearizable().await.map_err(|error| busy_error(error.to_string()))?;
+        Ok(confirmed_view.custody(self.node, &self.pool, id))
     }
 
     fn can_release(&self, node: NodeId) -> bool {

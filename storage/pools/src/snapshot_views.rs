@@ -1,4 +1,4 @@
-//! Snapshots that are open for reading single files.
+//! Caches views of snapshots: snapshots that are mounted or otherwise open, for reading single files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), OpenView>);
 type OpenView = (Arc<TreeView>, Arc<VolumeGuard>);
 
 impl SnapshotViews {
-    /// Returns a view of a snapshot. It does not hold the volume's lock, so that a stalled download cannot delay a
-    /// move.
+    /// Returns a view of a snapshot. The result does not hold the volume's lock, so that a stalled download cannot
+    /// delay a move.
     ///
     /// # Errors
     /// [`Error::Busy`] while another task needs the whole volume.
@@ -34,10 +34,10 @@ impl SnapshotViews {
         if lock.is_recalled() {
             return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });
         }
-        let open = async {
+        let open_view = async {
             let guard = Arc::new(lock.lock_for_export().await);
             store.snapshots.view(id, Point::Snapshot(snapshot)).await.map(|view| (Arc::new(view), guard))
         };
-        Ok(self.0.get((id, snapshot), IDLE_TIMEOUT, open).await?.0)
+        Ok(self.0.get((id, snapshot), IDLE_TIMEOUT, open_view).await?.0)
     }
 }

@@ -25,33 +25,33 @@ pub type Measurement = BoxFuture<'static, Option<(u64, u64)>>;
 pub struct PoolSpace(Mutex<BTreeMap<String, (u64, u64)>>);
 
 impl PoolSpace {
-    /// Measures the pools returned by `open` until shutdown. A pool that hangs keeps its last figures and delays no
-    /// other pool.
-    pub async fn run(self: Arc<Self>, open: impl Fn() -> Vec<(String, Measurement)>, shutdown: Shutdown) {
+    /// Measures the pools that `open_pools` returns, until shutdown. A pool that hangs keeps its last figures and
+    /// delays no other pool.
+    pub async fn run(self: Arc<Self>, open_pools: impl Fn() -> Vec<(String, Measurement)>, shutdown: Shutdown) {
         let mut tick = tokio::time::interval(DISCOVERY_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut measuring = BTreeSet::new();
-        let mut pending = FuturesUnordered::new();
+        let mut busy_pools = BTreeSet::new();
+        let mut pending_measurements = FuturesUnordered::new();
         loop {
-            // Cancelling any arm loses nothing: pending answers stay in `pending`.
+            // Cancelling any arm loses nothing: unfinished measurements stay in `pending_measurements`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some((name, space)) = pending.next() => {
-                    measuring.remove(&name);
+                Some((name, space)) = pending_measurements.next() => {
+                    busy_pools.remove(&name);
                     match space {
                         Some(space) => self.0.lock().insert(name, space),
                         None => self.0.lock().remove(&name),
                     };
                 }
                 _ = tick.tick() => {
-                    let open = open();
-                    self.0.lock().retain(|name, _| open.iter().any(|(open, _)| open == name));
-                    for (name, measured) in open {
-                        if measuring.insert(name.clone()) {
+                    let pools = open_pools();
+                    self.0.lock().retain(|name, _| pools.iter().any(|(pool_name, _)| pool_name == name));
+                    for (name, measurement) in pools {
+                        if busy_pools.insert(name.clone()) {
                             let pause = if self.0.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
-                            pending.push(async move {
+                            pending_measurements.push(async move {
                                 tokio::time::sleep(pause).await;
-                                (name, measured.await)
+                                (name, measurement.await)
                             });
                         }
                     }
@@ -73,14 +73,14 @@ impl PoolSpace {
 
 /// Returns a measurement for each open pool.
 pub fn measurements(pools: &Pools) -> Vec<(String, Measurement)> {
-    let space = |store: Store| async move {
-        let found = store.volumes.space().await.ok()?;
-        Some((found.total.saturating_sub(found.used), found.total))
+    let measure = |store: Store| async move {
+        let usage = store.volumes.space().await.ok()?;
+        Some((usage.total.saturating_sub(usage.used), usage.total))
     };
     pools
         .ready_pools()
         .into_iter()
-        .map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measurement))
+        .map(|(name, store)| (name.to_string(), Box::pin(measure(store)) as Measurement))
         .collect()
 }
 

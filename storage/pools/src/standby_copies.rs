@@ -1,11 +1,12 @@
 //! Tracks the recovery point of each standby copy on this host. The records are also written to files, to survive
 //! restarts.
 //!
-//! A copy is valid only while its instance still has the [`DiskGeneration`] generation that was copied. This can be checked
+//! A copy is valid only while its instance still has the [`DiskGeneration`] that was copied. This can be checked
 //! against the cluster state at any time, so a member need not have been online when the disk was replaced.
 //!
-//! The record of an instance lists all volumes of its last complete replication round. The copies of an instance group
-//! are valid only while the record of its first instance covers every volume that the group has now.
+//! A replication round updates the copies of all volumes of an instance group once. The record of an instance lists all
+//! volumes of its last complete round. The copies of a group are valid only while the record of its first instance
+//! covers every current volume of the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,10 +42,10 @@ impl Moment {
         Moment { at: clock.now(), uptime: i64::try_from(host_info::uptime().as_micros()).unwrap_or(i64::MAX) }
     }
 
-    /// Returns the earlier moment at wall-clock time `at`, with the uptime derived from the difference.
-    pub fn earlier(self, at: Timestamp) -> Self {
-        let age = i64::try_from(self.at.0.saturating_sub(at.0)).unwrap_or(i64::MAX);
-        Moment { at, uptime: self.uptime.saturating_sub(age) }
+    /// Returns the earlier moment at `wall_time`, with the uptime derived from the difference.
+    pub fn earlier(self, wall_time: Timestamp) -> Self {
+        let age_micros = i64::try_from(self.at.0.saturating_sub(wall_time.0)).unwrap_or(i64::MAX);
+        Moment { at: wall_time, uptime: self.uptime.saturating_sub(age_micros) }
     }
 }
 
@@ -66,13 +67,13 @@ impl DiskGeneration {
 
     /// Returns the generation from which a snapshot of the instance was taken.
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
-        let current = DiskGeneration::of(instance);
+        let current_generation = DiskGeneration::of(instance);
         let config = &instance.spec.config;
         // Both keys are equal until the disk is first replaced. Snapshots that were copied with the instance carry the
         // generation of the source instance.
-        let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
-        if is_first {
-            current
+        let is_first_generation = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
+        if is_first_generation {
+            current_generation
         } else {
             DiskGeneration(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default())
         }
@@ -82,6 +83,7 @@ impl DiskGeneration {
 /// Records the last time that a native stream (ZFS or Btrfs) could not be applied to a standby copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NativeStreamFailure {
+    /// When the stream failed.
     pub since: Timestamp,
     /// Whether replication fell back to comparing files. Otherwise, the whole copy was sent again.
     pub is_compared: bool,
@@ -103,6 +105,7 @@ pub struct CopiedVolume {
     /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if any state is
     /// consistent.
     pub state: Option<SnapshotId>,
+    /// The last failure to apply a native stream to this copy, if any.
     pub unfit: Option<NativeStreamFailure>,
 }
 
@@ -146,12 +149,12 @@ pub type OverdueCopies = BTreeMap<InstanceId, String>;
 impl StandbyCopies {
     /// Loads the records from `directory`. Unreadable files are skipped.
     pub(super) fn read(directory: PathBuf) -> Self {
-        let record = |file: std::fs::DirEntry| {
+        let load_record = |file: std::fs::DirEntry| {
             let record = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
             Some((file.file_name().to_str()?.parse().ok()?, record))
         };
         let files = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let records = Mutex::new(files.filter_map(record).collect());
+        let records = Mutex::new(files.filter_map(load_record).collect());
         StandbyCopies {
             directory,
             boot_id: boot_id().ok(),
@@ -184,14 +187,17 @@ impl StandbyCopies {
     pub fn valid_round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
         let round = self.records.lock().get(&group.first().id)?.round.clone();
         let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), DiskGeneration::of(instance)));
-        let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, DiskGeneration::of_volume(volume))));
-        all.all(|(id, disk)| round.get(&id).is_some_and(|copied| copied.disk == disk)).then_some(round)
+        let mut generations =
+            roots.chain(group.volumes.iter().map(|volume| (volume.id, DiskGeneration::of_volume(volume))));
+        generations
+            .all(|(id, disk)| round.get(&id).is_some_and(|copied_volume| copied_volume.disk == disk))
+            .then_some(round)
     }
 
-    /// Returns the age of each copy on member `me`, except for those that lack a volume or have one that was replaced.
-    pub fn ages(&self, view: &ClusterState, me: NodeId, now: Moment) -> BTreeMap<InstanceId, Duration> {
+    /// Returns the age of each copy on this member, except for copies that lack a volume or have one that was replaced.
+    pub fn ages(&self, view: &ClusterState, local_member: NodeId, now: Moment) -> BTreeMap<InstanceId, Duration> {
         let is_usable = |instance: &Instance| {
-            let group = view.copied_group(me, instance);
+            let group = view.copied_group(local_member, instance);
             !self.is_replaced(instance) && (group.volumes.is_empty() || self.valid_round(&group).is_some())
         };
         let mut ages: BTreeMap<_, _> =
@@ -214,16 +220,18 @@ impl StandbyCopies {
         self.overdue.subscribe()
     }
 
-    pub fn report_overdue(&self, late: OverdueCopies) {
-        self.overdue.send_if_modified(|published| published.replace(late.clone()) != Some(late));
+    pub fn report_overdue(&self, overdue_copies: OverdueCopies) {
+        self.overdue.send_if_modified(|published_copies| {
+            published_copies.replace(overdue_copies.clone()) != Some(overdue_copies)
+        });
     }
 
-    /// Records a complete round for its instances, which are in the order of their ids.
+    /// Records a complete round. `moments` has the recovery point of each of its instances, in the order of their ids.
     ///
     /// # Errors
     /// After an error, a restart may still load the previous round, so the caller must keep that round's snapshots.
     pub async fn record_round(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
-        let _writing = self.write_lock.acquire().await;
+        let _write_permit = self.write_lock.acquire().await;
         for (id, moment) in moments {
             let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
             let record = CopyRecord { moment: *moment, disk, boot: self.boot_id.clone(), round: round.clone() };
@@ -236,10 +244,10 @@ impl StandbyCopies {
         tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
-    /// Records that the copy of a root volume is rolled back to `moment` of `disk`. The copy is then no longer
-    /// consistent with the other volumes of its round.
+    /// Records that the copy of a root volume is rolled back to `moment` of `disk`. The copy is then inconsistent with
+    /// the other volumes of its round.
     pub async fn record_rollback(&self, id: InstanceId, disk: DiskGeneration, moment: Moment) {
-        let _writing = self.write_lock.acquire().await;
+        let _write_permit = self.write_lock.acquire().await;
         self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
         let round = self.records.lock().get(&id).map(|record| record.round.clone()).unwrap_or_default();
         self.replace_record(id, CopyRecord { moment, disk: Some(disk), boot: self.boot_id.clone(), round }).await;
@@ -247,20 +255,20 @@ impl StandbyCopies {
 
     /// Notes that the copy of a volume is gone, or has lost its recorded state.
     pub async fn forget(&self, id: VolumeId) {
-        let _writing = self.write_lock.acquire().await;
+        let _write_permit = self.write_lock.acquire().await;
         self.retain(|instance| VolumeId::from(instance) != id);
         self.remove_from_rounds(|_, volume| volume == id).await;
     }
 
     /// Removes volumes from the rounds of instances.
     async fn remove_from_rounds(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
-        let mut changed = Vec::new();
+        let mut changed_records = Vec::new();
         for (id, record) in self.records.lock().iter() {
             if record.round.keys().any(|volume| is_gone(*id, *volume)) {
-                changed.push((*id, record.clone()));
+                changed_records.push((*id, record.clone()));
             }
         }
-        for (id, mut record) in changed {
+        for (id, mut record) in changed_records {
             record.round.retain(|volume, _| !is_gone(id, *volume));
             self.replace_record(id, record).await;
         }
@@ -277,22 +285,22 @@ impl StandbyCopies {
     /// survive a power loss.
     async fn write(&self, id: InstanceId, record: &CopyRecord) -> io::Result<()> {
         let file = self.directory.join(id.to_string());
-        let next = self.directory.join(format!("{id}.next"));
+        let temporary_path = self.directory.join(format!("{id}.next"));
         tokio::fs::create_dir_all(&self.directory).await?;
-        tokio::fs::write(&next, serde_json::to_vec(record)?).await?;
-        tokio::fs::File::open(&next).await?.sync_all().await?;
-        tokio::fs::rename(next, file).await
+        tokio::fs::write(&temporary_path, serde_json::to_vec(record)?).await?;
+        tokio::fs::File::open(&temporary_path).await?.sync_all().await?;
+        tokio::fs::rename(temporary_path, file).await
     }
 
     /// Forgets copies that this host does not keep any more.
     pub fn retain(&self, is_kept: impl Fn(InstanceId) -> bool) {
         self.records.lock().retain(|id, _| {
-            let stays = is_kept(*id);
-            if !stays {
+            let should_keep = is_kept(*id);
+            if !should_keep {
                 // If the removal fails, it is repeated after the next restart.
                 let _ = fs::remove_file(self.directory.join(id.to_string()));
             }
-            stays
+            should_keep
         });
     }
 }

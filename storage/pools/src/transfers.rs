@@ -14,7 +14,9 @@ const RETENTION: Duration = Duration::from_secs(600);
 /// Progress of transfers, which is shown to waiting users.
 #[derive(Debug, Default)]
 pub struct Transfers {
+    /// The progress and start time of each running transfer.
     running: Mutex<BTreeMap<VolumeId, (Progress, Instant)>>,
+    /// The precopy rounds of each move, and when they were recorded.
     rounds: Mutex<BTreeMap<VolumeId, (Rounds, Instant)>>,
     /// How many Btrfs subvolumes have become plain directories in each volume that has just arrived.
     flattened: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
@@ -36,24 +38,24 @@ impl Transfers {
 
     /// Returns the progress of all running transfers.
     pub fn all(&self) -> BTreeMap<VolumeId, Transfer> {
-        let transfer = |(progress, began): &(Progress, Instant)| {
-            let (done, total) = progress.done_and_total();
-            Transfer { done, total, elapsed: began.elapsed() }
+        let to_transfer = |(progress, started_at): &(Progress, Instant)| {
+            let (done_bytes, total_bytes) = progress.done_and_total();
+            Transfer { done: done_bytes, total: total_bytes, elapsed: started_at.elapsed() }
         };
-        self.running.lock().iter().map(|(volume, running)| (*volume, transfer(running))).collect()
+        self.running.lock().iter().map(|(volume, entry)| (*volume, to_transfer(entry))).collect()
     }
 
     /// Records the precopy rounds of a move to or from this member.
     pub fn record_rounds(&self, volume: VolumeId, rounds: Rounds) {
-        let mut all = self.rounds.lock();
-        all.retain(|_, (_, at)| at.elapsed() < RETENTION);
-        all.insert(volume, (rounds, Instant::now()));
+        let mut rounds_by_volume = self.rounds.lock();
+        rounds_by_volume.retain(|_, (_, recorded_at)| recorded_at.elapsed() < RETENTION);
+        rounds_by_volume.insert(volume, (rounds, Instant::now()));
     }
 
     /// Returns the precopy rounds of all running and recently finished moves.
     pub fn rounds(&self) -> BTreeMap<VolumeId, Rounds> {
-        let all = self.rounds.lock();
-        all.iter().map(|(volume, (rounds, _))| (*volume, *rounds)).collect()
+        let rounds_by_volume = self.rounds.lock();
+        rounds_by_volume.iter().map(|(volume, (rounds, _))| (*volume, *rounds)).collect()
     }
 
     /// Records how many Btrfs subvolumes of a received volume had to be stored as plain directories.
@@ -63,9 +65,9 @@ impl Transfers {
             return;
         }
         tracing::warn!(%volume, subvolumes, "the pool stores Btrfs subvolumes of a guest as plain directories");
-        let mut all = self.flattened.lock();
-        all.retain(|_, (_, at)| at.elapsed() < RETENTION);
-        all.insert(volume, (subvolumes, Instant::now()));
+        let mut counts = self.flattened.lock();
+        counts.retain(|_, (_, recorded_at)| recorded_at.elapsed() < RETENTION);
+        counts.insert(volume, (subvolumes, Instant::now()));
     }
 
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived.
@@ -76,8 +78,8 @@ impl Transfers {
 
 impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
-        let ended = self.transfers.running.lock().remove(&self.volume);
-        if let Some((progress, _)) = ended {
+        let ended_transfer = self.transfers.running.lock().remove(&self.volume);
+        if let Some((progress, _)) = ended_transfer {
             self.transfers.record_flattened(self.volume, &progress);
         }
     }
