@@ -1,9 +1,10 @@
-//! The application's side of a session: bytes, messages, and sections.
+//! The application's side of a transfer session, which is a pair of byte streams that survives the loss of its
+//! connection. It reads and writes raw bytes, JSON messages, and sections, which are delimited streams of any length.
 //!
 //! ```text
 //! message  length u32 | JSON
-//! section  (length u32 | bytes)* 0                       a stream, which need not say itself where it ends
-//!                              | FAILED length u32 | text  or the reason why the rest never comes
+//! section  (length u32 | bytes)* 0                       data in length-prefixed parts, and an end marker
+//!                              | FAILED length u32 | text  or, in place of the end marker, the reason for a failure
 //! ```
 
 use std::future::poll_fn;
@@ -19,23 +20,24 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::window::Window;
 
-/// Size of full chunks: a block of a volume's stream just fits, so that none is copied twice.
+/// Size of a full chunk in bytes. One block of a volume stream just fits, so that no block is copied twice.
 const CHUNK_SIZE: usize = 260 << 10;
 /// A write of this size allocates a full chunk, since growing the chunk would copy all that it holds.
 const LARGE_WRITE_SIZE: usize = 64 << 10;
-/// Unused bytes before a full chunk. On AMD Zen 3, glibc 2.36 copies 25 times slower if the target is 1 to 31 bytes further
-/// into its page than the source. Between page-aligned buffers, our length and the TLS record header both cause that.
+/// Unused bytes before a full chunk. On AMD Zen 3, `memcpy` of glibc 2.36 is 25 times slower if the destination is 1 to
+/// 31 bytes further into its page than the source. Between page-aligned buffers, both the length prefix and the TLS
+/// record header would cause such an offset.
 const CHUNK_PADDING: usize = 128;
-/// Longest message in bytes: one that names 10,000 snapshots has about one million.
+/// Longest message in bytes. A message that names 10,000 snapshots has about 1 MB.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 /// Marker, in place of a length, for a section that has failed.
 const FAILURE_MARKER: u32 = u32::MAX;
-/// Longest reason in bytes.
+/// Longest failure reason in bytes.
 const MAX_REASON_SIZE: usize = 64 << 10;
 const LENGTH_SIZE: usize = 4;
 
-fn protocol_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the other member {why}"))
+fn protocol_error(problem: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the other member {problem}"))
 }
 
 /// The stream from the other end.
@@ -50,7 +52,7 @@ impl Input {
         Input { window, chunk: Bytes::new() }
     }
 
-    /// Waits for bytes; false at the end.
+    /// Waits until `chunk` has bytes. Returns `false` at the end of the stream.
     fn poll_fill(&mut self, cx: &Context<'_>) -> Poll<bool> {
         while self.chunk.is_empty() {
             match ready!(self.window.poll_next(cx)) {
@@ -184,11 +186,11 @@ impl SectionWriter<'_> {
         self.0.flush().await
     }
 
-    pub(crate) async fn fail(self, why: &str) -> io::Result<()> {
-        let why = &why.as_bytes()[..why.len().min(MAX_REASON_SIZE)];
+    pub(crate) async fn fail(self, reason: &str) -> io::Result<()> {
+        let reason = &reason.as_bytes()[..reason.len().min(MAX_REASON_SIZE)];
         self.0.write_u32_le(FAILURE_MARKER).await?;
-        self.0.write_u32_le(u32::try_from(why.len()).unwrap_or_default()).await?;
-        self.0.write_all(why).await?;
+        self.0.write_u32_le(u32::try_from(reason.len()).unwrap_or_default()).await?;
+        self.0.write_all(reason).await?;
         self.0.flush().await
     }
 }
@@ -232,6 +234,7 @@ enum Part {
     Data(usize),
     /// The length of a reason.
     Failure,
+    /// The failure reason, with this many bytes.
     Reason(usize),
     End,
 }
@@ -239,7 +242,7 @@ enum Part {
 impl SectionReader<'_> {
     /// Whether the section has no data left.
     pub(crate) async fn is_empty(&mut self) -> io::Result<bool> {
-        poll_fn(|cx| self.poll_data(cx)).await.map(|left| left == 0)
+        poll_fn(|cx| self.poll_data(cx)).await.map(|remaining_bytes| remaining_bytes == 0)
     }
 
     /// Reads the end marker. Remaining data is an error.
@@ -247,7 +250,7 @@ impl SectionReader<'_> {
         if self.is_empty().await? { Ok(()) } else { Err(protocol_error("sent more than expected")) }
     }
 
-    /// Waits for data; 0 at the end.
+    /// Waits for data, and returns the number of bytes left in the current part. Returns 0 at the end of the section.
     fn poll_data(&mut self, cx: &Context<'_>) -> Poll<io::Result<usize>> {
         loop {
             self.part = match self.part {
@@ -257,7 +260,7 @@ impl SectionReader<'_> {
                     FAILURE_MARKER => Part::Failure,
                     length => Part::Data(usize::try_from(length).unwrap_or(usize::MAX)),
                 },
-                Part::Data(left) => return Poll::Ready(Ok(left)),
+                Part::Data(remaining_bytes) => return Poll::Ready(Ok(remaining_bytes)),
                 Part::Failure => {
                     Part::Reason(usize::try_from(ready!(self.poll_length(cx))?).unwrap_or(MAX_REASON_SIZE))
                 }
@@ -271,7 +274,7 @@ impl SectionReader<'_> {
 
     fn poll_length(&mut self, cx: &Context<'_>) -> Poll<io::Result<u32>> {
         let bytes = ready!(self.poll_bytes(cx, LENGTH_SIZE))?;
-        Poll::Ready(Ok(u32::from_le_bytes(std::array::from_fn(|at| bytes[at]))))
+        Poll::Ready(Ok(u32::from_le_bytes(std::array::from_fn(|i| bytes[i]))))
     }
 
     fn poll_bytes(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<Vec<u8>>> {
@@ -279,8 +282,8 @@ impl SectionReader<'_> {
             if !ready!(self.input.poll_fill(cx)) {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let more = (length - self.partial.len()).min(self.input.chunk.len());
-            self.partial.extend_from_slice(&self.input.chunk.split_to(more));
+            let byte_count = (length - self.partial.len()).min(self.input.chunk.len());
+            self.partial.extend_from_slice(&self.input.chunk.split_to(byte_count));
         }
         Poll::Ready(Ok(std::mem::take(&mut self.partial)))
     }
@@ -289,12 +292,12 @@ impl SectionReader<'_> {
 impl AsyncRead for SectionReader<'_> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let left = ready!(this.poll_data(cx))?;
-        if left > 0 {
+        let remaining_bytes = ready!(this.poll_data(cx))?;
+        if remaining_bytes > 0 {
             if !ready!(this.input.poll_fill(cx)) {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            this.part = Part::Data(left - this.input.take(left, buffer));
+            this.part = Part::Data(remaining_bytes - this.input.take(remaining_bytes, buffer));
         }
         Poll::Ready(Ok(()))
     }

@@ -1,10 +1,10 @@
-//! The messages that negotiate a transfer.
+//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume.
 //!
 //! ```text
 //!  receiver  Request          the requested states, and those it already has
-//!  sender    Answer           the format and the base, or a refusal
-//!  receiver  a description    only if the answer asks for it
-//!  sender    Head, section    of each state, oldest first; an empty section repeats the previous state
+//!  sender    Response         the format and the base, or a refusal
+//!  receiver  a description    of its files, with checksums; only if the response asks for it
+//!  sender    StateHeader, data   for each state, oldest first; empty data repeats the previous state
 //! ```
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
@@ -34,22 +34,22 @@ pub struct Request {
     pub epoch: Epoch,
     /// The target's epoch, for a move.
     pub target_epoch: Option<Epoch>,
-    /// The volume that the receiver makes or refreshes.
+    /// The volume that the receiver creates or updates.
     pub to: VolumeId,
-    /// Snapshot whose state is wanted last; `None` for the current state.
+    /// The snapshot that is sent as the volume's content. `None` for the current content.
     pub point: Option<SnapshotId>,
     /// Snapshots to send before that, oldest first: the id at the source, and the id at the receiver.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
-    /// States that the receiver has.
+    /// The states that the receiver already has, which can be the base of the transfer.
     pub have: Vec<Guid>,
-    /// States of the existing copy that the volume replaces. If the transfer fails, the copy continues from one of
-    /// them.
+    /// States of the existing copy that the volume replaces. If the transfer fails, later transfers continue from one
+    /// of these states.
     pub replaces: Vec<Guid>,
-    /// Whether the receiver has content that it can describe.
+    /// Whether the receiver has existing content that it can describe by checksums.
     pub describes: bool,
     /// Formats of native streams that the receiver can read.
     pub formats: Vec<String>,
-    /// Id for the last state, if it comes as a native stream.
+    /// The snapshot id that the receiver gives the last state, if that is sent as a native stream.
     pub last: SnapshotId,
     /// Rate limit in bytes per second.
     pub rate: Option<u64>,
@@ -67,7 +67,7 @@ pub(crate) enum Response {
 pub struct Refusal {
     /// The reason, as shown to users.
     pub why: String,
-    /// Whether the cause is temporary.
+    /// Whether the cause is temporary, so that the receiver should retry.
     pub passes: bool,
 }
 
@@ -75,14 +75,14 @@ pub struct Refusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) source: VolumeId,
-    /// Format of native streams; `None` for changes between trees.
+    /// Name of the file system's native stream format. `None` for changes between directory trees.
     pub(crate) format: Option<String>,
     pub(crate) base: Base,
     /// Number of states.
     pub(crate) states: u64,
     /// Approximate number of bytes to process.
     pub(crate) bytes: u64,
-    /// Whether the sender keeps the last state, as the base for the next round of a move.
+    /// Whether the sender keeps the last state, as the base for the next precopy round of a move.
     pub(crate) keeps: bool,
 }
 
@@ -96,12 +96,12 @@ pub(crate) enum Base {
     Described,
 }
 
-/// Head of a state.
+/// The header that precedes the data of each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StateHeader {
     /// The snapshot that the state becomes; `None` for the last state, unless it comes as a native stream.
     pub(crate) snapshot: Option<SnapshotId>,
     pub(crate) guid: Guid,
-    /// Size of the disk or ISO image.
+    /// Size of the disk or ISO image in bytes.
     pub(crate) disk: Option<u64>,
 }

@@ -56,19 +56,19 @@ impl TemporarySnapshots {
 
     /// Returns the recorded snapshots: those of running transfers, and those left by a crash.
     pub async fn list_recorded(&self) -> io::Result<Vec<(VolumeId, SnapshotId)>> {
-        let mut notes = match tokio::fs::read_dir(&self.directory).await {
+        let mut entries = match tokio::fs::read_dir(&self.directory).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            notes => notes?,
+            entries => entries?,
         };
-        let mut noted = Vec::new();
-        while let Some(note) = notes.next_entry().await? {
-            match parse_record_name(&note.file_name().to_string_lossy()) {
-                Some(record) => noted.push(record),
-                // A temporary file that a crash has left before it was unlinked: see `file`.
-                None => tokio::fs::remove_file(note.path()).await?,
+        let mut records = Vec::new();
+        while let Some(entry) = entries.next_entry().await? {
+            match parse_record_name(&entry.file_name().to_string_lossy()) {
+                Some(record) => records.push(record),
+                // A file from `temporary_file` that a crash has left before it was unlinked.
+                None => tokio::fs::remove_file(entry.path()).await?,
             }
         }
-        Ok(noted)
+        Ok(records)
     }
 
     /// Removes a leftover snapshot from whichever of the `stores` has its volume. `are_all_pools` says that the member
@@ -94,7 +94,7 @@ impl TemporarySnapshots {
         let path = self.directory.join(format!("{}.tmp", Uuid::new_v4().simple()));
         let file = tokio::fs::File::options().read(true).write(true).create_new(true).open(&path).await?;
         match tokio::fs::remove_file(&path).await {
-            // `noted` may have removed the file already.
+            // `list_recorded` may have removed the file already.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(file),
         }

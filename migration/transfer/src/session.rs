@@ -1,4 +1,5 @@
-//! One end of a session: two streams of bytes, one in each direction, which survive the loss of their connection.
+//! One end of a transfer session: two byte streams, one in each direction, which survive the loss of their connection.
+//! The streams are sent in numbered chunks, and each chunk is kept until it is acknowledged.
 //!
 //! ```text
 //!  Output --chunks--> kept --connection--> other end: queue --> Input
@@ -31,6 +32,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: Uuid,
+    /// The buffered chunks of both directions, with flow control.
     pub(crate) window: Arc<Window>,
     pub(crate) limit: RateLimit,
     pub(crate) packing: CompressionSwitch,
@@ -68,18 +70,18 @@ impl Session {
         let (mut input, output) = tokio::io::split(connection);
         let mut output = BufWriter::with_capacity(64 << 10, output);
         tokio::select! {
-            ended = self.receive(&mut input) => ended,
-            ended = self.send(&mut output, peer_hello) => ended,
+            result = self.receive(&mut input) => result,
+            result = self.send(&mut output, peer_hello) => result,
         }
     }
 
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not responding");
+        let timeout_error = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not responding");
         loop {
-            match timeout(IDLE_TIMEOUT, frame::read(input)).await.map_err(|_| silent())?? {
+            match timeout(IDLE_TIMEOUT, frame::read(input)).await.map_err(|_| timeout_error())?? {
                 Frame::Chunk { number, bytes } => self.window.accept(number, bytes)?,
                 Frame::Compressed { number, bytes } => self.window.accept(number, decompress_chunk(bytes).await?)?,
-                Frame::Acknowledged(upto) => self.window.acknowledge(upto)?,
+                Frame::Acknowledged(chunk_count) => self.window.acknowledge(chunk_count)?,
                 Frame::Done => return Ok(()),
                 Frame::Hello(_) | Frame::Unknown => return Err(invalid_frame_error("greets again")),
             }
@@ -87,19 +89,20 @@ impl Session {
     }
 
     async fn send(&self, out: &mut (impl AsyncWrite + Unpin), peer_hello: Hello) -> io::Result<()> {
-        let mut next = peer_hello.next;
-        let mut reported = 0;
+        let mut next_number = peer_hello.next;
+        let mut acknowledged_count = 0;
         loop {
-            match self.window.next_frame(next, reported)? {
-                NextFrame::Acknowledgement(upto) => {
-                    reported = upto;
-                    frame::write(out, &Frame::Acknowledged(upto)).await?;
+            match self.window.next_frame(next_number, acknowledged_count)? {
+                NextFrame::Acknowledgement(chunk_count) => {
+                    acknowledged_count = chunk_count;
+                    frame::write(out, &Frame::Acknowledged(chunk_count)).await?;
                 }
                 NextFrame::Chunk(bytes) => {
-                    let (frame, length) = chunk_frame(next, bytes, peer_hello.unpacks && self.packing.is_on()).await;
+                    let (frame, length) =
+                        chunk_frame(next_number, bytes, peer_hello.unpacks && self.packing.is_on()).await;
                     self.throttle(out, length).await?;
                     frame::write(out, &frame).await?;
-                    next += 1;
+                    next_number += 1;
                 }
                 NextFrame::Done => {
                     frame::write(out, &Frame::Done).await?;
@@ -123,12 +126,12 @@ impl Session {
 
     /// Waits until the rate limit allows another chunk.
     async fn throttle(&self, out: &mut (impl AsyncWrite + Unpin), length: usize) -> io::Result<()> {
-        let mut wait = self.limit.reserve(length);
-        while !wait.is_zero() {
+        let mut remaining_wait = self.limit.reserve(length);
+        while !remaining_wait.is_zero() {
             self.send_keepalive(out).await?;
-            let part = wait.min(KEEPALIVE_INTERVAL);
-            sleep(part).await;
-            wait -= part;
+            let sleep_time = remaining_wait.min(KEEPALIVE_INTERVAL);
+            sleep(sleep_time).await;
+            remaining_wait -= sleep_time;
         }
         Ok(())
     }
@@ -136,7 +139,7 @@ impl Session {
 
 /// Returns the frame for a chunk, and its size for the rate limit.
 async fn chunk_frame(number: u64, chunk: Bytes, compress: bool) -> (Frame, usize) {
-    let packed = if compress { compress_chunk(chunk.clone()).await } else { None };
-    let length = packed.as_ref().unwrap_or(&chunk).len();
-    (packed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Compressed { number, bytes }), length)
+    let compressed = if compress { compress_chunk(chunk.clone()).await } else { None };
+    let length = compressed.as_ref().unwrap_or(&chunk).len();
+    (compressed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Compressed { number, bytes }), length)
 }

@@ -1,9 +1,10 @@
-//! The sessions in which this member sends volumes.
+//! The transfer sessions in which this member sends volumes. A session carries one transfer, and survives the loss of
+//! its connection.
 //!
 //! ```text
 //!  connection --Hello--> known session: the connection replaces its previous one
 //!                        new one:       starts a task that sends the volume, and outlives the connection
-//!                        lost one:      Unknown: this program has been restarted, or the other end was away for too long
+//!                        lost one:      answered with Unknown: the agent was restarted, or the receiver was away for too long
 //! ```
 
 use std::collections::BTreeMap;
@@ -40,28 +41,35 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection, and the greeting of the other end.
 type GreetedConnection = (Box<dyn Connection>, Hello);
 
+/// For each session id, the channel that passes new connections to the session's task.
 type OpenSessions = BTreeMap<Uuid, mpsc::Sender<GreetedConnection>>;
 
 /// Sends volumes of this member, in any number of sessions.
 pub struct Sessions {
-    library: Arc<dyn VolumeProvider>,
+    provider: Arc<dyn VolumeProvider>,
     scratch: TemporarySnapshots,
     supervisor: Supervisor,
-    open: Mutex<OpenSessions>,
+    open_sessions: Mutex<OpenSessions>,
     /// The latest session for each destination volume.
-    latest: Mutex<BTreeMap<VolumeId, Weak<Window>>>,
+    latest_by_volume: Mutex<BTreeMap<VolumeId, Weak<Window>>>,
 }
 
 impl Debug for Sessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sessions").field("open", &self.open.lock().len()).finish_non_exhaustive()
+        f.debug_struct("Sessions").field("open", &self.open_sessions.lock().len()).finish_non_exhaustive()
     }
 }
 
 impl Sessions {
     /// `scratch` records the temporary snapshots that the sessions take.
-    pub fn new(library: Arc<dyn VolumeProvider>, scratch: TemporarySnapshots, supervisor: Supervisor) -> Arc<Self> {
-        Arc::new(Sessions { library, scratch, supervisor, open: Mutex::default(), latest: Mutex::default() })
+    pub fn new(provider: Arc<dyn VolumeProvider>, scratch: TemporarySnapshots, supervisor: Supervisor) -> Arc<Self> {
+        Arc::new(Sessions {
+            provider,
+            scratch,
+            supervisor,
+            open_sessions: Mutex::default(),
+            latest_by_volume: Mutex::default(),
+        })
     }
 
     /// Serves a connection from a receiver.
@@ -74,7 +82,7 @@ impl Sessions {
     pub fn accept_once(self: Arc<Self>, connection: Box<dyn Connection>) {
         self.supervisor.clone().spawn("volume connection", OnPanic::Log, async move {
             self.clone().greet(connection).await;
-            self.open.lock().clear();
+            self.open_sessions.lock().clear();
         });
     }
 
@@ -82,7 +90,7 @@ impl Sessions {
         let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING_TIMEOUT, frame::read(&mut *connection)).await else {
             return;
         };
-        // The receiver tries again until the next run of this program answers.
+        // At shutdown, do not answer. The receiver retries until the next agent answers.
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
@@ -105,18 +113,18 @@ impl Sessions {
 
     /// Returns the channel that passes connections to a session. Starts an unknown session if `is_new`.
     fn find_or_start(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<GreetedConnection>> {
-        let mut open = self.open.lock();
-        if !is_new || open.contains_key(&id) {
-            return open.get(&id).cloned();
+        let mut open_sessions = self.open_sessions.lock();
+        if !is_new || open_sessions.contains_key(&id) {
+            return open_sessions.get(&id).cloned();
         }
-        let (arrived, connections) = mpsc::channel(1);
-        open.insert(id, arrived.clone());
+        let (connection_sender, connections) = mpsc::channel(1);
+        open_sessions.insert(id, connection_sender.clone());
         let sessions = self.clone();
         self.supervisor.spawn("send volume", OnPanic::Log, async move {
             sessions.run(id, connections).await;
-            sessions.open.lock().remove(&id);
+            sessions.open_sessions.lock().remove(&id);
         });
-        Some(arrived)
+        Some(connection_sender)
     }
 
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<GreetedConnection>) {
@@ -130,8 +138,8 @@ impl Sessions {
                 () = window.until_ended() => {}
             }
         };
-        let (sent, ()) = tokio::join!(self.send(&limit, &packing, input, output), serving);
-        if let Err(error) = sent {
+        let (result, ()) = tokio::join!(self.send(&limit, &packing, input, output), serving);
+        if let Err(error) = result {
             tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
         }
     }
@@ -145,46 +153,46 @@ impl Sessions {
     ) -> Result<(), Error> {
         let request: Request = input.read_message().await?;
         self.end_earlier_session(request.to, &output.window());
-        export::send(&*self.library, &self.scratch, limit, packing, &request, input, output).await
+        export::send(&*self.provider, &self.scratch, limit, packing, &request, input, output).await
     }
 
     /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
     /// lock that its own old session holds.
-    fn end_earlier_session(&self, to: VolumeId, window: &Arc<Window>) {
-        let mut latest = self.latest.lock();
-        latest.retain(|_, window| window.strong_count() > 0);
-        let earlier = latest.insert(to, Arc::downgrade(window));
-        drop(latest);
-        if let Some(earlier) = earlier.and_then(|earlier| earlier.upgrade()) {
-            earlier.end();
+    fn end_earlier_session(&self, destination: VolumeId, window: &Arc<Window>) {
+        let mut latest_by_volume = self.latest_by_volume.lock();
+        latest_by_volume.retain(|_, window| window.strong_count() > 0);
+        let earlier_window = latest_by_volume.insert(destination, Arc::downgrade(window));
+        drop(latest_by_volume);
+        if let Some(earlier_window) = earlier_window.and_then(|earlier_window| earlier_window.upgrade()) {
+            earlier_window.end();
         }
     }
 }
 
 /// Serves the session over successive connections, until the receiver is done or has been away for too long.
 async fn serve(session: Session, mut connections: mpsc::Receiver<GreetedConnection>, shutdown: Shutdown) {
-    let mut next = None;
+    let mut next_connection = None;
     loop {
-        let arrived = match next.take() {
-            Some(arrived) => Some(arrived),
+        let greeted_connection = match next_connection.take() {
+            Some(greeted_connection) => Some(greeted_connection),
             None => tokio::select! {
-                arrived = timeout(RECONNECT_TIMEOUT, connections.recv()) => arrived.ok().flatten(),
+                greeted_connection = timeout(RECONNECT_TIMEOUT, connections.recv()) => greeted_connection.ok().flatten(),
                 () = shutdown.cancelled() => None,
             },
         };
-        let Some((mut connection, peer_hello)) = arrived else { return };
+        let Some((mut connection, peer_hello)) = greeted_connection else { return };
         let exchange = async {
             frame::write(&mut *connection, &Frame::Hello(session.hello())).await?;
             session.run(connection, peer_hello).await
         };
         tokio::select! {
-            ended = exchange => match ended {
+            result = exchange => match result {
                 Ok(()) => return,
                 Err(_) if session.window.is_delivered() => return,
                 Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),
             },
             // The receiver has noticed the loss of the old connection first, and has reconnected.
-            Some(newer) = connections.recv() => next = Some(newer),
+            Some(new_connection) = connections.recv() => next_connection = Some(new_connection),
             () = shutdown.cancelled() => return,
         }
     }
@@ -200,9 +208,9 @@ const BUFFER_SIZE: usize = 1 << 20;
 #[async_trait]
 impl Link for LocalLink {
     async fn open(&self) -> io::Result<Box<dyn Connection>> {
-        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
-        self.0.accept(Box::new(far));
-        Ok(Box::new(near))
+        let (receiver_end, sender_end) = tokio::io::duplex(BUFFER_SIZE);
+        self.0.accept(Box::new(sender_end));
+        Ok(Box::new(receiver_end))
     }
 
     fn may_compress(&self) -> bool {

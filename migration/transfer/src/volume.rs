@@ -1,11 +1,13 @@
-//! Copies, moves and refreshes of root volumes and storage volumes between the pools of the cluster.
+//! Copies, moves and refreshes (updates of an existing copy) of root volumes and storage volumes between the pools of
+//! the cluster.
 //!
 //! ```text
 //!   same pool ------------------------------------------> Streams::copy
 //!   another pool, or a refresh --------fetch-------> Sessions of the owner --VolumeSender: checks, locks--> states
 //! ```
-//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
-//! move the guest is down and stays down, because the owner's view shows the move before the first byte is sent.
+//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During
+//! the final transfer of a move the guest is down and stays down, because the owner's view shows the move before the
+//! first byte is sent.
 //!
 //! **Failure.** No part of a volume is visible until all of it has arrived. The temporary snapshots of a transfer are
 //! recorded in the state directory, and removed by the next agent if this one is killed.
@@ -44,6 +46,7 @@ const CLEANUP_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// What a member needs to fetch volumes and to send its own.
 #[derive(Debug, Clone)]
 pub struct Context {
+    /// The id of this member.
     pub me: NodeId,
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
@@ -53,7 +56,7 @@ pub struct Context {
     pub clock: Clock,
 }
 
-/// Identifies a volume on any member, and the states to fetch.
+/// Identifies a volume on any member, and the snapshots and content to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
     pub node: NodeId,
@@ -72,18 +75,19 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Asks a volume's owner how many bytes it uses there. `None` if the owner does not report it.
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64>;
 
-    /// Has the owner of a group take the states for a round of standby copies.
+    /// Asks the owner of an instance group to take the snapshots for one update of the group's standby copies.
     async fn capture(&self, owner: NodeId, request: &standby::RoundRequest) -> Result<(), StepError>;
 
-    /// Returns a link to the sessions of a member.
+    /// Returns a link that connects to a member's transfer sessions.
     fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }
 
 /// Creates volume `to` in the pool from a volume on any member, this one included, in any pool. With `refresh`, the
 /// volume exists, and keeps its snapshots. It changes only once everything has arrived.
 ///
-/// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
-/// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
+/// The caller holds the lock of `to`, except in a move, where `to` is the source volume itself and this function takes
+/// the lock. The call may be repeated after a crash or an error at any point. `progress` counts bytes of the volume,
+/// sent or not.
 pub async fn copy_or_fetch(
     ctx: &Context,
     source: &Source,
@@ -94,20 +98,20 @@ pub async fn copy_or_fetch(
     progress: &Progress,
 ) -> Result<Attached, StepError> {
     let view = ctx.cluster.view();
-    let record = view.pools.get(pool);
-    let _shown = ctx.pools.transfers.publish_progress(to.id, progress);
+    let target_pool = view.pools.get(pool);
+    let _published_progress = ctx.pools.transfers.publish_progress(to.id, progress);
     let volume_request = VolumeRequest::new(source, to);
     let is_move = volume_request.target_epoch.is_some();
     if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
-        let at_once =
-            record.is_some_and(|pool| pool.kind.has_instant_clones()) || store.has_layers(source.volume).await;
-        let _held = ctx.volume_sender.lock_for_reading(&volume_request, at_once).await?;
+        let is_instant_copy =
+            target_pool.is_some_and(|pool| pool.kind.has_instant_clones()) || store.has_layers(source.volume).await;
+        let _lock = ctx.volume_sender.lock_for_reading(&volume_request, is_instant_copy).await?;
         ctx.volume_sender.check_not_moving(source.volume)?;
         return ctx.volume_sender.copy_in_pool(store, source.volume, &source.selection, to, progress).await;
     }
     // A storage volume that moves on its own gets a new id.
     if to.id == source.volume
-        || view.volumes.get(&to.id).and_then(|new| new.copy_source()).is_some_and(|copy| copy.moves)
+        || view.volumes.get(&to.id).and_then(|new_volume| new_volume.copy_source()).is_some_and(|copy| copy.moves)
     {
         progress.mark_as_move();
     }
@@ -134,7 +138,7 @@ pub async fn fetch(
     destination: Destination<'_>,
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
-    let Destination { store, pool, to, refresh, format: way } = destination;
+    let Destination { store, pool, to, refresh, format } = destination;
     let link: Box<dyn Link> = if source.node == ctx.me {
         Box::new(LocalLink(ctx.volume_sender.sessions()))
     } else {
@@ -149,7 +153,7 @@ pub async fn fetch(
     };
     let scratch = ctx.volume_sender.scratch();
     let error_context = format!("pool {pool}");
-    let target = Target { store, error_context: &error_context, to, refresh, scratch: &scratch, format: way };
+    let target = Target { store, error_context: &error_context, to, refresh, scratch: &scratch, format };
     crate::fetch(&*link, target, &options, progress).await
 }
 
@@ -166,22 +170,22 @@ pub fn clean_up(ctx: &Context) {
             Vec::new()
         });
         loop {
-            let mut in_use = Vec::new();
+            let mut busy_leftovers = Vec::new();
             for (volume, snapshot) in leftovers {
                 // The transfer may have resumed, and may take hours. Waiting for the lock would keep a guest from
                 // starting.
-                let Some(_held) = pools.lock(volume).try_write() else {
-                    in_use.push((volume, snapshot));
+                let Some(_lock) = pools.lock(volume).try_write() else {
+                    busy_leftovers.push((volume, snapshot));
                     continue;
                 };
-                let open: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
-                let are_all_pools = open.len() == cluster.view().pools.len();
-                scratch.remove_leftover(volume, snapshot, &open, are_all_pools).await;
+                let open_stores: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
+                let are_all_pools = open_stores.len() == cluster.view().pools.len();
+                scratch.remove_leftover(volume, snapshot, &open_stores, are_all_pools).await;
             }
-            if in_use.is_empty() {
+            if busy_leftovers.is_empty() {
                 return;
             }
-            leftovers = in_use;
+            leftovers = busy_leftovers;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(CLEANUP_RETRY_INTERVAL) => {}
@@ -190,12 +194,13 @@ pub fn clean_up(ctx: &Context) {
     });
 }
 
-/// Returns the snapshots that are copied with a volume, oldest first; they keep their IDs. Those that a refresh would have replaced
-/// remain if the source is lost during it.
+/// Returns the snapshots that are copied with a volume, oldest first, each as its source id and its target id, which
+/// are equal. Snapshots that a running refresh would replace are included, because they remain if the refresh's source
+/// is lost.
 pub fn snapshots_to_copy(
     view: &ClusterState,
     id: VolumeId,
 ) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
-    let stays = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
-    view.snapshots_of_any(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()
+    let is_copied = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
+    view.snapshots_of_any(id).filter(is_copied).map(|snapshot| (snapshot.id, snapshot.id)).collect()
 }

@@ -1,4 +1,5 @@
-//! How many bytes the move of a volume would send: each snapshot that the target lacks, and then the present state.
+//! Estimates how many bytes the move of a volume would send: each snapshot that the target lacks, and then the current
+//! content.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{VolumeSender, snapshots_to_copy};
 use crate::export::open_state;
 
-/// What the target of a move already has of a volume.
+/// The standby copy that the target of a move already has of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyCopy {
     /// Oldest first.
@@ -24,21 +25,22 @@ pub struct StandbyCopy {
 }
 
 impl StandbyCopy {
-    /// Returns the copy that member `me` keeps of a volume in this pool, unless the volume was replaced since.
+    /// Returns the standby copy that `local_member` keeps of a volume in this pool, unless the volume was replaced
+    /// since.
     pub async fn find(
         view: &ClusterState,
         pools: &Pools,
-        me: NodeId,
+        local_member: NodeId,
         now: Moment,
         id: VolumeId,
         pool: &PoolName,
     ) -> Option<Self> {
-        let ages = pools.copies.ages(view, me, now);
+        let ages = pools.copies.ages(view, local_member, now);
         let age = *view.volume(id)?.users().iter().find_map(|user| ages.get(&user.id))?;
         let store = pools.get(pool).ok()?;
-        let copy = VolumeId::standby(id, me);
-        store.volumes.find(copy).await.ok()?.filter(|found| found.complete)?;
-        Some(StandbyCopy { snapshots: store.snapshots.list(copy).await.ok()?, age })
+        let copy_id = VolumeId::standby(id, local_member);
+        store.volumes.find(copy_id).await.ok()?.filter(|volume| volume.complete)?;
+        Some(StandbyCopy { snapshots: store.snapshots.list(copy_id).await.ok()?, age })
     }
 }
 
@@ -47,11 +49,11 @@ impl VolumeSender {
     /// operation needs the whole volume, so the caller must set a time limit.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
         loop {
-            let held = Arc::new(self.pools.lock(id).lock_for_estimate().await);
+            let volume_lock = Arc::new(self.pools.lock(id).lock_for_estimate().await);
             tokio::select! {
                 biased;
                 () = self.pools.lock(id).wait_for_recall() => {}
-                bytes = self.estimate_states(id, pool, copy.as_ref(), held) => return bytes,
+                bytes = self.estimate_states(id, pool, copy.as_ref(), volume_lock) => return bytes,
             }
         }
     }
@@ -61,7 +63,7 @@ impl VolumeSender {
         id: VolumeId,
         pool: &PoolName,
         copy: Option<&StandbyCopy>,
-        held: Arc<VolumeGuard>,
+        volume_lock: Arc<VolumeGuard>,
     ) -> Result<u64, StepError> {
         let copied_at = copy.and_then(|copy| SystemTime::now().checked_sub(copy.age));
         let copied_snapshots = copy.map(|copy| copy.snapshots.as_slice()).unwrap_or_default();
@@ -69,25 +71,29 @@ impl VolumeSender {
         let volume = view.volume(id).ok_or("the volume no longer exists")?;
         let source_pool = volume.pool().ok_or("the volume has no storage pool")?;
         let store = self.pools.get(&source_pool.name)?;
-        let is_alike = view.pools.get(pool).is_some_and(|to| to.kind == source_pool.kind);
-        // A move that begins with a standby copy compares trees.
-        let is_native = is_alike && store.native.is_some() && copied_at.is_none();
+        let has_same_driver = view.pools.get(pool).is_some_and(|target_pool| target_pool.kind == source_pool.kind);
+        // A move that starts from a standby copy compares directory trees, and does not use native streams.
+        let is_native = has_same_driver && store.native.is_some() && copied_at.is_none();
         let source_snapshots = store.snapshots.list(id).await?;
-        // In a `dir` pool, the copy of files is newer than its last snapshot.
-        let is_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
-        let mut baseline = match copied_snapshots.last().filter(|last| is_snapshot && source_snapshots.contains(last)) {
-            Some(last) => Baseline::Compared(open_state(&store, id, Point::Snapshot(*last)).await?),
+        // In a `dir` pool, the standby copy of a file system volume is newer than its last snapshot.
+        let is_copy_at_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
+        let mut baseline = match copied_snapshots
+            .last()
+            .filter(|last_snapshot| is_copy_at_snapshot && source_snapshots.contains(last_snapshot))
+        {
+            Some(last_snapshot) => Baseline::Compared(open_state(&store, id, Point::Snapshot(*last_snapshot)).await?),
             None if is_native => Baseline::Native(None),
             None => copied_at.map_or(Baseline::Nothing, Baseline::Copied),
         };
-        let missing =
+        let missing_snapshots =
             snapshots_to_copy(&view, id).into_iter().filter(|(snapshot, _)| !copied_snapshots.contains(snapshot));
-        let points: Vec<Point> = missing.map(|(snapshot, _)| Point::Snapshot(snapshot)).chain([Point::Now]).collect();
+        let points: Vec<Point> =
+            missing_snapshots.map(|(snapshot, _)| Point::Snapshot(snapshot)).chain([Point::Now]).collect();
         let mut bytes = 0u64;
         for point in points {
-            let next = open_state(&store, id, point).await?;
-            bytes = bytes.saturating_add(delta::estimate(baseline, next.clone(), held.clone()).await?);
-            baseline = if is_native { Baseline::Native(Some(next)) } else { Baseline::Compared(next) };
+            let state = open_state(&store, id, point).await?;
+            bytes = bytes.saturating_add(delta::estimate(baseline, state.clone(), volume_lock.clone()).await?);
+            baseline = if is_native { Baseline::Native(Some(state)) } else { Baseline::Compared(state) };
         }
         Ok(bytes)
     }

@@ -1,4 +1,5 @@
-//! Point-in-time copies of a volume whose files are in use, in a pool without instant snapshots.
+//! Makes point-in-time copies of a volume whose files are in use, in a pool without instant snapshots. Such a pool
+//! makes a draft: it copies the files while the guests run, and the last changes during a short pause.
 
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, SnapshotId, VolumeId};
@@ -9,7 +10,7 @@ use basalt_storage::{Attached, Draft, NewVolume, Point, Progress, Recurrence, Se
 use super::sender::VolumeSender;
 use crate::{Request, TemporarySnapshots};
 
-/// A temporary snapshot for a transfer. It is removed when this is dropped, or else by the next agent.
+/// A temporary snapshot for a transfer. It is removed when this value is dropped, or else by the next agent.
 #[derive(Debug)]
 pub struct TransferSnapshot {
     pub snapshot: SnapshotId,
@@ -34,8 +35,9 @@ impl Drop for TransferSnapshot {
 enum WriteRisk {
     /// The pool has instant snapshots, or the volume is a disk, which is locked while it is read.
     Harmless,
-    /// No guest runs with it, but one can start at any time.
+    /// No running guest uses the volume, but one can start at any time.
     Idle,
+    /// A running guest may write to the volume.
     Written,
 }
 
@@ -48,8 +50,8 @@ fn write_risk(view: &ClusterState, id: VolumeId) -> WriteRisk {
 }
 
 impl VolumeSender {
-    /// Takes a snapshot of a locked volume, if its files would change while they are read. Without one, the caller has to
-    /// give up when a guest is [started](Self::until_inconsistent).
+    /// Takes a snapshot of a locked volume, if its files would change while they are read. If no snapshot is needed,
+    /// the caller must abort its copy when a guest is [started](Self::until_inconsistent).
     pub async fn snapshot_if_written(
         &self,
         store: &Store,
@@ -61,16 +63,17 @@ impl VolumeSender {
         }
         let scratch = self.scratch();
         let snapshot = scratch.record_new(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
-        let moment =
+        let transfer_snapshot =
             TransferSnapshot { snapshot, volume, store: store.clone(), scratch, supervisor: self.supervisor.clone() };
         match self.consistent_draft(store, volume, recurrence, &Progress::new()).await? {
             Some(draft) => draft.into_snapshot(snapshot).await?,
             None => store.snapshots.take(volume, snapshot).await?,
         }
-        Ok(Some(moment))
+        Ok(Some(transfer_snapshot))
     }
 
-    /// Waits until a copy without a snapshot is no longer consistent, so that its receiver must request it again.
+    /// Waits until a copy that is made without a snapshot becomes inconsistent, so that its receiver must request it
+    /// again.
     pub async fn until_inconsistent(&self, request: &Request) {
         match request.point {
             None => self.until_guest_starts(request.source).await,
@@ -78,7 +81,7 @@ impl VolumeSender {
         }
     }
 
-    /// Waits until a guest is about to start with a volume that is read without a snapshot, because it is idle now.
+    /// Waits until a guest is about to start with a volume that is idle now, and is therefore read without a snapshot.
     async fn until_guest_starts(&self, volume: VolumeId) {
         let mut view = self.cluster.view();
         if write_risk(&view, volume) != WriteRisk::Idle {
@@ -99,7 +102,7 @@ impl VolumeSender {
         progress: &Progress,
     ) -> Result<Attached, StepError> {
         let view = self.cluster.view();
-        // A shared pool copies the image of a file system, and freezes that itself.
+        // A shared pool copies the block image that holds the file system, and freezes that file system itself.
         if selection.point != Point::Now || view.is_shared_volume(from) {
             return Ok(store.streams.copy(from, selection, to, progress).await?);
         }
@@ -107,7 +110,7 @@ impl VolumeSender {
             tokio::select! {
                 biased;
                 () = self.until_guest_starts(from) => {}
-                copied = store.streams.copy(from, selection, to, progress) => return Ok(copied?),
+                result = store.streams.copy(from, selection, to, progress) => return Ok(result?),
             }
         }
         Ok(match self.consistent_draft(store, from, Recurrence::Once, progress).await? {

@@ -11,7 +11,7 @@ pub(crate) struct VolumeRequest {
     pub(super) source: VolumeId,
     /// Epoch under which that member owns the source volume.
     pub(super) epoch: Epoch,
-    /// Snapshot whose state is sent; `None` for the current state.
+    /// The snapshot that is sent as the volume's content. `None` for the current content.
     pub(super) point: Option<SnapshotId>,
     /// The target's epoch, for a move.
     pub(super) target_epoch: Option<Epoch>,

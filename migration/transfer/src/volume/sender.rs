@@ -1,4 +1,5 @@
-//! The owner's side: checks, locks and sends a volume of this host.
+//! The owner's side of a volume transfer: checks the request, locks the volume on this host, and prepares it for
+//! sending.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -34,22 +35,24 @@ pub struct VolumeSender {
     pub pools: Arc<Pools>,
     pub drivers: Drivers,
     pub supervisor: Supervisor,
-    /// Set by the agent, which is built later and owns this.
+    /// Set by the agent, which is created later and owns this sender.
     pub freezer: OnceLock<Weak<dyn Freezer>>,
 }
 
 /// Pauses the guests of this member.
 #[async_trait]
 pub trait Freezer: Send + Sync {
-    /// Lets a draft catch up while every guest that writes to its volume is paused. They are resumed even if this is
-    /// cancelled. The caller has locked the volume.
+    /// Copies the last changes into a draft (a copy that was made while the volume was in use), while every guest that
+    /// writes to the volume is paused. The guests are resumed even if the call is cancelled. The caller has locked the
+    /// volume.
     async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError>;
 }
 
-/// Returns the source of a transfer. A root volume has no report yet just after its move, but exists.
+/// Returns the volume to be sent. A root volume counts as existing even if it has no report yet, as is the case just
+/// after its move.
 fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepError> {
-    let found = view.volume(id).filter(|volume| volume.instance().is_some() || volume.stage() == Stage::Ready);
-    found.ok_or_else(|| "the volume to be copied no longer exists".into())
+    let source = view.volume(id).filter(|volume| volume.instance().is_some() || volume.stage() == Stage::Ready);
+    source.ok_or_else(|| "the volume to be copied no longer exists".into())
 }
 
 #[async_trait]
@@ -57,49 +60,53 @@ impl VolumeProvider for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
         let volume_request = VolumeRequest { source, epoch, point, target_epoch };
-        let refused = |why: StepError| Refusal { passes: why.is_transient(), why: why.to_string() };
-        let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(refused)?;
+        let to_refusal = |error: StepError| Refusal { passes: error.is_transient(), why: error.to_string() };
+        let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(to_refusal)?;
         let view = self.cluster.view();
         if streams_lose_flags(&view, &store, request).await {
             store.native = None;
         }
         let pool = view.pools.get(&pool);
-        let at_once = pool.is_some_and(|pool| pool.kind.has_instant_clones());
+        let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
         // Wait for earlier readers: a slow one would keep the guest down during the cutover. See `check_not_moving`.
         while is_precopy_round(request) && self.pools.lock(source).try_write().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         if is_precopy_round(request) {
-            self.track_disk_changes(&store, source).await.map_err(refused)?;
-            self.remove_earlier_rounds(&store, request).await.map_err(refused)?;
+            self.track_disk_changes(&store, source).await.map_err(to_refusal)?;
+            self.remove_earlier_rounds(&store, request).await.map_err(to_refusal)?;
         }
-        let has_layers = !at_once && store.has_layers(source).await;
-        let (held, freeze) = match self.lock_for_reading(&volume_request, false).await {
+        let has_layers = !has_instant_clones && store.has_layers(source).await;
+        let (volume_lock, freeze) = match self.lock_for_reading(&volume_request, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
-            Err(StepError::Refused(_)) if at_once || has_layers => {
-                (self.lock_for_reading(&volume_request, true).await.map_err(refused)?, Freeze::Always)
+            Err(StepError::Refused(_)) if has_instant_clones || has_layers => {
+                (self.lock_for_reading(&volume_request, true).await.map_err(to_refusal)?, Freeze::Always)
             }
             // Data that changes during this round is sent again in the next.
             Err(StepError::Refused(_)) if is_precopy_round(request) => {
-                (self.lock_for_reading(&volume_request, true).await.map_err(refused)?, Freeze::Never)
+                (self.lock_for_reading(&volume_request, true).await.map_err(to_refusal)?, Freeze::Never)
             }
-            held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
+            lock_result => {
+                (lock_result.map_err(to_refusal)?, if has_instant_clones { Freeze::IfPossible } else { Freeze::Never })
+            }
         };
         let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
         let has_more_rounds = is_precopy_round(request) && has_files && common_native_format(&store, request).is_some();
         let freeze = if has_more_rounds { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { freeze };
-        // Only the target of a move keeps the id.
-        let mut moment = None;
+        // The ids differ for a copy. Only the target of a move keeps the volume's id.
+        let mut transfer_snapshot = None;
         if request.to != request.source {
-            self.check_not_moving(source).map_err(refused)?;
+            self.check_not_moving(source).map_err(to_refusal)?;
             if point.is_none() {
-                moment = self.snapshot_if_written(&store, source, Recurrence::Once).await.map_err(refused)?;
+                transfer_snapshot =
+                    self.snapshot_if_written(&store, source, Recurrence::Once).await.map_err(to_refusal)?;
             }
         }
-        let freeze = moment.as_ref().map_or(freeze, |moment| Freeze::Taken(moment.snapshot));
+        let freeze =
+            transfer_snapshot.as_ref().map_or(freeze, |transfer_snapshot| Freeze::Taken(transfer_snapshot.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((moment, held)) })
+        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((transfer_snapshot, volume_lock)) })
     }
 
     /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
@@ -107,7 +114,7 @@ impl VolumeProvider for VolumeSender {
         if request.target_epoch.is_none() && !is_precopy_round(request) {
             return self.until_inconsistent(request).await;
         }
-        // This replica may not show the move yet.
+        // This member's copy of the cluster state may not show the move yet.
         let mut view = loop {
             match self.cluster.linearizable().await {
                 Ok(view) => break view,
@@ -115,8 +122,9 @@ impl VolumeProvider for VolumeSender {
             }
         };
         let is_in_progress = |view: &ClusterState| {
-            let moving = moving_instance(view, request.source).and_then(|instance| instance.placement.moving());
-            moving.is_some_and(|moving| request.target_epoch.is_none_or(|epoch| moving.target_epoch == epoch))
+            let current_move = moving_instance(view, request.source).and_then(|instance| instance.placement.moving());
+            current_move
+                .is_some_and(|current_move| request.target_epoch.is_none_or(|epoch| current_move.target_epoch == epoch))
         };
         while is_in_progress(&view) {
             view = self.cluster.changed_since(view.version).await;
@@ -136,8 +144,8 @@ impl VolumeSender {
         Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
     }
 
-    /// Locks a volume of this host that another server copies, as it is now or was at `point`. Returns its epoch and its
-    /// pool, too.
+    /// Locks a volume of this host that another server copies: its current content, or the snapshot `point`. Also
+    /// returns the volume's epoch and its pool.
     pub async fn start_export(
         &self,
         id: VolumeId,
@@ -147,12 +155,13 @@ impl VolumeSender {
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
         let volume_request = VolumeRequest { source: id, epoch, point, target_epoch: None };
         let (_, store) = self.check_and_find_pool(&volume_request).await?;
-        let held = self.lock_for_reading(&volume_request, false).await?;
+        let volume_lock = self.lock_for_reading(&volume_request, false).await?;
         self.check_not_moving(id)?;
-        Ok((epoch, store, held))
+        Ok((epoch, store, volume_lock))
     }
 
-    /// Returns the id for the snapshot of a round, which is removed when the move has ended. The caller has locked the volume.
+    /// Returns a new id for the snapshot of a precopy round, and spawns a task that removes that snapshot when the move
+    /// has ended. The caller has locked the volume.
     fn round_snapshot_id(&self, store: &Store, volume: VolumeId) -> SnapshotId {
         let snapshot = SnapshotId(uuid::Uuid::new_v4());
         let shutdown = self.supervisor.shutdown().clone();
@@ -161,31 +170,32 @@ impl VolumeSender {
         let scratch = self.scratch();
         let store = store.clone();
         self.supervisor.spawn("snapshot of a round", OnPanic::Log, async move {
-            let moved = async {
+            let lock_after_move = async {
                 loop {
                     let mut view = cluster.view();
                     while moving_instance(&view, volume).is_some() {
                         view = cluster.changed_since(view.version).await;
                     }
                     // Queueing for the lock would keep the guest from starting.
-                    let held = pools.lock(volume).lock_for_snapshot_when_idle().await;
+                    let volume_lock = pools.lock(volume).lock_for_snapshot_when_idle().await;
                     if moving_instance(&cluster.view(), volume).is_none() {
-                        return held;
+                        return volume_lock;
                     }
                 }
             };
             tokio::select! {
                 // The next agent finds the snapshot's record.
                 () = shutdown.cancelled() => {}
-                _held = moved => scratch.remove_leftover(volume, snapshot, &[store], true).await,
+                _lock = lock_after_move => scratch.remove_leftover(volume, snapshot, &[store], true).await,
             }
         });
         snapshot
     }
 
-    /// Removes the snapshots of rounds that the target no longer has. They occupy space for all data overwritten since.
+    /// Removes the snapshots of precopy rounds that the target does not have any more. They occupy space for all data
+    /// that was overwritten since.
     async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
-        let Some(_held) = self.pools.lock(request.source).try_write() else { return Ok(()) };
+        let Some(_lock) = self.pools.lock(request.source).try_write() else { return Ok(()) };
         for (snapshot, guid) in store.snapshots.guids(request.source).await? {
             if !request.have.contains(&guid) {
                 // Only snapshots that a transfer has recorded are removed.
@@ -199,17 +209,20 @@ impl VolumeSender {
     async fn track_disk_changes(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = moving_instance(&view, id) else { return Ok(()) };
-        let engine = self.drivers.for_instance(instance).and_then(|driver| driver.migratable());
-        let Some(engine) = engine else { return Ok(()) };
-        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track_writes(instance.id, None).await?) };
+        let migratable_driver = self.drivers.for_instance(instance).and_then(|driver| driver.migratable());
+        let Some(migratable_driver) = migratable_driver else { return Ok(()) };
+        let Some(volume) = view.volumes.get(&id) else {
+            return Ok(migratable_driver.track_writes(instance.id, None).await?);
+        };
         // A VM with a file system volume is stopped for the final changes.
         let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
-        for (device, wanted, _) in
-            attached_volumes(&view, volume.owner, instance).into_iter().filter(|(.., found)| found.id == id)
+        for (device, disk_config, _) in attached_volumes(&view, volume.owner, instance)
+            .into_iter()
+            .filter(|(.., attached_volume)| attached_volume.id == id)
         {
-            let readonly = wanted.readonly || volume.content == Content::Iso;
+            let readonly = disk_config.readonly || volume.content == Content::Iso;
             let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
-            engine.track_writes(instance.id, Some(&disk)).await?;
+            migratable_driver.track_writes(instance.id, Some(&disk)).await?;
         }
         Ok(())
     }
@@ -231,13 +244,14 @@ impl VolumeSender {
         &self,
         volume_request: &VolumeRequest,
     ) -> Result<(PoolName, Store), StepError> {
-        // The requester has seen the source volume placed on this member; this replica may lag behind.
+        // The requester has seen the source volume placed on this member, but this member's copy of the cluster state
+        // may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
-        let me = self.cluster.raft_status().me;
+        let local_member = self.cluster.raft_status().me;
         let source = source_volume(&view, volume_request.source)?;
-        if source.owner() != Some((me, volume_request.epoch)) {
-            let why = format!("{source} is not placed on this member with epoch {}", volume_request.epoch);
-            return Err(StepError::Refused(why));
+        if source.owner() != Some((local_member, volume_request.epoch)) {
+            let reason = format!("{source} is not placed on this member with epoch {}", volume_request.epoch);
+            return Err(StepError::Refused(reason));
         }
         let pool = source.pool_name().ok_or("the instance has no root disk")?;
         self.wait_for_pool(view.pools.get(&pool)).await;
@@ -245,7 +259,8 @@ impl VolumeSender {
         Ok((pool, store))
     }
 
-    /// Waits until this host has tried to open a pool: it may just have been started, in the middle of a transfer.
+    /// Waits until this host has tried to open a pool. The agent may just have been restarted in the middle of a
+    /// transfer.
     async fn wait_for_pool(&self, pool: Option<&Pool>) {
         let opened = async {
             while pool.is_some_and(|pool| !self.pools.has_tried_to_open(pool)) {
@@ -259,46 +274,48 @@ impl VolumeSender {
 
     /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its VMs
     /// must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the current
-    /// state if the pool copies it `at_once`.
+    /// content if `allow_running_vms` is set, for example because the pool copies it atomically.
     pub(crate) async fn lock_for_reading(
         &self,
         volume_request: &VolumeRequest,
-        at_once: bool,
+        allow_running_vms: bool,
     ) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = volume_request.target_epoch {
-            let held = self.pools.lock(volume_request.source).write().await;
+            let volume_lock = self.pools.lock(volume_request.source).write().await;
             self.check_stopped_for_move(volume_request.source, epoch).await?;
             self.check_released(volume_request.source).await?;
-            return Ok(held);
+            return Ok(volume_lock);
         }
         let view = self.cluster.view();
         let source = source_volume(&view, volume_request.source)?;
         let users = source.users();
-        // Only a volume without users can move on its own, which deletes it here.
+        // Only a volume that no instance uses can be moved without an instance, and such a move deletes it here.
         if users.is_empty() && volume_request.point.is_none() {
             self.check_released(volume_request.source).await?;
         }
         let vms = if source.content() == Content::Block { users } else { Vec::new() };
-        if vms.is_empty() || volume_request.point.is_some() || at_once {
+        if vms.is_empty() || volume_request.point.is_some() || allow_running_vms {
             return Ok(self.pools.lock(volume_request.source).read().await);
         }
-        let held = self.pools.lock(volume_request.source).write().await;
+        let volume_lock = self.pools.lock(volume_request.source).write().await;
         for vm in vms {
             if self.is_running(vm.id).await? {
-                let why = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
-                return Err(StepError::Refused(why));
+                let reason = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
+                return Err(StepError::Refused(reason));
             }
         }
         self.check_released(volume_request.source).await?;
-        Ok(held)
+        Ok(volume_lock)
     }
 
-    /// Returns the running VMs that can write to a storage volume, even if it was detached: a SATA disk stays until the VM
-    /// stops, and others until the guest releases them.
+    /// Returns the running VMs that can write to a storage volume, even if it was detached: a SATA disk stays attached
+    /// until the VM stops, and other disks until the guest releases them.
     pub async fn writing_vms<'a>(&self, view: &'a ClusterState, id: VolumeId) -> Result<Vec<&'a Instance>, StepError> {
         let Some(volume) = view.volumes.get(&id) else { return Ok(Vec::new()) };
-        let vms: Vec<&Instance> =
-            view.undeleted_instances_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
+        let vms: Vec<&Instance> = view
+            .undeleted_instances_on(volume.owner)
+            .filter(|instance| instance.spec.kind == Kind::VirtualMachine)
+            .collect();
         if vms.is_empty() {
             return Ok(vms);
         }
@@ -307,22 +324,23 @@ impl VolumeSender {
             Some(Attached::Directory(root)) => root.path,
             None => return Ok(Vec::new()),
         };
-        let mut holders = Vec::new();
+        let mut writers = Vec::new();
         for vm in vms {
             if self.drivers.for_instance(vm).is_some_and(|driver| driver.writes_to(vm.id, &source))
                 && self.is_running(vm.id).await?
             {
-                holders.push(vm);
+                writers.push(vm);
             }
         }
-        Ok(holders)
+        Ok(writers)
     }
 
-    /// Returns a message that names one of the volume's [holders](Self::writing_vms), and how to release the volume.
+    /// Returns a message that names a VM which can still [write to](Self::writing_vms) the volume, and says how to
+    /// release the volume.
     pub async fn in_use_reason(&self, id: VolumeId) -> Result<Option<String>, StepError> {
         let view = self.cluster.view();
-        let holders = self.writing_vms(&view, id).await?;
-        Ok(holders.first().zip(view.volumes.get(&id)).map(|(vm, volume)| {
+        let writers = self.writing_vms(&view, id).await?;
+        Ok(writers.first().zip(view.volumes.get(&id)).map(|(vm, volume)| {
             format!(
                 "virtual machine {} has not released storage volume {}: restart or stop it first",
                 vm.name, volume.name
@@ -332,30 +350,30 @@ impl VolumeSender {
 
     /// Refuses a storage volume that a running VM can still write to.
     pub async fn check_released(&self, id: VolumeId) -> Result<(), StepError> {
-        self.in_use_reason(id).await?.map_or(Ok(()), |why| Err(StepError::Refused(why)))
+        self.in_use_reason(id).await?.map_or(Ok(()), |reason| Err(StepError::Refused(reason)))
     }
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
     pub async fn lock_unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
-        let held = self.pools.lock(id).write().await;
+        let volume_lock = self.pools.lock(id).write().await;
         let view = self.cluster.view();
         for user in source_volume(&view, id)?.users() {
             if self.is_running(user.id).await? {
-                let why = format!("instance {} was started meanwhile: retry the backup", user.name);
-                return Err(StepError::Refused(why));
+                let reason = format!("instance {} was started meanwhile: retry the backup", user.name);
+                return Err(StepError::Refused(reason));
             }
         }
         self.check_released(id).await?;
-        Ok(held)
+        Ok(volume_lock)
     }
 
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
-    async fn check_stopped_for_move(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
+    async fn check_stopped_for_move(&self, id: VolumeId, target_epoch: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
         let source = view.instance_moving_volume(id).or_else(|| view.instances.get(&InstanceId(id.0)));
         let source = source.ok_or("the instance no longer exists, or is not being moved")?;
-        if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
-            return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
+        if source.placement.moving().is_none_or(|m| m.target_epoch != target_epoch) {
+            return Err(StepError::Refused(format!("instance {} is not moving to epoch {target_epoch}", source.name)));
         }
         for user in view.moving_group(source).instances {
             if self.is_running(user.id).await? {
@@ -376,19 +394,21 @@ impl VolumeSender {
 }
 
 /// Whether a volume has immutable or append-only files, whose flags a Btrfs stream does not carry. Only privileged
-/// containers can set them, so others are spared the search. A volume that moves on its own may have been attached to one.
+/// containers can set those flags, so other volumes are not searched. A volume that moves without an instance is
+/// searched, because it may have been attached to a privileged container.
 async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Request) -> bool {
     let Some(volume) = view.volume(request.source) else { return false };
     let is_privileged = |user: &&Instance| SECURITY_PRIVILEGED.of(&view.expanded_config(&user.project, &user.spec));
-    let moves_alone = view.volumes.get(&request.to).and_then(|new| new.copy_source()).is_some_and(|copy| copy.moves);
+    let moves_alone =
+        view.volumes.get(&request.to).and_then(|new_volume| new_volume.copy_source()).is_some_and(|copy| copy.moves);
     let loses_flags = volume.pool().is_some_and(|pool| pool.kind.streams_lose_file_flags());
     if !loses_flags || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
     {
         return false;
     }
-    // The transfer reports a volume that cannot be read.
+    // If the volume cannot be read, the transfer itself reports that.
     match store.snapshots.view(request.source, request.point.map_or(Point::Now, Point::Snapshot)).await {
-        Ok(files) => has_protected_files(files).await,
+        Ok(tree_view) => has_protected_files(tree_view).await,
         Err(_) => false,
     }
 }
