@@ -35,7 +35,7 @@ pub(crate) struct Session {
     /// The buffered chunks of both directions, with flow control.
     pub(crate) window: Arc<Window>,
     pub(crate) limit: RateLimit,
-    pub(crate) packing: CompressionSwitch,
+    pub(crate) compression: CompressionSwitch,
 }
 
 impl Drop for Session {
@@ -49,7 +49,7 @@ impl Session {
         let window = Arc::<Window>::default();
         let input = Input::new(window.clone());
         let output = Output::new(window.clone());
-        (Session { id, window, limit: RateLimit::default(), packing: CompressionSwitch::default() }, input, output)
+        (Session { id, window, limit: RateLimit::default(), compression: CompressionSwitch::default() }, input, output)
     }
 
     /// The greeting for a new connection.
@@ -99,7 +99,7 @@ impl Session {
                 }
                 NextFrame::Chunk(bytes) => {
                     let (frame, length) =
-                        chunk_frame(next_number, bytes, peer_hello.unpacks && self.packing.is_on()).await;
+                        chunk_frame(next_number, bytes, peer_hello.unpacks && self.compression.is_on()).await;
                     self.throttle(out, length).await?;
                     frame::write(out, &frame).await?;
                     next_number += 1;

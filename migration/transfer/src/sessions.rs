@@ -130,7 +130,7 @@ impl Sessions {
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<GreetedConnection>) {
         let (session, input, output) = Session::new(id);
         let limit = session.limit.clone();
-        let packing = session.packing.clone();
+        let compression = session.compression.clone();
         let window = session.window.clone();
         let serving = async {
             tokio::select! {
@@ -138,7 +138,7 @@ impl Sessions {
                 () = window.until_ended() => {}
             }
         };
-        let (result, ()) = tokio::join!(self.send(&limit, &packing, input, output), serving);
+        let (result, ()) = tokio::join!(self.send(&limit, &compression, input, output), serving);
         if let Err(error) = result {
             tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
         }
@@ -147,13 +147,13 @@ impl Sessions {
     async fn send(
         &self,
         limit: &RateLimit,
-        packing: &CompressionSwitch,
+        compression: &CompressionSwitch,
         mut input: Input,
         output: Output,
     ) -> Result<(), Error> {
         let request: Request = input.read_message().await?;
         self.end_earlier_session(request.to, &output.window());
-        export::send(&*self.provider, &self.scratch, limit, packing, &request, input, output).await
+        export::send(&*self.provider, &self.scratch, limit, compression, &request, input, output).await
     }
 
     /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
