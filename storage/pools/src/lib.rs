@@ -57,7 +57,7 @@ enum PoolState {
 /// Reason why a pool could not be opened.
 #[derive(Debug, Clone)]
 struct Failure {
-    why: String,
+    message: String,
     /// Whether the attempt may have partly created the pool. If not, the source was refused and must not be cleaned up.
     needs_clean_up: bool,
 }
@@ -157,8 +157,8 @@ impl Pools {
         match self.states.lock().get(name) {
             Some(PoolState::Open(store, _)) => Ok(store.clone()),
             Some(PoolState::Failed(failure, _)) => {
-                let why = redact(&failure.why, &[]);
-                Err(format!("storage pool {name} is not available on this member: {why}"))
+                let message = redact(&failure.message, &[]);
+                Err(format!("storage pool {name} is not available on this member: {message}"))
             }
             None => Err(format!("storage pool {name} is not known on this member")),
         }
@@ -256,7 +256,7 @@ impl Pools {
                     ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported => false,
                     ErrorKind::NoSpace | ErrorKind::Busy | ErrorKind::Host => true,
                 };
-                PoolState::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
+                PoolState::Failed(Failure { message: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
             }
         };
         self.states.lock().insert(pool.name.clone(), state);
@@ -274,7 +274,7 @@ impl Pools {
                 }
                 Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
             },
-            Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
+            Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.message },
             None => return,
         };
         // This precedes the check below, so that `has_replaced_pool` notices if the pool loses its status afterwards.
