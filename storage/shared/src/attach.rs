@@ -1,4 +1,7 @@
 //! Makes the volumes that this member holds usable on its host.
+//!
+//! An export presents a volume's image on this host, as a block device or a file. A disk's small files, such as its
+//! firmware state, are stored as an archive in the shared storage, and unpacked locally.
 
 use std::path::PathBuf;
 
@@ -16,8 +19,8 @@ use crate::{SharedPool, files};
 
 impl SharedPool {
     pub(crate) fn export(&self, id: VolumeId) -> Export<'_> {
-        let path = |directory: &str| self.base.join(directory).join(id.to_string());
-        Export { backend: &*self.backend, directory: path("devices"), volume_directory: path("volumes") }
+        let volume_path = |directory: &str| self.base.join(directory).join(id.to_string());
+        Export { backend: &*self.backend, directory: volume_path("devices"), volume_directory: volume_path("volumes") }
     }
 
     /// Flushes this host's cached changes of a held volume to the shared storage.
@@ -50,9 +53,9 @@ impl Export<'_> {
 
     /// Describes a disk whose small files are in place.
     pub(crate) fn attached_disk(&self, disk: PathBuf, size: u64) -> Result<Attached, Error> {
-        let state = disk::ensure_state_directory(&self.volume_directory)
+        let state_directory = disk::ensure_state_directory(&self.volume_directory)
             .map_err(|error| self.backend.io_error("attach volume", error))?;
-        Ok(Attached::Device { disk, state, size })
+        Ok(Attached::Device { disk, state: state_directory, size })
     }
 }
 
@@ -96,8 +99,8 @@ impl LockedVolume<'_> {
         export.publish()
     }
 
-    /// Exports an image for writing and records the new client. `earlier_watchers` lists the image's watchers before
-    /// the export.
+    /// Exports an image for writing and records the new client. `earlier_watchers` lists the Ceph clients that had the
+    /// image open before the export.
     pub(crate) async fn export_and_record_client(&self, image: &str, earlier_watchers: &[String]) -> Result<(), Error> {
         // A disk is always exported as a FUSE file, so that it can be grown by truncating the file.
         if self.manifest()?.is_disk() || !self.export().try_map(image).await? {
@@ -115,17 +118,17 @@ impl LockedVolume<'_> {
 
     /// Writes the file that tells QEMU how to open the image directly, and returns its path.
     async fn write_remote_disk_file(&self, state: &State) -> Result<PathBuf, Error> {
-        let remote = RemoteDisk { size: state.size, node: self.pool.backend.block_node(&state.image, None) };
+        let remote_disk = RemoteDisk { size: state.size, node: self.pool.backend.block_node(&state.image, None) };
         let directory = self.export().directory;
-        let write = move || {
+        let write_file = move || {
             let path = directory.join(RemoteDisk::FILE);
-            if RemoteDisk::read(&path).ok().flatten().as_ref() != Some(&remote) {
+            if RemoteDisk::read(&path).ok().flatten().as_ref() != Some(&remote_disk) {
                 make_directory(&directory, 0o700)?;
-                Tree::open(&directory)?.replace(RemoteDisk::FILE, &serde_json::to_vec(&remote)?, 0o600)?;
+                Tree::open(&directory)?.replace(RemoteDisk::FILE, &serde_json::to_vec(&remote_disk)?, 0o600)?;
             }
             Ok(path)
         };
-        self.run_blocking("describe disk", write).await
+        self.run_blocking("describe disk", write_file).await
     }
 
     /// Unpacks the small files that belong to `state`, unless this archive has already been unpacked.
@@ -145,8 +148,8 @@ impl LockedVolume<'_> {
     pub(crate) async fn unsaved_files_digest(&self) -> Result<Option<u64>, Error> {
         let record = self.record();
         let directory = self.export().volume_directory;
-        let saved = record.manifest.and_then(|manifest| manifest.current.files);
-        if record.is_joined || saved.is_none() || saved != record.unpacked {
+        let saved_archive = record.manifest.and_then(|manifest| manifest.current.files);
+        if record.is_joined || saved_archive.is_none() || saved_archive != record.unpacked {
             return Ok(None);
         }
         let digest = self.run_blocking("inspect files of disk", move || files::digest(&directory)).await?;
@@ -160,9 +163,10 @@ impl LockedVolume<'_> {
         let bytes = self.run_blocking("pack files of disk", move || files::pack(&directory)).await?;
         self.register().put(&archive.key(), &bytes).await?;
         let manifest = self.manifest()?;
-        let unpacked = Some(archive);
-        let manifest = Manifest { current: State { files: unpacked.clone(), ..manifest.current }, ..manifest };
-        self.commit_record(Record { manifest: Some(manifest), unpacked, digest, ..self.record() }).await
+        let unpacked_archive = Some(archive);
+        let manifest = Manifest { current: State { files: unpacked_archive.clone(), ..manifest.current }, ..manifest };
+        self.commit_record(Record { manifest: Some(manifest), unpacked: unpacked_archive, digest, ..self.record() })
+            .await
     }
 
     pub(crate) async fn flush(&self) -> Result<(), Error> {

@@ -1,4 +1,5 @@
-//! The interface of a shared storage backend: registers, images with snapshots, and fencing.
+//! The interface of a shared storage backend: registers (a small key-value store for each volume), images with
+//! snapshots, and fencing. A volume's holder is the member that may write to it.
 
 use std::fmt::Debug;
 use std::io;
@@ -26,11 +27,11 @@ pub(crate) trait Blocklist: Sync + Debug {
     /// it.
     async fn list_watchers(&self, image: &str) -> Result<Vec<String>, Error>;
 
-    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the
-    /// lock.
+    /// Fences a client whose process has ended. Its last writes may still be in flight, and it may still own the
+    /// image's lock.
     async fn fence_dead_client(&self, address: &str) -> Result<(), Error>;
 
-    /// Fences clients that may wake up at any time.
+    /// Fences clients that may only be suspended, and could resume writing at any time.
     async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error>;
 }
 
@@ -58,7 +59,8 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Returns QEMU's block node for an image or one of its snapshots, without its name.
     fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value;
 
-    /// Checks that the storage belongs to this pool. If the pool `is_new`, unmarked storage may be claimed.
+    /// Checks that the storage belongs to this pool, which a marker in the storage shows. If the pool `is_new`,
+    /// unmarked storage may be claimed.
     async fn check_ownership(&self, is_new: bool) -> Result<(), Error>;
 
     /// Whether the storage has this pool's marker.
@@ -88,9 +90,9 @@ pub(crate) trait Backend: Send + Sync + Debug {
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
 
     /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of its ancestors.
-    async fn clone_image(&self, from: &State, snapshot: &str, image: &str) -> Result<u32, Error>;
+    async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error>;
 
-    /// Grows or shrinks an image. Only allowed for an image that is not the current image of any manifest.
+    /// Grows or shrinks an image. Only allowed for an image that is not the current image of any volume.
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error>;
 
     /// Gives an image at least this size. It never shrinks, even if the caller is a former holder.

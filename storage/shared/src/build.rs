@@ -1,4 +1,7 @@
 //! Creates volumes and replaces the content of existing volumes, either snapshot by snapshot or by cloning.
+//!
+//! The content is built in a draft: images that no volume refers to yet. It takes effect when the volume's manifest,
+//! the list of its images and snapshots, is committed.
 
 use async_trait::async_trait;
 use basalt_model::volume::Custody;
@@ -34,9 +37,11 @@ impl SharedPool {
     pub(crate) async fn begin_build(&self, new_volume: &NewVolume) -> Result<Result<SharedBuild, Attached>, Error> {
         let volume = self.lock_and_claim(new_volume.id, Access::Change).await?;
         match volume.record().stamped_epoch() {
-            Some(found) if found == new_volume.epoch => return volume.attach().await.map(Err),
-            Some(found) if new_volume.may_replace && found < new_volume.epoch => {}
-            Some(found) => return Err(Error::Epoch { id: new_volume.id, found, wanted: new_volume.epoch }),
+            Some(existing_epoch) if existing_epoch == new_volume.epoch => return volume.attach().await.map(Err),
+            Some(existing_epoch) if new_volume.may_replace && existing_epoch < new_volume.epoch => {}
+            Some(existing_epoch) => {
+                return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
+            }
             None => {
                 volume.check_unused(new_volume).await?;
                 self.check_space().await?;
@@ -52,11 +57,11 @@ impl LockedVolume<'_> {
     /// obsolete.
     async fn check_unused(&self, new_volume: &NewVolume) -> Result<(), Error> {
         let keys = self.register().list_keys().await?;
-        let Some(found) = register::latest_manifest_key(&keys).map(|key| key.epoch) else { return Ok(()) };
+        let Some(existing_epoch) = register::latest_manifest_key(&keys).map(|key| key.epoch) else { return Ok(()) };
         match self.pool.member.custodian.confirm_custody(self.id).await? {
-            Custody::Discard(up_to) if found <= up_to => Ok(()),
+            Custody::Discard(max_epoch) if existing_epoch <= max_epoch => Ok(()),
             Custody::Hold(_) | Custody::Join(_) | Custody::Discard(_) | Custody::Delete | Custody::None => {
-                Err(Error::Epoch { id: self.id, found, wanted: new_volume.epoch })
+                Err(Error::Epoch { id: self.id, found: existing_epoch, wanted: new_volume.epoch })
             }
         }
     }
@@ -68,16 +73,17 @@ impl LockedVolume<'_> {
     /// Clones this volume's content at `point` into a draft.
     pub(crate) async fn clone_into(&self, draft: &mut Draft, point: Point) -> Result<(), Error> {
         let Point::Snapshot(id) = point else {
-            let temporary = snapshot_name("clone", self.record().epoch);
-            let state = self.snapshot_current(&temporary).await?;
-            let cloned = draft.clone_snapshot(&self.register(), &state, &temporary).await;
-            return cloned.and(self.pool.backend.remove_snapshot(&state.image, &temporary).await);
+            let temporary_name = snapshot_name("clone", self.record().epoch);
+            let state = self.snapshot_current(&temporary_name).await?;
+            let clone_result = draft.clone_snapshot(&self.register(), &state, &temporary_name).await;
+            return clone_result.and(self.pool.backend.remove_snapshot(&state.image, &temporary_name).await);
         };
         let Snapshot { name, state, .. } = self.manifest()?.snapshot(id)?.clone();
         draft.clone_snapshot(&self.register(), &state, &name).await
     }
 
-    /// Commits a manifest whose current state is that of a sealed draft. No guest may use the volume.
+    /// Commits a manifest whose current state is that of a sealed (finished and closed) draft. No guest may use the
+    /// volume.
     pub(crate) async fn commit_draft(&self, mut draft: Draft, manifest: Manifest) -> Result<Attached, Error> {
         self.detach().await?;
         draft.prepare_commit(&self.register(), manifest.states().collect()).await?;
@@ -105,10 +111,10 @@ impl SharedBuild {
             (Content::Block, None) => make_empty_directory(&*self.draft.scratch.pool.backend, &directory).await?,
             (Content::Files, _) => self.draft.create(new_volume.size.unwrap_or(disk::DEFAULT_SIZE)).await?,
             (Content::Iso, size) => {
-                let space = size
+                let file_system_bytes = size
                     .or(new_volume.size)
                     .map_or(DEFAULT_ISO_FILE_SYSTEM_BYTES, |size| size.saturating_add(size / 8 + (64 << 20)));
-                self.draft.create(space).await?;
+                self.draft.create(file_system_bytes).await?;
             }
         }
         self.draft
@@ -130,8 +136,8 @@ impl SharedBuild {
         if self.new_volume.content != Content::Block {
             let content = self.new_volume.content;
             let backend = &*self.draft.scratch.pool.backend;
-            let check = move || Ok(disk::check_directory(&directory, content, ORIGIN_IN_ERRORS).map(drop));
-            return if is_mounted { backend.run_blocking("check state", check).await? } else { Ok(()) };
+            let check_directory = move || Ok(disk::check_directory(&directory, content, ORIGIN_IN_ERRORS).map(drop));
+            return if is_mounted { backend.run_blocking("check state", check_directory).await? } else { Ok(()) };
         }
         disk::refuse_links(&directory, ORIGIN_IN_ERRORS)?;
         if std::mem::take(&mut self.is_staged) || !disk::has_external_disk(&directory).unwrap_or(false) {
@@ -140,7 +146,8 @@ impl SharedBuild {
         Ok(())
     }
 
-    /// Resizes the current state to the size of the volume. If the volume has no size, it gets at least `min_bytes` bytes.
+    /// Resizes the current state to the size of the volume. If the volume has no size, it gets at least `min_bytes`
+    /// bytes. `origin` names the source of the content in errors.
     pub(crate) async fn fit(&mut self, min_bytes: u64, origin: &str) -> Result<(), Error> {
         self.validate_state().await?;
         let current_size = self.draft.size().unwrap_or_default();
@@ -156,22 +163,34 @@ impl SharedBuild {
 
     /// Commits the current state as the volume's content.
     pub(crate) async fn commit_as_content(mut self) -> Result<Attached, Error> {
-        let current = self.draft.seal().await?;
+        let current_state = self.draft.seal().await?;
         let pool = self.draft.scratch.pool.clone();
         let new_volume = self.new_volume;
         let volume = pool.lock_and_claim(new_volume.id, Access::Change).await?;
         let manifest = if self.is_refresh {
-            let old = volume.manifest()?;
-            Manifest { current, snapshots: [old.snapshots, self.snapshots].concat(), ..old }
+            let old_manifest = volume.manifest()?;
+            Manifest {
+                current: current_state,
+                snapshots: [old_manifest.snapshots, self.snapshots].concat(),
+                ..old_manifest
+            }
         } else {
             if !pool.has_volume(new_volume.id) {
                 return Err(Error::not_found(format!("volume {}, which was deleted meanwhile,", new_volume.id)));
             }
             let epoch = new_volume.epoch;
-            let custom = new_volume.owner == Owner::Custom;
+            let is_custom = new_volume.owner == Owner::Custom;
             let content = new_volume.content;
-            let remote = new_volume.layered;
-            Manifest { version: Version::CURRENT, epoch, custom, content, remote, current, snapshots: self.snapshots }
+            let is_remote = new_volume.layered;
+            Manifest {
+                version: Version::CURRENT,
+                epoch,
+                custom: is_custom,
+                content,
+                remote: is_remote,
+                current: current_state,
+                snapshots: self.snapshots,
+            }
         };
         volume.commit_draft(self.draft, manifest).await
     }
@@ -179,8 +198,8 @@ impl SharedBuild {
 
 #[async_trait]
 impl Build for SharedBuild {
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
-        if !keep || self.draft.size().is_none() && !self.is_staged {
+    async fn begin_state(&mut self, keeps_content: bool, size: Option<u64>) -> Result<Attached, Error> {
+        if !keeps_content || self.draft.size().is_none() && !self.is_staged {
             self.reset_to_empty(size).await?;
         }
         if self.is_staged {
@@ -203,12 +222,12 @@ impl Build for SharedBuild {
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
-        let old = self.draft.scratch.pool.records.get(self.new_volume.id).and_then(|record| record.manifest);
-        let kept = match &old {
-            Some(old) if self.is_refresh => old.snapshots.as_slice(),
+        let old_manifest = self.draft.scratch.pool.records.get(self.new_volume.id).and_then(|record| record.manifest);
+        let kept_snapshots = match &old_manifest {
+            Some(old_manifest) if self.is_refresh => old_manifest.snapshots.as_slice(),
             Some(_) | None => &[],
         };
-        if kept.iter().chain(&self.snapshots).any(|snapshot| snapshot.id == id) {
+        if kept_snapshots.iter().chain(&self.snapshots).any(|snapshot| snapshot.id == id) {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
         self.validate_state().await?;
@@ -227,7 +246,7 @@ impl Build for SharedBuild {
 impl Streams for SharedPool {
     async fn copy(
         &self,
-        from: VolumeId,
+        source_id: VolumeId,
         selection: &Selection,
         new_volume: &NewVolume,
         _: &Progress,
@@ -236,14 +255,14 @@ impl Streams for SharedPool {
             Ok(build) => build,
             Err(attached) => return Ok(attached),
         };
-        let source = self.lock_and_claim(from, Access::Change).await?;
+        let source = self.lock_and_claim(source_id, Access::Change).await?;
         let manifest = source.manifest()?;
         disk::check_content(manifest.content, new_volume.content, ORIGIN_IN_ERRORS)?;
-        for (old, new) in &selection.snapshots {
-            let Snapshot { guid, begun, .. } = *manifest.snapshot(*old)?;
-            source.clone_into(&mut build.draft, Point::Snapshot(*old)).await?;
-            let snapshot = build.draft.snapshot(*new, guid).await?;
-            build.snapshots.push(Snapshot { begun, ..snapshot });
+        for (old_id, new_id) in &selection.snapshots {
+            let Snapshot { guid, begun: begun_at, .. } = *manifest.snapshot(*old_id)?;
+            source.clone_into(&mut build.draft, Point::Snapshot(*old_id)).await?;
+            let snapshot = build.draft.snapshot(*new_id, guid).await?;
+            build.snapshots.push(Snapshot { begun: begun_at, ..snapshot });
         }
         source.clone_into(&mut build.draft, selection.point).await?;
         drop(source);
@@ -258,9 +277,9 @@ impl Streams for SharedPool {
                 .map_or_else(BuildStart::Already, |build| BuildStart::New(Box::new(build))));
         };
         let volume = self.lock_and_claim(new_volume.id, Access::Change).await?;
-        let found = volume.manifest()?.epoch;
-        if found != new_volume.epoch {
-            return Err(Error::Epoch { id: new_volume.id, found, wanted: new_volume.epoch });
+        let existing_epoch = volume.manifest()?.epoch;
+        if existing_epoch != new_volume.epoch {
+            return Err(Error::Epoch { id: new_volume.id, found: existing_epoch, wanted: new_volume.epoch });
         }
         let mut build = SharedBuild::new(self, new_volume, true);
         volume.clone_into(&mut build.draft, Point::Snapshot(base)).await?;

@@ -15,7 +15,7 @@ const CACHE_TIME_IF_FULL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct Capacity {
     cached: Mutex<Option<(Space, Instant)>>,
-    measuring: tokio::sync::Mutex<()>,
+    measure_lock: tokio::sync::Mutex<()>,
 }
 
 /// A total of 0 means unknown: Ceph reports no usage without a manager daemon.
@@ -25,14 +25,14 @@ fn is_full(space: Space) -> bool {
 
 impl SharedPool {
     pub(crate) async fn measure_space(&self) -> Result<Space, Error> {
-        let _guard = match self.capacity.measuring.try_lock() {
+        let _guard = match self.capacity.measure_lock.try_lock() {
             Ok(guard) => guard,
             Err(_) => {
                 self.backend.link().check_reachable()?;
-                self.capacity.measuring.lock().await
+                self.capacity.measure_lock.lock().await
             }
         };
-        let cached = self.capacity.cached.lock().filter(|(_, until)| Instant::now() < *until);
+        let cached = self.capacity.cached.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
         if let Some((space, _)) = cached
             && self.backend.link().fault().is_none()
         {

@@ -1,4 +1,5 @@
-//! An OSD pool in a Ceph cluster. A register is the key-value map of a RADOS object, and an image is an RBD image.
+//! The backend for an OSD pool in a Ceph cluster. A register (the key-value store of a volume) is the object map of a
+//! RADOS object, and an image is an RBD image.
 
 mod fence;
 mod osd_pool;
@@ -20,20 +21,20 @@ use crate::link::{LONG_DEADLINE, Outage, StorageLink};
 use crate::manifest::State;
 
 const OUTAGE: Outage = Outage { fault: "Ceph does not respond", advice: "check `ceph status` on this member" };
-/// An image with more ancestors is flattened: each one slows reads down.
+/// An image with more ancestors than this is flattened, because each ancestor slows down reads.
 const MAX_ANCESTORS: u32 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Ceph {
     link: StorageLink,
     settings: Settings,
-    /// The text in the pool's marker.
+    /// The text in the pool's marker, which names the cluster and pool that own the OSD pool.
     marker_text: String,
 }
 
 impl Ceph {
-    pub(crate) fn new(host: &StorageHost, name: &PoolName, settings: Settings, owner: String) -> Self {
-        Ceph { link: StorageLink::new(host, name, OUTAGE), settings, marker_text: owner }
+    pub(crate) fn new(host: &StorageHost, name: &PoolName, settings: Settings, marker_text: String) -> Self {
+        Ceph { link: StorageLink::new(host, name, OUTAGE), settings, marker_text }
     }
 }
 
@@ -73,7 +74,7 @@ impl Backend for Ceph {
     async fn has_marker(&self) -> Result<bool, Error> {
         match osd_pool::read_marker(self).await {
             Err(error) if programs::is_missing_osd_pool(&chain(&error)) => Ok(false),
-            found => Ok(found?.as_ref() == Some(&self.marker_text)),
+            result => Ok(result?.as_ref() == Some(&self.marker_text)),
         }
     }
 
@@ -176,12 +177,13 @@ impl Backend for Ceph {
 
     /// An image with clones waits in Ceph's trash until the last of them is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
-        let purge = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
-        self.run_if_exists("remove snapshots", purge.deadline(LONG_DEADLINE)).await?;
-        let remove = self.rbd_command(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
-        let is_removed = self.run_if_exists("remove image", remove.deadline(LONG_DEADLINE)).await?.is_some();
+        let purge_command = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
+        self.run_if_exists("remove snapshots", purge_command.deadline(LONG_DEADLINE)).await?;
+        let remove_command =
+            self.rbd_command(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
+        let is_removed = self.run_if_exists("remove image", remove_command.deadline(LONG_DEADLINE)).await?.is_some();
         // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
-        if is_removed || !self.list_images().await?.iter().any(|found| found == image) {
+        if is_removed || !self.list_images().await?.iter().any(|listed_image| listed_image == image) {
             return Ok(());
         }
         let source = format!("Ceph keeps {image}: if the OSD pool is full, raise its quota or add capacity").into();
@@ -190,13 +192,13 @@ impl Backend for Ceph {
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let step = "take snapshot";
-        let command = || self.rbd_command(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
-        match self.run(step, command()).await {
+        let make_command = || self.rbd_command(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
+        match self.run(step, make_command()).await {
             Err(error) if chain(&error).contains("(17) File exists") => {
                 self.remove_snapshot(image, snapshot).await?;
-                self.run(step, command()).await.map(drop)
+                self.run(step, make_command()).await.map(drop)
             }
-            taken => taken.map(drop),
+            result => result.map(drop),
         }
     }
 

@@ -1,4 +1,8 @@
-//! Claiming and releasing volumes on this member.
+//! Claims and releases volumes on this member.
+//!
+//! A member claims a volume to become its holder, the only member that may write to it. Claims are keys in the volume's
+//! register, a key-value store in the shared storage. The register also has the manifest, which lists the volume's
+//! images. The record is this member's local copy of that state.
 //!
 //! ```text
 //!   former holder   its guest has ended --> release: flush, close, remove its keys
@@ -23,7 +27,7 @@ use crate::register::{self, Entry, Key};
 
 /// How long an online member may take to flush and release a volume before it is fenced.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
-/// More than the 30 s for which Ceph keeps the watch of a client that has ended.
+/// How long to wait until a client's watch has expired. Ceph keeps the watch of a client that has ended for 30 s.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The kind of access that a call needs to a volume.
@@ -31,7 +35,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) enum Access {
     /// Reads the manifest.
     Read,
-    /// Attaches the volume. Having joined the volume is sufficient.
+    /// Attaches the volume. It is sufficient to have joined the volume as the target of a live migration.
     Open,
     /// May commit a new manifest. Requires a claim.
     Change,
@@ -42,8 +46,9 @@ impl SharedPool {
     pub(crate) fn required_claim(&self, id: VolumeId, access: Access) -> Option<Epoch> {
         let Custody::Hold(epoch) = self.member.custodian.custody(id) else { return None };
         let record = self.records.get(id).unwrap_or_default();
-        let is_enough = record.stamped_epoch() >= Some(epoch) && !(record.is_joined && access == Access::Change);
-        (!is_enough).then_some(epoch)
+        let has_sufficient_claim =
+            record.stamped_epoch() >= Some(epoch) && !(record.is_joined && access == Access::Change);
+        (!has_sufficient_claim).then_some(epoch)
     }
 
     /// Locks a volume, and claims or joins it if necessary.
@@ -76,9 +81,9 @@ impl SharedPool {
             }
             Entry::Manifest(_) | Entry::Client(..) | Entry::Files(_) => false,
         };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-        while self.register(id).list_keys().await?.iter().any(is_awaited) && begun.elapsed() < RELEASE_TIMEOUT {
+        while self.register(id).list_keys().await?.iter().any(is_awaited) && started_at.elapsed() < RELEASE_TIMEOUT {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         Ok(())
@@ -88,9 +93,9 @@ impl SharedPool {
 impl LockedVolume<'_> {
     /// Makes this member the holder of the volume. If the storage has no data for the volume, the claim is undone.
     pub(crate) async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
-        let old = self.record();
-        let is_joined = old.is_joined && old.epoch == epoch;
-        if !is_joined && old.manifest.is_some() {
+        let old_record = self.record();
+        let is_joined = old_record.is_joined && old_record.epoch == epoch;
+        if !is_joined && old_record.manifest.is_some() {
             // The record is from an earlier claim, whose guest is about to be destroyed. Other members may have changed
             // the volume since.
             self.export().force_close().await?;
@@ -98,14 +103,22 @@ impl LockedVolume<'_> {
         }
         let keys = self.supersede_holders(epoch).await?;
         let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
-        // No wait in a live migration: the source has stopped writing, and the guest on this member holds the lock.
+        // A live migration does not wait: the source has stopped writing, and the guest on this member holds the lock.
         if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
             directory.await_writers(&manifest.current.image).await?;
         }
-        // In a live migration, the engine has already transferred the disk's small files.
-        let unpacked = if is_joined { manifest.current.files.clone() } else { None };
+        // In a live migration, the instance driver has already transferred the disk's small files, such as its firmware
+        // state.
+        let unpacked_archive = if is_joined { manifest.current.files.clone() } else { None };
         let manifest = Some(Manifest { epoch, ..manifest });
-        self.commit_record(Record { manifest, unpacked, digest: 0, is_joined: false, ..self.record() }).await
+        self.commit_record(Record {
+            manifest,
+            unpacked: unpacked_archive,
+            digest: 0,
+            is_joined: false,
+            ..self.record()
+        })
+        .await
     }
 
     /// Supersedes and fences all earlier holders. Returns the keys that they have left.
@@ -138,8 +151,10 @@ impl LockedVolume<'_> {
     async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
         match self.register().read_manifest(keys).await {
             // The current holder has just committed a newer manifest.
-            Err(Error::NotFound { what }) => Err(Error::Busy { what, why: "its manifest has changed".into() }),
-            found => found,
+            Err(Error::NotFound { what: subject }) => {
+                Err(Error::Busy { what: subject, why: "its manifest has changed".into() })
+            }
+            result => result,
         }
     }
 
@@ -149,7 +164,7 @@ impl LockedVolume<'_> {
         self.set_record(Some(Record { epoch, is_joined: true, manifest, ..Record::default() })).await
     }
 
-    /// Gives up a volume, whose data stays in the storage. While a guest still writes to it, that is [`Error::Busy`].
+    /// Gives up a volume, whose data stays in the storage. Fails with [`Error::Busy`] while a guest still writes to it.
     pub(crate) async fn release(&self) -> Result<(), Error> {
         let Some(record) = self.pool.records.get(self.id) else { return Ok(()) };
         let is_superseded = register::highest_claim(&self.register().list_keys().await?) > record.epoch;
@@ -170,9 +185,9 @@ impl LockedVolume<'_> {
 
     /// Destroys the volume if the cluster confirms that it is deleted or obsolete, and otherwise releases it.
     pub(crate) async fn destroy(&self) -> Result<(), Error> {
-        const ALL: Epoch = Epoch(u64::MAX);
-        let up_to = match self.pool.member.custodian.confirm_custody(self.id).await? {
-            Custody::Delete => ALL,
+        const ALL_EPOCHS: Epoch = Epoch(u64::MAX);
+        let max_epoch = match self.pool.member.custodian.confirm_custody(self.id).await? {
+            Custody::Delete => ALL_EPOCHS,
             Custody::Discard(epoch) => epoch,
             Custody::None => return self.release().await,
             Custody::Hold(_) | Custody::Join(_) => {
@@ -180,7 +195,7 @@ impl LockedVolume<'_> {
             }
         };
         let keys = self.register().list_keys().await?;
-        if register::highest_claim(&keys) > up_to {
+        if register::highest_claim(&keys) > max_epoch {
             return self.release().await;
         }
         self.export().discard().await?;
@@ -191,23 +206,23 @@ impl LockedVolume<'_> {
         });
         self.set_record(Some(Record { manifest: None, ..self.record() })).await?;
         let mut keys = self.register().list_keys().await?;
-        keys.retain(|key| key.epoch <= up_to);
+        keys.retain(|key| key.epoch <= max_epoch);
         // Remaining clients would keep the images from being removed.
         let clients: Vec<&str> =
             keys.iter().filter(|key| !own_clients.contains(key)).filter_map(Key::address).collect();
         self.fence_clients(&clients).await?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            match self.remove_images(up_to, |_| false).await {
-                // Clients of temporary images are not recorded, and one that has crashed counts until its watch
-                // expires.
-                Err(Error::Busy { .. }) if begun.elapsed() < WATCH_TIMEOUT => {
+            match self.remove_images(max_epoch, |_| false).await {
+                // Clients of temporary images are not recorded, so they cannot be fenced. A client that has crashed
+                // blocks the removal until its watch expires.
+                Err(Error::Busy { .. }) if started_at.elapsed() < WATCH_TIMEOUT => {
                     tokio::time::sleep(WATCH_TIMEOUT / 20).await
                 }
-                removed => break removed?,
+                result => break result?,
             }
         }
-        if up_to == ALL {
+        if max_epoch == ALL_EPOCHS {
             self.register().destroy().await?;
         } else {
             // Another member may be creating the volume again, under a later epoch.

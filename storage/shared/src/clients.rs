@@ -1,7 +1,9 @@
-//! Records the Ceph clients on this host that may write to a volume.
+//! Records the Ceph clients on this host that may write to a volume, so that the next member to claim the volume can
+//! fence them. They are recorded as keys in the volume's register, a key-value store in the shared storage.
 //!
-//! A client chooses its own address, which is found by comparing the image's watchers before and after it has opened
-//! it. In a shared directory, nothing is recorded: opening the image takes its lock.
+//! A client chooses its own address. The address is found by comparing the image's watchers (the clients that have it
+//! open) before and after the client has opened it. In a shared directory, nothing is recorded, because opening the
+//! image takes its lock.
 
 use basalt_model::VolumeId;
 use basalt_storage::Error;
@@ -13,7 +15,8 @@ use crate::commit::LockedVolume;
 use crate::register::{Entry, Key};
 
 impl SharedPool {
-    /// Prepares for QEMU to open a disk that no other process on this host has open. Returns the present clients.
+    /// Prepares for QEMU to open a disk that no other process on this host has open. Returns the image's current
+    /// watchers.
     pub async fn before_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
         let volume = self.lock_and_claim(id, Access::Open).await?;
         // An interrupted resize may have left an export.
@@ -28,7 +31,7 @@ impl SharedPool {
 }
 
 impl LockedVolume<'_> {
-    /// Fences recorded clients that may wake up at any time.
+    /// Fences recorded clients that may only be suspended, and could resume writing at any time.
     pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
         match self.pool.backend.fence() {
             Fence::Blocklist(ceph) => ceph.fence_clients(addresses).await,
@@ -51,13 +54,13 @@ impl LockedVolume<'_> {
         let keys = self.check_claim(record.epoch).await?;
         let Fence::Blocklist(ceph) = self.pool.backend.fence() else { return Ok((Vec::new(), Vec::new())) };
         let watchers = ceph.list_watchers(&manifest.current.image).await?;
-        let (own_clients, others): (Vec<Key>, Vec<Key>) = keys
+        let (own_clients, foreign_clients): (Vec<Key>, Vec<Key>) = keys
             .into_iter()
             .filter(|key| key.address().is_some())
             .partition(|key| key.node() == Some(self.pool.member.node));
         for address in own_clients.iter().filter_map(Key::address) {
             // If two members have opened the image at once, each has recorded both clients.
-            let is_foreign = others.iter().any(|key| key.address() == Some(address));
+            let is_foreign = foreign_clients.iter().any(|key| key.address() == Some(address));
             if !is_foreign && watchers.iter().any(|watcher| watcher == address) {
                 ceph.fence_dead_client(address).await?;
             }

@@ -1,4 +1,7 @@
-//! A locked volume, and changes of its manifest.
+//! A locked volume, and changes of its manifest (the list of its images and snapshots).
+//!
+//! The manifest is stored in the volume's register, a key-value store in the shared storage. The record is this
+//! member's local copy. A member claims the volume by adding a key with its epoch to the register.
 //!
 //! ```text
 //!   record: in doubt --> register: add the manifest --> list: has anybody claimed it? --> record: the new manifest
@@ -56,11 +59,11 @@ impl LockedVolume<'_> {
         work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let guard = Arc::clone(&self.guard);
-        let locked = move || {
+        let locked_work = move || {
             let _guard = guard;
             work()
         };
-        self.pool.backend.run_blocking(step, locked).await
+        self.pool.backend.run_blocking(step, locked_work).await
     }
 
     pub(crate) async fn set_record(&self, record: Option<Record>) -> Result<(), Error> {
@@ -73,7 +76,9 @@ impl LockedVolume<'_> {
     pub(crate) async fn check_claim(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
         let keys = self.register().list_keys().await?;
         match register::highest_claim(&keys) {
-            found if found > epoch => Err(Error::Epoch { id: self.id, found, wanted: epoch }),
+            highest_epoch if highest_epoch > epoch => {
+                Err(Error::Epoch { id: self.id, found: highest_epoch, wanted: epoch })
+            }
             _ => Ok(keys),
         }
     }
@@ -99,7 +104,8 @@ impl LockedVolume<'_> {
         let states = new_record.manifest.iter().flat_map(Manifest::states);
         let archives: Vec<Key> = states.filter_map(|state| Some(state.files.as_ref()?.key())).collect();
         self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new_record })).await?;
-        let is_obsolete = |found: &&Key| found.node().is_none() && **found != key && !archives.contains(found);
+        let is_obsolete =
+            |listed_key: &&Key| listed_key.node().is_none() && **listed_key != key && !archives.contains(listed_key);
         if let Err(error) = register.remove(keys.iter().filter(is_obsolete).collect()).await {
             tracing::debug!(volume = %self.id, %error, "obsolete keys stay until the next commit");
         }
@@ -115,22 +121,22 @@ impl LockedVolume<'_> {
 
     /// Removes the images that the manifest does not name. Call this only after a commit.
     pub(crate) async fn collect_garbage(&self) {
-        let collected = async {
+        let collect = async {
             let manifest = self.manifest()?;
             self.remove_images(self.record().epoch, |image| manifest.states().any(|state| state.image == image)).await
         };
-        if let Err(error) = collected.await {
+        if let Err(error) = collect.await {
             tracing::warn!(volume = %self.id, %error, "unused images stay until the volume is replaced or deleted");
         }
     }
 
     /// Removes the volume's images up to an epoch, except those for which `is_kept` is true and those being built.
-    pub(crate) async fn remove_images(&self, up_to: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
+    pub(crate) async fn remove_images(&self, max_epoch: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
         self.pool.sweep_scratch().await;
-        let object = self.register().name;
+        let register_name = self.register().name;
         for image in self.pool.backend.list_images().await? {
-            let is_own = image_epoch(&object, &image).is_some_and(|epoch| epoch <= up_to);
-            if is_own && !is_kept(&image) && !self.pool.scratch.is_building(&image) {
+            let is_in_scope = image_epoch(&register_name, &image).is_some_and(|epoch| epoch <= max_epoch);
+            if is_in_scope && !is_kept(&image) && !self.pool.scratch.is_building(&image) {
                 self.pool.backend.remove_image(&image).await?;
             }
         }

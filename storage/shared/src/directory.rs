@@ -1,4 +1,5 @@
-//! A directory that all members have mounted.
+//! The backend for a directory that all members have mounted. A register is the key-value store of a volume, and the
+//! marker names the cluster and pool that own the directory.
 //!
 //! ```text
 //!   <source>/basalt/owner                        the marker
@@ -43,8 +44,8 @@ pub(crate) struct Directory {
 
 /// Returns the checked `source` of a pool.
 pub(crate) fn configured_source(config: &BTreeMap<String, String>) -> Result<String, Error> {
-    let why = "must be the absolute path of a directory that all members have mounted from NFS or CephFS";
-    SOURCE.of(config).filter(|path| path.starts_with('/')).ok_or_else(|| Error::invalid(SOURCE.name(), why))
+    let reason = "must be the absolute path of a directory that all members have mounted from NFS or CephFS";
+    SOURCE.of(config).filter(|path| path.starts_with('/')).ok_or_else(|| Error::invalid(SOURCE.name(), reason))
 }
 
 /// Returns the version of the driver, or why this host cannot use it.
@@ -54,8 +55,8 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 }
 
 impl Directory {
-    pub(crate) fn new(host: &StorageHost, name: &PoolName, source: String, owner: String) -> Self {
-        Directory { link: StorageLink::new(host, name, OUTAGE), source, marker_text: owner }
+    pub(crate) fn new(host: &StorageHost, name: &PoolName, source: String, marker_text: String) -> Self {
+        Directory { link: StorageLink::new(host, name, OUTAGE), source, marker_text }
     }
 
     fn root(&self) -> String {
@@ -79,9 +80,9 @@ impl Directory {
     fn parse_numbers<const N: usize>(&self, step: &str, output: &[u8]) -> Result<[u64; N], Error> {
         let text = String::from_utf8_lossy(output);
         let numbers: Vec<u64> = text.split_whitespace().map_while(|number| number.parse().ok()).collect();
-        let unexpected =
+        let unexpected_output_error =
             |_| Error::io(&self.link.error_context, step, std::io::Error::other(format!("stat prints {text:?}")));
-        numbers.try_into().map_err(unexpected)
+        numbers.try_into().map_err(unexpected_output_error)
     }
 }
 
@@ -116,14 +117,14 @@ impl Backend for Directory {
 
     async fn check_ownership(&self, is_new: bool) -> Result<(), Error> {
         self.check_mount().await?;
-        let found = match self.read_marker().await? {
+        let marker = match self.read_marker().await? {
             None if is_new || self.has_images().await? => self.create_marker().await?,
-            found => found,
+            marker => marker,
         };
-        match found {
-            Some(found) if found == self.marker_text => Ok(()),
-            Some(found) => {
-                Err(self.invalid_source_error(&foreign_owner_message(&found, &format!("rm {}/owner", self.root()))))
+        match marker {
+            Some(marker) if marker == self.marker_text => Ok(()),
+            Some(marker) => {
+                Err(self.invalid_source_error(&foreign_owner_message(&marker, &format!("rm {}/owner", self.root()))))
             }
             None => Err(self.missing_marker_error()),
         }
@@ -141,10 +142,13 @@ impl Backend for Directory {
         let step = "measure pool";
         let output =
             self.run_as_probe(step, self.pool_command("stat --file-system --format '%S %b %a' .", &[])).await?;
-        let [block, total, free] = self.parse_numbers(step, &output.unwrap_or_default())?;
+        let [block_bytes, total_blocks, free_blocks] = self.parse_numbers(step, &output.unwrap_or_default())?;
         // Check the mount last, because this check can succeed without the server.
         self.check_mount().await?;
-        Ok(Space { total: total.saturating_mul(block), used: total.saturating_sub(free).saturating_mul(block) })
+        Ok(Space {
+            total: total_blocks.saturating_mul(block_bytes),
+            used: total_blocks.saturating_sub(free_blocks).saturating_mul(block_bytes),
+        })
     }
 
     async fn list_keys(&self, register: &str) -> Result<Vec<u8>, Error> {
@@ -178,8 +182,8 @@ impl Backend for Directory {
     }
 
     async fn list_images(&self) -> Result<Vec<String>, Error> {
-        let listed = self.run("list images", self.pool_command("ls images", &[])).await?;
-        Ok(String::from_utf8_lossy(&listed).lines().filter(|name| !name.contains('@')).map(str::to_owned).collect())
+        let listing = self.run("list images", self.pool_command("ls images", &[])).await?;
+        Ok(String::from_utf8_lossy(&listing).lines().filter(|name| !name.contains('@')).map(str::to_owned).collect())
     }
 
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error> {
@@ -189,8 +193,8 @@ impl Backend for Directory {
             .map(drop)
     }
 
-    async fn clone_image(&self, from: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
-        self.run("copy image", self.copy_command(&image_path(&from.image, Some(snapshot)), &image_path(image, None)))
+    async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
+        self.run("copy image", self.copy_command(&image_path(&parent.image, Some(snapshot)), &image_path(image, None)))
             .await
             .map(|_| 0)
     }
@@ -219,7 +223,7 @@ impl Backend for Directory {
     }
 
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
-        self.stat_image(image, "%b %B").await.map(|[blocks, block]| blocks.saturating_mul(block))
+        self.stat_image(image, "%b %B").await.map(|[blocks, block_bytes]| blocks.saturating_mul(block_bytes))
     }
 
     async fn has_writer(&self, image: &str) -> Result<bool, Error> {

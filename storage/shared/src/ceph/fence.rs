@@ -1,5 +1,5 @@
-//! Fencing through Ceph's blocklist. Nothing else is safe: a client that has lost its lock or its watch still writes
-//! when it resumes.
+//! Fencing through Ceph's blocklist. No other method is safe, because a client that has lost its lock or its watch
+//! still writes when it resumes.
 
 use async_trait::async_trait;
 use basalt_storage::{Error, filesystem};
@@ -46,8 +46,8 @@ impl Blocklist for Ceph {
         let list = String::from_utf8_lossy(&list);
         let this_year = 1970 + filesystem::unix_time() / YEAR_SECS;
         for address in addresses {
-            let until = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
-            match until.and_then(|year| year.parse::<i64>().ok()) {
+            let expiry_year = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
+            match expiry_year.and_then(|year| year.parse::<i64>().ok()) {
                 Some(year) if year > this_year + 2 => {}
                 Some(_) => self.extend_blocklist_entry(address).await?,
                 None => {
@@ -67,7 +67,7 @@ impl Blocklist for Ceph {
 impl Ceph {
     /// Replaces a blocklist entry that expires soon. Adding an existing entry again does not extend it.
     async fn extend_blocklist_entry(&self, address: &str) -> Result<(), Error> {
-        // `profile rbd` may only add entries.
+        // The removal may fail, because a client with the capabilities of `profile rbd` may only add entries.
         if let Err(error) =
             self.run("replace blocklist entry", self.ceph_command(&["osd", "blocklist", "rm", address])).await
         {

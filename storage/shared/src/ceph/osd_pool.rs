@@ -8,7 +8,8 @@ use super::Ceph;
 use super::programs::is_missing_osd_pool;
 use crate::backend::{Backend, foreign_owner_message};
 
-/// An object with a lock that never expires, and whose description names the owner. Only one party can take a lock.
+/// The marker is an object with a lock that never expires, and whose description names the owner. Only one party can
+/// take the lock.
 pub(super) const MARKER_OBJECT: &str = "basalt.pool";
 const MARKER_LOCK: &str = "owner";
 
@@ -37,13 +38,14 @@ pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Err
         Err(error) if is_new && is_missing_osd_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
         marker => marker?,
     };
-    let refused =
-        |why: &str| Error::invalid(&ceph.link.error_context, format!("OSD pool {} {why}", ceph.settings.osd_pool));
+    let refusal = |reason: &str| {
+        Error::invalid(&ceph.link.error_context, format!("OSD pool {} {reason}", ceph.settings.osd_pool))
+    };
     let marker = match marker {
         Some(marker) => marker,
         None => {
             if ceph.list_images().await?.iter().any(|image| image.starts_with("incus_") || image.starts_with("lxd_")) {
-                return Err(refused("belongs to Incus or LXD: choose another source"));
+                return Err(refusal("belongs to Incus or LXD: choose another source"));
             }
             let lock_result = ceph.run(
                 "mark pool",
@@ -53,26 +55,26 @@ pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Err
             // Read the marker even if taking the lock failed: another member may have taken it first.
             read_marker(ceph)
                 .await?
-                .ok_or_else(|| lock_result.err().unwrap_or_else(|| refused("has lost its marker")))?
+                .ok_or_else(|| lock_result.err().unwrap_or_else(|| refusal("has lost its marker")))?
         }
     };
     let release_command = format!("rados --pool {} rm {MARKER_OBJECT}", ceph.settings.osd_pool);
-    if marker == owner { Ok(()) } else { Err(refused(&foreign_owner_message(&marker, &release_command))) }
+    if marker == owner { Ok(()) } else { Err(refusal(&foreign_owner_message(&marker, &release_command))) }
 }
 
 async fn create(ceph: &Ceph) -> Result<(), Error> {
     let pool = &ceph.settings.osd_pool;
-    let groups = ceph.settings.placement_groups.to_string();
-    match ceph.run("create OSD pool", ceph.ceph_command(&["osd", "pool", "create", pool, &groups])).await {
+    let placement_groups = ceph.settings.placement_groups.to_string();
+    match ceph.run("create OSD pool", ceph.ceph_command(&["osd", "pool", "create", pool, &placement_groups])).await {
         Err(error) if chain(&error).contains("EACCES") => {
-            let why = format!(
+            let reason = format!(
                 "OSD pool {pool} does not exist, and client.{} may not create it: run `ceph osd pool create {pool}` and \
                  `rbd pool init {pool}`",
                 ceph.settings.user
             );
-            return Err(Error::invalid(&ceph.link.error_context, why));
+            return Err(Error::invalid(&ceph.link.error_context, reason));
         }
-        created => created?,
+        result => result?,
     };
     ceph.run("initialise OSD pool", ceph.rbd_command(&["pool", "init"])).await.map(drop)
 }

@@ -36,8 +36,8 @@ impl Ceph {
 
     /// Runs a command, and returns its output.
     pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<Vec<u8>, Error> {
-        let missing = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.error_context));
-        self.run_if_exists(step, command).await?.ok_or_else(missing)
+        let missing_error = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.error_context));
+        self.run_if_exists(step, command).await?.ok_or_else(missing_error)
     }
 
     /// Like `run`. `None` if the image, snapshot, object or key does not exist.
@@ -59,20 +59,20 @@ impl Ceph {
     }
 
     fn classify_error(&self, step: &str, error: ExecError) -> Error {
-        let place = self.link.error_context.clone();
-        let Settings { config_file: conf, user, .. } = &self.settings;
+        let error_context = self.link.error_context.clone();
+        let Settings { config_file, user, .. } = &self.settings;
         match error {
             ExecError::NotFound { program } => {
-                Error::unsupported(place, format!("{program} is not installed: apt-get install ceph-common"))
+                Error::unsupported(error_context, format!("{program} is not installed: apt-get install ceph-common"))
             }
             error if is_connection_failure(error.stderr()) => {
-                let step = format!("cannot connect to Ceph: check {conf} and the keyring of client.{user}");
-                Error::Host { place, step, source: error.stderr().trim().into() }
+                let step = format!("cannot connect to Ceph: check {config_file} and the keyring of client.{user}");
+                Error::Host { place: error_context, step, source: error.stderr().trim().into() }
             }
             error if error.stderr().contains("still has watchers") => {
-                Error::Busy { what: format!("{place} ({step})"), why: "a client has the image open".into() }
+                Error::Busy { what: format!("{error_context} ({step})"), why: "a client has the image open".into() }
             }
-            error => Error::exec(place, step, error),
+            error => Error::exec(error_context, step, error),
         }
     }
 }

@@ -21,7 +21,7 @@ struct ImageUsage {
 
 impl Usage {
     pub(super) fn total(&self) -> u64 {
-        self.images.iter().map(|used| used.used_size).sum()
+        self.images.iter().map(|image| image.used_size).sum()
     }
 }
 
@@ -36,19 +36,20 @@ impl Ceph {
 impl KernelClient for Ceph {
     async fn map(&self, image: &str) -> Result<String, Error> {
         // Without `noshare`, all images of the host would have one address, and be fenced together.
-        let command =
-            |more| self.rbd_command(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{more}")]);
+        let map_command = |extra_options| {
+            self.rbd_command(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{extra_options}")])
+        };
         // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable.
-        let _permit = self.link.acquire_permit(&command("")).await?;
-        let mapped = match self.link.runner.run(command("")).await {
+        let _permit = self.link.acquire_permit(&map_command("")).await?;
+        let result = match self.link.runner.run(map_command("")).await {
             // The monitors support only msgr2. The option is not passed at first, as it would override the mode in
             // `ceph.conf`.
             Err(error) if error.stderr().contains("ms_mode mismatch") => {
-                self.link.runner.run(command(",ms_mode=prefer-secure")).await
+                self.link.runner.run(map_command(",ms_mode=prefer-secure")).await
             }
-            mapped => mapped,
+            result => result,
         };
-        let output = mapped.map_err(|error| Error::exec(&self.link.error_context, "map image", error))?;
+        let output = result.map_err(|error| Error::exec(&self.link.error_context, "map image", error))?;
         Ok(output.text().trim().to_owned())
     }
 }

@@ -13,7 +13,7 @@ use crate::Member;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// Path of the configuration file, which leads to the keyring.
+    /// Path of Ceph's configuration file, through which the keyring is found.
     pub(crate) config_file: String,
     pub(crate) user: String,
     pub(crate) osd_pool: String,
@@ -29,18 +29,21 @@ impl Settings {
         member: &Member,
     ) -> Result<Self, Error> {
         let osd_pool = match (SOURCE.of(config), CEPH_OSD_POOL_NAME.of(config)) {
-            (Some(source), Some(named)) if source != named => {
+            (Some(source), Some(osd_pool_name)) if source != osd_pool_name => {
                 return Err(Error::invalid(SOURCE.name(), format!("differs from {CEPH_OSD_POOL_NAME}: set only one")));
             }
             (Some(source), _) => validate_name(SOURCE.name(), source)?,
-            (None, named) => validate_name(CEPH_OSD_POOL_NAME.name(), named.unwrap_or_else(|| name.to_string()))?,
+            (None, osd_pool_name) => {
+                validate_name(CEPH_OSD_POOL_NAME.name(), osd_pool_name.unwrap_or_else(|| name.to_string()))?
+            }
         };
-        let cluster = validate_name(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
-        let conf = if cluster == CEPH_CLUSTER_NAME.entry.default { member.ceph_config_file.clone() } else { None };
+        let cluster_name = validate_name(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
+        let config_file =
+            if cluster_name == CEPH_CLUSTER_NAME.entry.default { member.ceph_config_file.clone() } else { None };
         let data_pool =
             CEPH_OSD_DATA_POOL_NAME.of(config).map(|pool| validate_name(CEPH_OSD_DATA_POOL_NAME.name(), pool));
         Ok(Settings {
-            config_file: conf.unwrap_or_else(|| format!("/etc/ceph/{cluster}.conf")),
+            config_file: config_file.unwrap_or_else(|| format!("/etc/ceph/{cluster_name}.conf")),
             user: validate_name(CEPH_USER_NAME.name(), CEPH_USER_NAME.of(config))?,
             osd_pool,
             data_pool: data_pool.transpose()?,
