@@ -55,27 +55,27 @@ fn parse_packet(line: &str, prefix: &str) -> Option<Packet> {
     if !module.starts_with("acl_log") {
         return None;
     }
-    let plain = |text: &str| text.trim().trim_matches('"').to_owned();
+    let unquote = |text: &str| text.trim().trim_matches('"').to_owned();
     let fields: BTreeMap<String, String> = message
         .split(',')
         .filter_map(|pair| pair.split_once('='))
-        .map(|(key, value)| (plain(key), plain(value)))
+        .map(|(key, value)| (unquote(key), unquote(value)))
         .collect();
     if !fields.get("name")?.starts_with(prefix) {
         return None;
     }
-    let first = |keys: &[&str]| keys.iter().find_map(|key| fields.get(*key)).cloned();
-    let optional = |key: &str| fields.get(key).cloned().unwrap_or_default();
+    let first_field = |keys: &[&str]| keys.iter().find_map(|key| fields.get(*key)).cloned();
+    let field_or_empty = |key: &str| fields.get(key).cloned().unwrap_or_default();
     Some(Packet {
         time: time.to_owned(),
         // `direction=to-lport: icmp`
         protocol: fields.get("direction")?.split_once(": ")?.1.to_owned(),
-        source: first(&["nw_src", "ipv6_src"])?,
-        destination: first(&["nw_dst", "ipv6_dst"])?,
-        source_port: optional("tp_src"),
-        destination_port: optional("tp_dst"),
-        icmp_type: optional("icmp_type"),
-        icmp_code: optional("icmp_code"),
+        source: first_field(&["nw_src", "ipv6_src"])?,
+        destination: first_field(&["nw_dst", "ipv6_dst"])?,
+        source_port: field_or_empty("tp_src"),
+        destination_port: field_or_empty("tp_dst"),
+        icmp_type: field_or_empty("icmp_type"),
+        icmp_code: field_or_empty("icmp_code"),
         verdict: fields.get("verdict")?.clone(),
     })
 }

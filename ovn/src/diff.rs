@@ -1,5 +1,7 @@
-//! Compares desired and actual rows, and plans the transactions that make them equal. Pure; the plan is empty if they
-//! are.
+//! Compares the desired and the actual rows of the OVN northbound database, and plans the transactions that make them
+//! equal. Does no I/O. The plan is empty if the rows are already equal.
+//!
+//! A row is "managed" if it has Basalt's tag. A unit is the object that a row belongs to, such as a network or an ACL.
 //!
 //! ```text
 //!  desired rows (keys) --+                                              +-- insert  with names r0, r1, ..
@@ -7,12 +9,12 @@
 //!  actual rows (UUIDs) --+                                              +-- delete  unwanted root rows
 //! ```
 //! **Invariants.**
-//! - A row without our tag is not changed, nor is a reference from our rows to one: what users add to our routers
-//!   stays.
+//! - A row without Basalt's tag is not changed, nor is a reference from a managed row to such a row. So rows that
+//!   users add to managed routers stay.
 //! - The database deletes rows of non-root tables itself once nothing refers to them. So these are never deleted, only
 //!   removed from the rows that refer to them.
-//! - A unit (a network, an ACL) is one transaction. Units share one if one of them refers to new rows of another, or
-//!   takes over a row that the other refers to.
+//! - Each unit is changed in one transaction. Units share a transaction if one of them refers to new rows of
+//!   another, or takes over a row that the other refers to.
 //! - Only columns of [`Table::columns`] are compared.
 //!
 //! **Failure.** Nothing here depends on the plan being executed: if a transaction is refused or its reply is lost, the
@@ -37,9 +39,9 @@ pub enum Fault {
     Missing,
     /// A column has a different value.
     Altered,
-    /// A reference to one of our rows is missing or unwanted.
+    /// A reference to a managed row is missing or unwanted.
     Reference,
-    /// The row is ours and not wanted.
+    /// The row is managed, and is not desired.
     Surplus,
 }
 
@@ -53,10 +55,10 @@ pub struct Change {
 /// Operations that are applied together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Transaction {
-    /// The units that it changes.
+    /// The units that the transaction changes.
     pub units: Vec<String>,
     pub operations: Vec<Operation>,
-    /// The differences that it corrects.
+    /// The differences that the transaction corrects.
     pub changes: Vec<Change>,
 }
 
@@ -76,53 +78,50 @@ type DesiredKeys<'a> = HashSet<(Table, &'a str)>;
 /// Resolves references of desired rows.
 struct ReferenceResolver<'a> {
     actual: &'a ActualRows<'a>,
-    wanted: &'a DesiredKeys<'a>,
-    /// Rows to be inserted, with the names that they have in their transaction.
+    desired_keys: &'a DesiredKeys<'a>,
+    /// Rows to be inserted, by table and key, with the `uuid-name` that each has in its transaction.
     new_rows: BTreeMap<(Table, &'a str), String>,
 }
 
-/// The transactions that make `actual` match `desired`. None depends on another one's success.
+/// The transactions that make `actual` match `desired`. No transaction depends on the success of another.
 pub fn diff<'a>(desired: &'a Rows, actual: &'a ActualRows<'a>) -> Vec<Transaction> {
-    let wanted: DesiredKeys<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
-    let missing = desired.iter().filter(|(id, _)| actual.uuid(id.table, &id.key).is_none());
-    let new_rows = missing.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
-    let names = ReferenceResolver { actual, wanted: &wanted, new_rows };
+    let desired_keys: DesiredKeys<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
+    let missing_rows = desired.iter().filter(|(id, _)| actual.uuid(id.table, &id.key).is_none());
+    let new_rows =
+        missing_rows.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
+    let resolver = ReferenceResolver { actual, desired_keys: &desired_keys, new_rows };
     let mut steps = Vec::new();
     for (id, row) in desired.iter() {
         match actual.get(id.table, &id.key) {
-            None => steps.push(insert_step(id, row, &names)),
-            Some(actual_row) => steps.extend(update_step(id, row, actual_row, &names)),
+            None => steps.push(insert_step(id, row, &resolver)),
+            Some(actual_row) => steps.extend(update_step(id, row, actual_row, &resolver)),
         }
     }
-    let unwanted = actual.iter().filter(|(table, key, _)| table.is_root() && !wanted.contains(&(*table, *key)));
-    let mut unwanted: Vec<_> = unwanted.collect();
-    unwanted.sort_unstable_by_key(|(table, key, _)| (*table, *key));
+    let surplus_rows =
+        actual.iter().filter(|(table, key, _)| table.is_root() && !desired_keys.contains(&(*table, *key)));
+    let mut surplus_rows: Vec<_> = surplus_rows.collect();
+    surplus_rows.sort_unstable_by_key(|(table, key, _)| (*table, *key));
     let duplicates = actual.duplicates().filter(|(table, ..)| table.is_root());
-    for (table, key, actual_row) in unwanted.into_iter().chain(duplicates) {
-        steps.push(delete_step(&wanted, table, key, actual_row, actual));
+    for (table, key, actual_row) in surplus_rows.into_iter().chain(duplicates) {
+        steps.push(delete_step(&desired_keys, table, key, actual_row, actual));
     }
     group::transactions(steps)
 }
 
-fn insert_step<'a>(id: &'a RowId, row: &'a Row, names: &ReferenceResolver<'a>) -> Step<'a> {
+fn insert_step<'a>(id: &'a RowId, row: &'a Row, resolver: &ReferenceResolver<'a>) -> Step<'a> {
     let mut columns = value::Row::new();
-    let mut with = BTreeSet::new();
+    let mut linked_units = BTreeSet::new();
     for column in id.table.columns() {
         if row.value(column.name).is_none() {
             continue;
         }
-        let (datum, units) = column::initial_value(row, *column, names);
-        with.extend(units);
+        let (datum, units) = column::initial_value(row, *column, resolver);
+        linked_units.extend(units);
         columns.insert(column.name.into(), datum);
     }
-    let name = names.new_rows.get(&(id.table, id.key.as_str())).cloned().unwrap_or_default();
+    let name = resolver.new_rows.get(&(id.table, id.key.as_str())).cloned().unwrap_or_default();
     let operations = vec![Operation::insert_named(id.table.name(), name, columns)];
-    Step {
-        unit: id.unit(),
-        operations,
-        changes: vec![Change { row: id.clone(), fault: Fault::Missing }],
-        linked_units: with,
-    }
+    Step { unit: id.unit(), operations, changes: vec![Change { row: id.clone(), fault: Fault::Missing }], linked_units }
 }
 
 /// The update of an existing row; `None` if it has no differences.
@@ -130,31 +129,37 @@ fn update_step<'a>(
     id: &'a RowId,
     row: &'a Row,
     actual_row: ActualRow<'_>,
-    names: &ReferenceResolver<'a>,
+    resolver: &ReferenceResolver<'a>,
 ) -> Option<Step<'a>> {
     let mut update = value::Row::new();
     let mut mutations = Vec::new();
     let mut changes = Vec::new();
-    let mut with = BTreeSet::new();
+    let mut linked_units = BTreeSet::new();
     for column in id.table.columns() {
         match column.kind {
             Kind::Refs(table, ref_type) => {
-                let refs = column::reference_changes(row, *column, table, ref_type, actual_row, names);
-                with.extend(refs.units);
-                with.extend(
-                    refs.surplus.iter().filter_map(|uuid| unit_of_moved_row(names.wanted, names.actual, table, *uuid)),
+                let reference_changes = column::reference_changes(row, *column, table, ref_type, actual_row, resolver);
+                linked_units.extend(reference_changes.units);
+                linked_units.extend(
+                    reference_changes
+                        .surplus
+                        .iter()
+                        .filter_map(|uuid| unit_of_moved_row(resolver.desired_keys, resolver.actual, table, *uuid)),
                 );
-                let gone = refs.surplus.iter().filter_map(|uuid| implied_deletion(names, table, *uuid));
-                changes.extend(gone);
-                if !refs.mutations.is_empty() {
+                let implied_deletions =
+                    reference_changes.surplus.iter().filter_map(|uuid| implied_deletion(resolver, table, *uuid));
+                changes.extend(implied_deletions);
+                if !reference_changes.mutations.is_empty() {
                     changes.push(Change { row: id.clone(), fault: Fault::Reference });
-                    mutations.extend(refs.mutations);
+                    mutations.extend(reference_changes.mutations);
                 }
             }
             Kind::Text | Kind::Integer | Kind::Boolean | Kind::Set | Kind::Map => {
-                let Some((set, changed)) = column::plain_changes(row, *column, actual_row) else { continue };
-                update.extend(set.map(|datum| (column.name.into(), datum)));
-                mutations.extend(changed);
+                let Some((new_value, column_mutations)) = column::plain_changes(row, *column, actual_row) else {
+                    continue;
+                };
+                update.extend(new_value.map(|datum| (column.name.into(), datum)));
+                mutations.extend(column_mutations);
                 if !changes.iter().any(|c: &Change| c.fault == Fault::Altered) {
                     changes.push(Change { row: id.clone(), fault: Fault::Altered });
                 }
@@ -172,79 +177,87 @@ fn update_step<'a>(
     if !mutations.is_empty() {
         operations.push(Operation::mutate(table, actual_row.uuid, mutations));
     }
-    Some(Step { unit: id.unit(), operations, changes, linked_units: with })
+    Some(Step { unit: id.unit(), operations, changes, linked_units })
 }
 
 /// Returns the deletion that the database performs by itself when the reference to this row is dropped, if any.
-fn implied_deletion(names: &ReferenceResolver<'_>, table: Table, uuid: Uuid) -> Option<Change> {
-    let key = names.actual.key(table, uuid)?;
-    let remains = table.is_root() || names.wanted.contains(&(table, key)) && names.actual.is_primary(table, uuid);
-    (!remains).then(|| Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus })
+fn implied_deletion(resolver: &ReferenceResolver<'_>, table: Table, uuid: Uuid) -> Option<Change> {
+    let key = resolver.actual.key(table, uuid)?;
+    let is_still_needed =
+        table.is_root() || resolver.desired_keys.contains(&(table, key)) && resolver.actual.is_primary(table, uuid);
+    (!is_still_needed).then(|| Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus })
 }
 
 fn delete_step<'a>(
-    wanted: &DesiredKeys<'_>,
+    desired_keys: &DesiredKeys<'_>,
     table: Table,
     key: &'a str,
     actual_row: ActualRow<'a>,
     actual: &ActualRows<'a>,
 ) -> Step<'a> {
-    let mut with = BTreeSet::new();
+    let mut linked_units = BTreeSet::new();
     for column in table.columns() {
-        let Kind::Refs(to, _) = column.kind else { continue };
+        let Kind::Refs(target_table, _) = column.kind else { continue };
         let references = actual_row.column(column.name).into_iter().flat_map(value::Datum::uuids);
-        with.extend(references.filter_map(|uuid| unit_of_moved_row(wanted, actual, to, uuid)));
+        linked_units.extend(references.filter_map(|uuid| unit_of_moved_row(desired_keys, actual, target_table, uuid)));
     }
     let mut operations = Vec::new();
     // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
-    // these. Unreferenced rows that the database is about to delete still hold their own reference, which must be
-    // dropped explicitly.
-    for (holder, key, uuid) in referring_rows(actual, table, actual_row.uuid) {
-        with.insert(crate::nb::rows::unit(key));
-        with.extend(referring_rows(actual, holder, uuid).into_iter().map(|(_, key, _)| crate::nb::rows::unit(key)));
-        if !(wanted.contains(&(holder, key)) && actual.is_primary(holder, uuid)) {
-            let columns = holder.columns().iter().filter(|c| c.kind == Kind::Refs(table, RefType::Strong));
-            let drop = columns.map(|column| Mutation::delete(column.name, actual_row.uuid)).collect();
-            operations.push(Operation::mutate(holder.name(), uuid, drop));
+    // those references. An unreferenced row that the database is about to delete still holds its reference to this row,
+    // so that reference must be dropped explicitly.
+    for (referring_table, key, uuid) in referring_rows(actual, table, actual_row.uuid) {
+        linked_units.insert(crate::nb::rows::unit(key));
+        linked_units.extend(
+            referring_rows(actual, referring_table, uuid).into_iter().map(|(_, key, _)| crate::nb::rows::unit(key)),
+        );
+        if !(desired_keys.contains(&(referring_table, key)) && actual.is_primary(referring_table, uuid)) {
+            let columns = referring_table.columns().iter().filter(|c| c.kind == Kind::Refs(table, RefType::Strong));
+            let mutations = columns.map(|column| Mutation::delete(column.name, actual_row.uuid)).collect();
+            operations.push(Operation::mutate(referring_table.name(), uuid, mutations));
         }
     }
     operations.push(Operation::delete(table.name(), actual_row.uuid));
     let changes = vec![Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus }];
-    Step { unit: crate::nb::rows::unit(key), operations, changes, linked_units: with }
+    Step { unit: crate::nb::rows::unit(key), operations, changes, linked_units }
 }
 
 /// The unit of a row that loses a reference but is still wanted, because another row will refer to it. Both changes
 /// must be in one transaction, or the database would delete the row in between.
 fn unit_of_moved_row<'a>(
-    wanted: &DesiredKeys<'_>,
+    desired_keys: &DesiredKeys<'_>,
     actual: &ActualRows<'a>,
     table: Table,
     uuid: Uuid,
 ) -> Option<&'a str> {
-    let key = actual.key(table, uuid).filter(|key| wanted.contains(&(table, *key)))?;
+    let key = actual.key(table, uuid).filter(|key| desired_keys.contains(&(table, *key)))?;
     Some(crate::nb::rows::unit(key))
 }
 
-/// Our rows with a strong reference to a row.
+/// The managed rows with a strong reference to a row, each as its table, key and UUID.
 fn referring_rows<'a>(actual: &ActualRows<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a str, Uuid)> {
-    let referring_columns = |holder: Table| -> Vec<&'static str> {
-        let strong = |kind: Kind| kind == Kind::Refs(table, RefType::Strong);
-        holder.columns().iter().filter(|column| strong(column.kind)).map(|column| column.name).collect()
+    let referring_columns = |referring_table: Table| -> Vec<&'static str> {
+        let is_strong_reference = |kind: Kind| kind == Kind::Refs(table, RefType::Strong);
+        referring_table
+            .columns()
+            .iter()
+            .filter(|column| is_strong_reference(column.kind))
+            .map(|column| column.name)
+            .collect()
     };
     let tables: BTreeMap<Table, Vec<&str>> = Table::ALL
         .iter()
-        .map(|holder| (*holder, referring_columns(*holder)))
+        .map(|referring_table| (*referring_table, referring_columns(*referring_table)))
         .filter(|(_, columns)| !columns.is_empty())
         .collect();
     if tables.is_empty() {
         return Vec::new();
     }
-    let as_referrer = |(holder, key, actual_row): (Table, &'a str, ActualRow<'a>)| {
-        let columns = tables.get(&holder)?;
+    let as_referrer = |(referring_table, key, actual_row): (Table, &'a str, ActualRow<'a>)| {
+        let columns = tables.get(&referring_table)?;
         let mut references = columns.iter().filter_map(|name| actual_row.column(name)).flat_map(value::Datum::uuids);
-        references.any(|found| found == uuid).then_some((holder, key, actual_row.uuid))
+        references.any(|reference| reference == uuid).then_some((referring_table, key, actual_row.uuid))
     };
-    let mut found: Vec<_> = actual.iter().chain(actual.duplicates()).filter_map(as_referrer).collect();
-    found.sort_unstable();
-    found
+    let mut referrers: Vec<_> = actual.iter().chain(actual.duplicates()).filter_map(as_referrer).collect();
+    referrers.sort_unstable();
+    referrers
 }

@@ -1,4 +1,4 @@
-//! Diagnoses a logical network: compares what it should be with what is found in each component.
+//! Diagnoses an OVN logical network: compares its expected state with what is found in each component.
 //!
 //! ```text
 //!  state --wanted--> ports, owners, gateways, MTU ----.
@@ -6,8 +6,8 @@
 //!  southbound: chassis, bindings, progress ----------+
 //!  switches of the hosts ----------------------------'
 //! ```
-//! All functions here are pure; the caller collects the data. Whatever could not be inspected is a finding too: a
-//! network is only healthy if all of it was seen.
+//! These functions do no I/O; the caller collects the data. A component that could not be inspected is reported as a
+//! finding too, so a network counts as healthy only if all of it was inspected.
 
 pub mod bindings;
 pub mod expected;
@@ -67,15 +67,19 @@ impl Component {
 
 impl Finding {
     /// A finding about something that does not work.
-    pub fn error(component: Component, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let what = what.into();
-        let remedy = remedy.into();
-        Finding { severity: Severity::Error, component, host: String::new(), problem: what, remedy }
+    pub fn error(component: Component, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Finding {
+            severity: Severity::Error,
+            component,
+            host: String::new(),
+            problem: problem.into(),
+            remedy: remedy.into(),
+        }
     }
 
     /// A finding for information.
-    pub fn note(component: Component, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Finding { severity: Severity::Note, ..Self::error(component, what, remedy) }
+    pub fn note(component: Component, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Finding { severity: Severity::Note, ..Self::error(component, problem, remedy) }
     }
 
     /// Sets the affected host.
@@ -88,9 +92,11 @@ impl Finding {
 
 /// The first few names, and the number of the others.
 fn abbreviated_list(names: &[String]) -> String {
-    const SHOWN: usize = 5;
-    match names.len().checked_sub(SHOWN) {
-        Some(more) if more > 0 => format!("{}, and {more} more", names[..SHOWN].join(", ")),
+    const MAX_SHOWN_NAMES: usize = 5;
+    match names.len().checked_sub(MAX_SHOWN_NAMES) {
+        Some(omitted_count) if omitted_count > 0 => {
+            format!("{}, and {omitted_count} more", names[..MAX_SHOWN_NAMES].join(", "))
+        }
         Some(_) | None => names.join(", "),
     }
 }

@@ -1,7 +1,9 @@
-//! The two streams of a session, as both the application and the connection see them.
+//! The buffers of the two byte streams of a transfer session, with sliding-window flow control. The application reads
+//! and writes chunks, and the connection sends, receives and acknowledges them.
 //!
-//! **Invariants.** A chunk is kept until the other end has read it, so at most [`WINDOW_SIZE`] bytes are kept here,
-//! and at most as many are queued there. The streams are independent: an unread queue delays no acknowledgement.
+//! **Invariants.** A chunk is kept until the other end has read it, so at most [`WINDOW_SIZE`] bytes are kept here, and
+//! at most as many are queued at the other end. The two streams are independent: unread incoming chunks do not delay
+//! the processing of acknowledgements.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,12 +30,12 @@ pub(crate) struct Window {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Sent, or to be sent, and not confirmed yet.
+    /// Outgoing chunks, sent or not, that the other end has not acknowledged yet.
     unacknowledged: VecDeque<Bytes>,
-    /// Sequence number of the first chunk in `kept`.
+    /// Sequence number of the first chunk in `unacknowledged`.
     first_number: u64,
     unacknowledged_bytes: usize,
-    /// Received, and not read yet.
+    /// Incoming chunks that the application has not read yet.
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
     /// Number of chunks that have arrived.
@@ -41,11 +43,11 @@ struct State {
     /// Number of chunks that have been read.
     read_count: u64,
     /// Whether the application has finished writing.
-    is_written: bool,
+    has_finished_writing: bool,
     /// Whether the application needs nothing more of the other end.
     is_done: bool,
     /// Whether both streams have ended.
-    is_over: bool,
+    has_ended: bool,
     writer: Option<Waker>,
     reader: Option<Waker>,
 }
@@ -63,7 +65,7 @@ impl Window {
     /// Waits until another chunk may be written.
     pub(crate) fn poll_space(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state.lock();
-        if state.is_over {
+        if state.has_ended {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the transfer has ended")));
         }
         if state.unacknowledged_bytes < WINDOW_SIZE {
@@ -83,7 +85,7 @@ impl Window {
 
     /// Records that the application has finished writing.
     pub(crate) fn finish_writing(&self) {
-        self.state.lock().is_written = true;
+        self.state.lock().has_finished_writing = true;
     }
 
     /// The next chunk that has arrived; `None` once the streams have ended.
@@ -96,7 +98,7 @@ impl Window {
             self.changed.notify_one();
             return Poll::Ready(Some(chunk));
         }
-        if state.is_over {
+        if state.has_ended {
             return Poll::Ready(None);
         }
         state.reader = Some(cx.waker().clone());
@@ -112,7 +114,7 @@ impl Window {
     /// Ends both streams.
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
-        state.is_over = true;
+        state.has_ended = true;
         let wakers = [state.writer.take(), state.reader.take()];
         drop(state);
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -123,11 +125,11 @@ impl Window {
     pub(crate) async fn until_ended(&self) {
         loop {
             // Register before checking the flag, so that no notification is missed.
-            let ended = self.ended.notified();
-            if self.state.lock().is_over {
+            let notification = self.ended.notified();
+            if self.state.lock().has_ended {
                 return;
             }
-            ended.await;
+            notification.await;
         }
     }
 }
@@ -146,16 +148,16 @@ impl Window {
         }
     }
 
-    /// Returns what to send next on a connection that has carried the chunks below `next`, and has acknowledged those
-    /// below `reported`.
-    pub(crate) fn next_frame(&self, next: u64, reported: u64) -> io::Result<NextFrame> {
+    /// Returns what to send next on a connection that has carried the chunks below `next_number`, and the
+    /// acknowledgement of the chunks below `acknowledged_count`.
+    pub(crate) fn next_frame(&self, next_number: u64, acknowledged_count: u64) -> io::Result<NextFrame> {
         let state = self.state.lock();
-        let index = next
+        let index = next_number
             .checked_sub(state.first_number)
             .ok_or_else(|| invalid_frame_error("acknowledges data that was never sent"))?;
         let chunk = usize::try_from(index).ok().and_then(|index| state.unacknowledged.get(index));
         Ok(match chunk {
-            _ if state.read_count > reported => NextFrame::Acknowledgement(state.read_count),
+            _ if state.read_count > acknowledged_count => NextFrame::Acknowledgement(state.read_count),
             Some(chunk) => NextFrame::Chunk(chunk.clone()),
             None if state.is_done => NextFrame::Done,
             None => NextFrame::Nothing,
@@ -163,9 +165,9 @@ impl Window {
     }
 
     /// Whether the chunk with this number can be sent next.
-    pub(crate) fn can_resume_at(&self, next: u64) -> bool {
+    pub(crate) fn can_resume_at(&self, next_number: u64) -> bool {
         let state = self.state.lock();
-        (state.first_number..=state.first_number + state.unacknowledged.len() as u64).contains(&next)
+        (state.first_number..=state.first_number + state.unacknowledged.len() as u64).contains(&next_number)
     }
 
     /// Number of chunks that have arrived.
@@ -184,19 +186,19 @@ impl Window {
         state.first_number + state.received_count
     }
 
-    /// Waits until the other end has owed a confirmation or an answer for `limit`, without any progress.
+    /// Waits until this end has waited `limit` for an acknowledgement or for data, without any progress.
     pub(crate) async fn until_stalled(&self, limit: Duration) {
         loop {
             let position = self.position();
-            let waited = self.waits_for_other_end();
+            let was_waiting = self.is_waiting_for_peer();
             tokio::time::sleep(limit).await;
-            if waited && self.waits_for_other_end() && self.position() == position {
+            if was_waiting && self.is_waiting_for_peer() && self.position() == position {
                 return;
             }
         }
     }
 
-    fn waits_for_other_end(&self) -> bool {
+    fn is_waiting_for_peer(&self) -> bool {
         let state = self.state.lock();
         !state.unacknowledged.is_empty() || state.reader.is_some()
     }
@@ -204,10 +206,10 @@ impl Window {
     /// Whether the application has finished writing, and the other end has acknowledged everything.
     pub(crate) fn is_delivered(&self) -> bool {
         let state = self.state.lock();
-        state.is_written && state.unacknowledged.is_empty()
+        state.has_finished_writing && state.unacknowledged.is_empty()
     }
 
-    /// Takes a chunk from the connection.
+    /// Queues a chunk that has arrived on the connection.
     pub(crate) fn accept(&self, number: u64, chunk: Bytes) -> io::Result<()> {
         let mut state = self.state.lock();
         if number != state.received_count || state.queued_bytes > WINDOW_SIZE + MAX_PAYLOAD {
@@ -222,10 +224,10 @@ impl Window {
         Ok(())
     }
 
-    /// Drops the chunks below `upto`, which the other end has acknowledged.
-    pub(crate) fn acknowledge(&self, upto: u64) -> io::Result<()> {
+    /// Drops the first `chunk_count` chunks of the outgoing stream, which the other end has acknowledged.
+    pub(crate) fn acknowledge(&self, chunk_count: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        while state.first_number < upto {
+        while state.first_number < chunk_count {
             let Some(chunk) = state.unacknowledged.pop_front() else {
                 return Err(invalid_frame_error("acknowledges data that was never sent"));
             };

@@ -1,4 +1,5 @@
-//! Compares one column, and plans the changes to it.
+//! Compares one column of a row in the OVN northbound database with its desired value, and plans the changes. A row is
+//! "managed" if it has Basalt's tag. A unit is the object that a row belongs to, such as a network or an ACL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ pub(super) struct ReferenceChanges<'a> {
     pub(super) mutations: Vec<Mutation>,
     /// Units of the new rows that the column will refer to.
     pub(super) units: BTreeSet<&'a str>,
-    /// Our rows that lose their strong reference from this column.
+    /// Managed rows that lose their strong reference from this column.
     pub(super) surplus: Vec<Uuid>,
 }
 
@@ -27,7 +28,7 @@ pub(super) struct ReferenceChanges<'a> {
 pub(super) fn initial_value<'a>(
     row: &'a Row,
     column: Column,
-    names: &ReferenceResolver<'a>,
+    resolver: &ReferenceResolver<'a>,
 ) -> (Datum, BTreeSet<&'a str>) {
     let mut units = BTreeSet::new();
     let Kind::Refs(table, _) = column.kind else {
@@ -37,11 +38,12 @@ pub(super) fn initial_value<'a>(
         };
         return (value.unwrap_or_else(|| column.kind.default_datum()), units);
     };
-    let atoms = row.refs(column.name).filter_map(|key| names.resolve(table, key, &mut units));
+    let atoms = row.refs(column.name).filter_map(|key| resolver.resolve(table, key, &mut units));
     (Datum::Set(atoms.collect()), units)
 }
 
-/// The new value of a column, or the mutations that change it; `None` if it already matches.
+/// Plans the change of a column without references: either a new value, or mutations. `None` if the column already
+/// matches.
 pub(super) fn plain_changes(
     row: &Row,
     column: Column,
@@ -49,72 +51,75 @@ pub(super) fn plain_changes(
 ) -> Option<(Option<Datum>, Vec<Mutation>)> {
     let actual = actual_row.column(column.name);
     let default;
-    let wanted = match row.value(column.name) {
+    let desired = match row.value(column.name) {
         Some(Value::Plain(datum)) => datum,
-        // The case for most columns of most rows, so it must not allocate.
+        // This is the case for most columns of most rows, so it must not allocate.
         Some(Value::Refs(_)) | None if actual.is_some_and(|datum| column.kind.is_default(datum)) => return None,
         Some(Value::Refs(_)) | None => {
             default = column.kind.default_datum();
             &default
         }
     };
-    match (actual, wanted) {
-        (Some(actual), wanted) if actual == wanted => None,
-        (Some(Datum::Map(actual)), Datum::Map(wanted)) if wanted.len() > LARGE_MAP_SIZE => {
-            Some((None, map_mutations(column, actual, wanted)))
+    match (actual, desired) {
+        (Some(actual), desired) if actual == desired => None,
+        (Some(Datum::Map(actual)), Datum::Map(desired)) if desired.len() > LARGE_MAP_SIZE => {
+            Some((None, map_mutations(column, actual, desired)))
         }
-        (Some(_) | None, wanted) => Some((Some(wanted.clone()), Vec::new())),
+        (Some(_) | None, desired) => Some((Some(desired.clone()), Vec::new())),
     }
 }
 
-fn map_mutations(column: Column, actual: &BTreeMap<Atom, Atom>, wanted: &BTreeMap<Atom, Atom>) -> Vec<Mutation> {
-    let old: BTreeSet<Atom> = actual.iter().filter(|(k, v)| wanted.get(k) != Some(v)).map(|(k, _)| k.clone()).collect();
-    let new: BTreeMap<Atom, Atom> =
-        wanted.iter().filter(|(k, v)| actual.get(k) != Some(v)).map(|(k, v)| (k.clone(), v.clone())).collect();
+fn map_mutations(column: Column, actual: &BTreeMap<Atom, Atom>, desired: &BTreeMap<Atom, Atom>) -> Vec<Mutation> {
+    let stale_keys: BTreeSet<Atom> =
+        actual.iter().filter(|(k, v)| desired.get(k) != Some(v)).map(|(k, _)| k.clone()).collect();
+    let new_entries: BTreeMap<Atom, Atom> =
+        desired.iter().filter(|(k, v)| actual.get(k) != Some(v)).map(|(k, v)| (k.clone(), v.clone())).collect();
     let mut mutations = Vec::new();
-    if !old.is_empty() {
-        mutations.push(Mutation::delete(column.name, Datum::Set(old)));
+    if !stale_keys.is_empty() {
+        mutations.push(Mutation::delete(column.name, Datum::Set(stale_keys)));
     }
-    if !new.is_empty() {
-        mutations.push(Mutation::insert(column.name, Datum::Map(new)));
+    if !new_entries.is_empty() {
+        mutations.push(Mutation::insert(column.name, Datum::Map(new_entries)));
     }
     mutations
 }
 
-/// Adds and removes references to our own rows. References to others stay, unless the column can hold only one.
+/// Adds and removes references to managed rows. References to other rows stay, unless the column can hold only one
+/// reference.
 pub(super) fn reference_changes<'a>(
     row: &'a Row,
     column: Column,
     table: Table,
     ref_type: RefType,
     actual_row: ActualRow<'_>,
-    names: &ReferenceResolver<'a>,
+    resolver: &ReferenceResolver<'a>,
 ) -> ReferenceChanges<'a> {
     // Sorted, as sets of atoms are.
     let actual: Vec<Uuid> = actual_row.column(column.name).into_iter().flat_map(Datum::uuids).collect();
-    let mut kept = vec![false; actual.len()];
-    let mut found = ReferenceChanges::default();
-    let mut add = BTreeSet::new();
+    let mut is_desired = vec![false; actual.len()];
+    let mut changes = ReferenceChanges::default();
+    let mut to_add = BTreeSet::new();
     for key in row.refs(column.name) {
-        let Some(atom) = names.resolve(table, key, &mut found.units) else { continue };
+        let Some(atom) = resolver.resolve(table, key, &mut changes.units) else { continue };
         match atom.as_uuid().and_then(|uuid| actual.binary_search(&uuid).ok()) {
-            Some(at) => kept[at] = true,
-            None => drop(add.insert(atom)),
+            Some(index) => is_desired[index] = true,
+            None => drop(to_add.insert(atom)),
         }
     }
-    let is_ours = |uuid: Uuid| names.actual.key(table, uuid).is_some();
-    let unwanted = |(uuid, kept): (&Uuid, &bool)| (!kept && (column.is_single || is_ours(*uuid))).then_some(*uuid);
-    let drop: BTreeSet<Uuid> = actual.iter().zip(&kept).filter_map(unwanted).collect();
+    let is_managed = |uuid: Uuid| resolver.actual.key(table, uuid).is_some();
+    let surplus_uuid =
+        |(uuid, is_desired): (&Uuid, &bool)| (!is_desired && (column.is_single || is_managed(*uuid))).then_some(*uuid);
+    let to_remove: BTreeSet<Uuid> = actual.iter().zip(&is_desired).filter_map(surplus_uuid).collect();
     if ref_type == RefType::Strong {
-        found.surplus = drop.iter().copied().filter(|uuid| is_ours(*uuid)).collect();
+        changes.surplus = to_remove.iter().copied().filter(|uuid| is_managed(*uuid)).collect();
     }
-    if !drop.is_empty() {
-        found.mutations.push(Mutation::delete(column.name, Datum::set(drop)));
+    if !to_remove.is_empty() {
+        changes.mutations.push(Mutation::delete(column.name, Datum::set(to_remove)));
     }
-    if !add.is_empty() {
-        found.mutations.push(Mutation::insert(column.name, Datum::Set(add)));
+    if !to_add.is_empty() {
+        changes.mutations.push(Mutation::insert(column.name, Datum::Set(to_add)));
     }
-    found
+    changes
 }
 
 impl<'a> ReferenceResolver<'a> {

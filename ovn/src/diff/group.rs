@@ -1,20 +1,24 @@
-//! Groups the steps that must happen together into transactions.
+//! Groups the planned row changes for the OVN northbound database into transactions. A unit is the object that a row
+//! belongs to, such as a network or an ACL. Units that must change together are merged with a union-find structure.
 
 use std::collections::BTreeMap;
 
 use super::{Step, Transaction};
 
-/// One transaction for each unit, or for several that cannot be separated. Those that only delete come first, because
-/// they may free a name that another row needs.
+/// Returns one transaction for each unit, or for each set of units that cannot be separated. Transactions that only
+/// delete come first, because they may free a name that another row needs.
 pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     let mut parents: BTreeMap<&str, &str> = BTreeMap::new();
     for step in &steps {
-        for other in &step.linked_units {
-            let a = find_representative(&parents, step.unit);
-            let b = find_representative(&parents, other);
-            if a != b {
+        for linked_unit in &step.linked_units {
+            let own_representative = find_representative(&parents, step.unit);
+            let linked_representative = find_representative(&parents, linked_unit);
+            if own_representative != linked_representative {
                 // The lesser name is the representative, so that the plan does not depend on the order of steps.
-                parents.insert(a.max(b), a.min(b));
+                parents.insert(
+                    own_representative.max(linked_representative),
+                    own_representative.min(linked_representative),
+                );
             }
         }
     }
@@ -31,9 +35,9 @@ pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
         group.operations.extend(step.operations);
         group.changes.extend(step.changes);
     }
-    let only_deletes = |t: &Transaction| t.operations.iter().all(|o| o.name() == "delete");
-    let (first, then): (Vec<_>, Vec<_>) = groups.into_values().partition(only_deletes);
-    first.into_iter().chain(then).collect()
+    let has_only_deletions = |t: &Transaction| t.operations.iter().all(|o| o.name() == "delete");
+    let (deletions, other_transactions): (Vec<_>, Vec<_>) = groups.into_values().partition(has_only_deletions);
+    deletions.into_iter().chain(other_transactions).collect()
 }
 
 fn find_representative<'a>(parents: &BTreeMap<&'a str, &'a str>, mut unit: &'a str) -> &'a str {

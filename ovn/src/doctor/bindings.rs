@@ -1,4 +1,5 @@
-//! Compares a network with the southbound database: translation, gateways, ports.
+//! Checks a network against the OVN southbound database: whether ovn-northd and the chassis are up to date, and where
+//! its gateway and its ports are bound.
 
 use super::{Component, ExpectedNetwork, Finding, abbreviated_list};
 use crate::southbound::{Bindings, gateway_port};
@@ -14,45 +15,46 @@ pub struct Progress {
     pub waited_secs: u64,
 }
 
-/// Compares one network. Without `progress` it is unknown whether the data is current.
-pub fn bindings(expected: &ExpectedNetwork, found: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
-    let mut all = Vec::new();
-    let translated = progress.is_none_or(|progress| found.translated_nb_cfg >= progress.requested_nb_cfg);
+/// Returns the findings for one network. Without `progress`, it is unknown whether the southbound data is current.
+pub fn bindings(expected: &ExpectedNetwork, southbound: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let is_translated = progress.is_none_or(|progress| southbound.translated_nb_cfg >= progress.requested_nb_cfg);
     if let Some(progress) = progress {
-        all.extend(lag_findings(expected, found, progress));
+        findings.extend(lag_findings(expected, southbound, progress));
     }
-    all.extend(gateway_findings(expected, found));
-    all.extend(port_findings(expected, found, translated));
-    all
+    findings.extend(gateway_findings(expected, southbound));
+    findings.extend(port_findings(expected, southbound, is_translated));
+    findings
 }
 
-fn lag_findings(expected: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Vec<Finding> {
-    let waited = progress.waited_secs;
-    if found.translated_nb_cfg < progress.requested_nb_cfg {
-        let problem = format!("ovn-northd has not translated the northbound database within {waited} s");
+fn lag_findings(expected: &ExpectedNetwork, southbound: &Bindings, progress: &Progress) -> Vec<Finding> {
+    let waited_secs = progress.waited_secs;
+    if southbound.translated_nb_cfg < progress.requested_nb_cfg {
+        let problem = format!("ovn-northd has not translated the northbound database within {waited_secs} s");
         return vec![Finding::error(Component::Southbound, problem, format!("ovn-northd: {LAGGING_REMEDY}"))];
     }
-    let late = found.chassis.iter().filter(|(name, chassis)| {
+    let lagging_chassis = southbound.chassis.iter().filter(|(name, chassis)| {
         expected.members.contains_key(*name) && chassis.applied_nb_cfg < progress.requested_nb_cfg
     });
-    late.map(|(name, _)| {
-        let problem = format!("ovn-controller has not followed the southbound database within {waited} s");
-        let remedy = format!("ovn-controller on {}: {LAGGING_REMEDY}", expected.member_name(name));
-        Finding::error(Component::Host, problem, remedy).on_host(expected.member_name(name))
-    })
-    .collect()
+    lagging_chassis
+        .map(|(name, _)| {
+            let problem = format!("ovn-controller has not followed the southbound database within {waited_secs} s");
+            let remedy = format!("ovn-controller on {}: {LAGGING_REMEDY}", expected.member_name(name));
+            Finding::error(Component::Host, problem, remedy).on_host(expected.member_name(name))
+        })
+        .collect()
 }
 
-fn gateway_findings(expected: &ExpectedNetwork, found: &Bindings) -> Vec<Finding> {
+fn gateway_findings(expected: &ExpectedNetwork, southbound: &Bindings) -> Vec<Finding> {
     let Some(uplink) = &expected.uplink else { return Vec::new() };
-    let mut all = Vec::new();
+    let mut findings = Vec::new();
     for name in &expected.gateways {
         let member = expected.member_name(name);
-        match found.chassis.get(name) {
+        match southbound.chassis.get(name) {
             None => {
                 let problem = format!("{member} is not known to OVN as chassis {name}");
                 let remedy = "is ovn-controller running there, and is ovn-remote of its switch this database?";
-                all.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
+                findings.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
             }
             Some(chassis) if !chassis.mappings.contains_key(uplink) => {
                 let problem = format!(
@@ -60,14 +62,14 @@ fn gateway_findings(expected: &ExpectedNetwork, found: &Bindings) -> Vec<Finding
                 );
                 let remedy =
                     format!("does {member} have the parent of {uplink}? See its log, and ovn-bridge-mappings there");
-                all.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
+                findings.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
             }
             Some(_) => {}
         }
     }
-    let active = found.gateway(&expected.prefix);
-    match (active, expected.gateways.first()) {
-        (_, None) => all.push(Finding::error(
+    let active_gateway = southbound.gateway(&expected.prefix);
+    match (active_gateway, expected.gateways.first()) {
+        (_, None) => findings.push(Finding::error(
             Component::Gateway,
             "no member can be the gateway: no traffic can leave the network",
             "at least one member has to be a chassis: [ovn] in its basaltd.toml",
@@ -78,7 +80,7 @@ fn gateway_findings(expected: &ExpectedNetwork, found: &Bindings) -> Vec<Finding
                 "there is no gateway now: no traffic can leave the network (candidates: {})",
                 abbreviated_list(&candidates)
             );
-            all.push(Finding::error(
+            findings.push(Finding::error(
                 Component::Gateway,
                 problem,
                 format!(
@@ -87,27 +89,36 @@ fn gateway_findings(expected: &ExpectedNetwork, found: &Bindings) -> Vec<Finding
                 ),
             ));
         }
-        (Some(active), Some(first)) if active != first && expected.gateways.iter().any(|name| name == active) => {
-            let problem =
-                format!("{} is the gateway in place of {}", expected.member_name(active), expected.member_name(first));
-            all.push(Finding::note(Component::Gateway, problem, format!("check {}", expected.member_name(first))));
+        (Some(active_gateway), Some(preferred_gateway))
+            if active_gateway != preferred_gateway && expected.gateways.iter().any(|name| name == active_gateway) =>
+        {
+            let problem = format!(
+                "{} is the gateway in place of {}",
+                expected.member_name(active_gateway),
+                expected.member_name(preferred_gateway)
+            );
+            findings.push(Finding::note(
+                Component::Gateway,
+                problem,
+                format!("check {}", expected.member_name(preferred_gateway)),
+            ));
         }
-        (Some(active), Some(_)) if !expected.gateways.iter().any(|name| name == active) => {
-            let problem = format!("{} is the gateway, and should not be", expected.member_name(active));
-            all.push(Finding::error(Component::Gateway, problem, "check the HA_Chassis rows"));
+        (Some(active_gateway), Some(_)) if !expected.gateways.iter().any(|name| name == active_gateway) => {
+            let problem = format!("{} is the gateway, and should not be", expected.member_name(active_gateway));
+            findings.push(Finding::error(Component::Gateway, problem, "check the HA_Chassis rows"));
         }
         (Some(_), Some(_)) => {}
     }
-    all
+    findings
 }
 
-fn port_findings(expected: &ExpectedNetwork, found: &Bindings, translated: bool) -> Vec<Finding> {
-    let mut all = Vec::new();
+fn port_findings(expected: &ExpectedNetwork, southbound: &Bindings, is_translated: bool) -> Vec<Finding> {
+    let mut findings = Vec::new();
     for port in expected.ports.iter().filter(|port| port.is_running) {
         let owner = port.chassis.first().map(|name| expected.member_name(name)).unwrap_or_default();
-        let finding = match found.ports.get(&port.name) {
+        let finding = match southbound.ports.get(&port.name) {
             // Reported once already by `lag_findings`.
-            None if !translated => continue,
+            None if !is_translated => continue,
             None => Finding::error(
                 Component::Port,
                 format!("{} is not in the southbound database", port.label),
@@ -121,26 +132,31 @@ fn port_findings(expected: &ExpectedNetwork, found: &Bindings, translated: bool)
                         "on {owner}: is its interface on the integration bridge (ovs-vsctl show), and is ovn-controller running?"
                     ),
                 ),
-                Some(at) if !port.chassis.is_empty() && !port.chassis.contains(at) => Finding::error(
-                    Component::Port,
-                    format!(
-                        "{} is plugged in on {}, but its instance is on {owner}",
-                        port.label,
-                        expected.member_name(at)
-                    ),
-                    format!("remove the interface from the switch of {}: ovs-vsctl del-port", expected.member_name(at)),
-                ),
-                Some(at) if !binding.up => Finding::error(
+                Some(bound_chassis) if !port.chassis.is_empty() && !port.chassis.contains(bound_chassis) => {
+                    Finding::error(
+                        Component::Port,
+                        format!(
+                            "{} is plugged in on {}, but its instance is on {owner}",
+                            port.label,
+                            expected.member_name(bound_chassis)
+                        ),
+                        format!(
+                            "remove the interface from the switch of {}: ovs-vsctl del-port",
+                            expected.member_name(bound_chassis)
+                        ),
+                    )
+                }
+                Some(bound_chassis) if !binding.up => Finding::error(
                     Component::Port,
                     format!("{} is plugged in and not up: its flows are not installed", port.label),
-                    format!("see the ovn-controller log on {}", expected.member_name(at)),
+                    format!("see the ovn-controller log on {}", expected.member_name(bound_chassis)),
                 ),
                 Some(_) => continue,
             },
         };
-        all.push(finding.on_host(owner));
+        findings.push(finding.on_host(owner));
     }
-    all
+    findings
 }
 
 #[cfg(test)]

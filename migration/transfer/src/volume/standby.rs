@@ -1,6 +1,8 @@
-//! The owner's side of standby copies. Any other operation that needs the whole volume has priority: the transfer ends,
-//! and its receiver retries. Snapshots are taken and removed meanwhile: an initial copy may take longer than the
-//! snapshot interval.
+//! The owner's side of standby copies: sends volumes to the members that keep copies of them. After each transfer the
+//! owner keeps a base snapshot, on which the next incremental transfer builds.
+//!
+//! Any other operation that needs the whole volume has priority: the transfer ends, and its receiver retries. Snapshots
+//! can be taken and removed during a transfer, because an initial copy may take longer than the snapshot interval.
 
 mod round;
 
@@ -33,8 +35,8 @@ pub use round::{RoundRequest, RoundState};
 const MAX_CONCURRENT_SENDS: usize = 3;
 /// How often to check whether another operation waits for the volume.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Seconds for which a base snapshot is kept for a member that is offline. It occupies the space of all data deleted
-/// meanwhile, and would eventually fill the pool.
+/// Seconds for which a base snapshot is kept for a member that is offline. The snapshot occupies the space of all data
+/// deleted meanwhile, and would eventually fill the pool.
 const MAX_OFFLINE_SECS: u64 = 24 * 3600;
 
 /// Exports this host's volumes, for standby copies and for all other transfers.
@@ -58,10 +60,10 @@ impl VolumeSender {
 #[async_trait]
 impl VolumeProvider for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        match self.keeper(request) {
-            Some(keeper) => {
-                let exported = self.export_to(keeper, request).await;
-                exported.map_err(|why| Refusal { passes: why.is_transient(), why: self.with_member_name(&why) })
+        match self.standby_member(request) {
+            Some(standby_member) => {
+                let result = self.export_to(standby_member, request).await;
+                result.map_err(|error| Refusal { passes: error.is_transient(), why: self.with_member_name(&error) })
             }
             None => self.sender.export_volume(request).await,
         }
@@ -72,17 +74,19 @@ impl VolumeProvider for Exporter {
     }
 
     async fn until_recalled(&self, request: &Request) {
-        let Some(keeper) = self.keeper(request) else { return self.sender.until_recalled(request).await };
+        let Some(standby_member) = self.standby_member(request) else {
+            return self.sender.until_recalled(request).await;
+        };
         tokio::select! {
             () = self.sender.until_inconsistent(request) => {}
-            () = self.until_unwanted(keeper, request) => {}
+            () = self.until_unwanted(standby_member, request) => {}
         }
     }
 }
 
 impl Exporter {
-    /// Waits until the copy is no longer wanted, or another operation needs the whole volume.
-    async fn until_unwanted(&self, keeper: NodeId, request: &Request) {
+    /// Waits until the standby copy should not be updated any more, or another operation needs the whole volume.
+    async fn until_unwanted(&self, standby_member: NodeId, request: &Request) {
         let pools = &self.sender.pools;
         let cluster = &self.sender.cluster;
         // While another operation holds the write lock, the export has not begun, so there is nothing to recall.
@@ -91,8 +95,10 @@ impl Exporter {
             tokio::time::sleep(POLL_INTERVAL).await;
             let view = cluster.view();
             let is_wanted = match view.volumes.get(&request.source) {
-                Some(volume) => view.is_copied_to(keeper, volume.id) && view.volume_change_blocker(volume).is_none(),
-                None => copyable_instance(&view, keeper, InstanceId(request.source.0)).is_some(),
+                Some(volume) => {
+                    view.is_copied_to(standby_member, volume.id) && view.volume_change_blocker(volume).is_none()
+                }
+                None => copyable_instance(&view, standby_member, InstanceId(request.source.0)).is_some(),
             };
             if !is_wanted || pools.lock(request.source).is_recalled() {
                 return;
@@ -100,64 +106,73 @@ impl Exporter {
         }
     }
 
-    /// Adds the name of this member to a reason: the pool of the copy has the same name.
-    fn with_member_name(&self, why: &StepError) -> String {
+    /// Formats an error with the name of this member, because the standby copy's pool has the same name as the pool
+    /// here.
+    fn with_member_name(&self, error: &StepError) -> String {
         let view = self.sender.cluster.view();
-        let me = self.sender.cluster.raft_status().me;
-        let name = view.members.get(&me).map_or_else(|| me.to_string(), |member| member.name.to_string());
-        format!("member {name}: {why}")
+        let local_member = self.sender.cluster.raft_status().me;
+        let name =
+            view.members.get(&local_member).map_or_else(|| local_member.to_string(), |member| member.name.to_string());
+        format!("member {name}: {error}")
     }
 
-    /// Returns the member that asks for its standby copy, if the request is for one.
-    fn keeper(&self, request: &Request) -> Option<NodeId> {
+    /// Returns the requesting member, if the request is for a standby copy.
+    fn standby_member(&self, request: &Request) -> Option<NodeId> {
         let view = self.sender.cluster.view();
         view.members.keys().copied().find(|node| VolumeId::standby(request.source, *node) == request.to)
     }
 
-    async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
+    async fn export_to(&self, standby_member: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
         let pools = &self.sender.pools;
-        let me = self.sender.cluster.raft_status().me;
-        let acquired = self.slots.acquire(request.to, !request.describes && request.have.is_empty()).await;
-        // Serializes the snapshots for different copies. The owner keeps no copy itself, so nothing else uses this
-        // lock.
-        let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
+        let local_member = self.sender.cluster.raft_status().me;
+        let send_slot = self.slots.acquire(request.to, !request.describes && request.have.is_empty()).await;
+        // Serializes the snapshots for the standby copies on different members. The owner keeps no standby copy itself,
+        // so nothing else uses the lock with this id.
+        let _snapshot_lock = pools.lock(VolumeId::standby(source, local_member)).write().await;
         let volume_request = VolumeRequest { source, epoch, point, target_epoch: None };
         let (pool, store) = self.sender.check_and_find_pool(&volume_request).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
-        let at_once = pool.is_some_and(|pool| pool.kind.has_instant_clones());
-        let held = self.sender.lock_for_reading(&volume_request, at_once).await?;
+        let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
+        let volume_lock = self.sender.lock_for_reading(&volume_request, has_instant_clones).await?;
         // A resumed transfer may have all its snapshots already.
-        if at_once && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_state(*state)) {
-            take_next_base(&base_snapshots(pools, keeper), &store, request).await?;
+        if has_instant_clones && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_state(*state))
+        {
+            take_next_base(&base_snapshots(pools, standby_member), &store, request).await?;
         }
-        let exported = pools.lock(source).lock_for_export().await;
-        let mut sent = Vec::new();
-        for snapshot in request.snapshots.iter().map(|(taken, _)| *taken).chain(point) {
-            sent.push(pools.lock(snapshot_lock_key(snapshot)).read().await);
+        let export_lock = pools.lock(source).lock_for_export().await;
+        let mut snapshot_locks = Vec::new();
+        for snapshot in request.snapshots.iter().map(|(source_id, _)| *source_id).chain(point) {
+            snapshot_locks.push(pools.lock(snapshot_lock_key(snapshot)).read().await);
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
-        drop(held);
-        let moment = match point {
+        drop(volume_lock);
+        let transfer_snapshot = match point {
             None => self.sender.snapshot_if_written(&store, source, Recurrence::Regular).await?,
             Some(_) => None,
         };
-        let taken = moment.as_ref().map(|moment| moment.snapshot);
+        let transfer_snapshot_id = transfer_snapshot.as_ref().map(|transfer_snapshot| transfer_snapshot.snapshot);
         // The next transfer reuses the files of this snapshot, and then reads only those that have changed.
-        if let Some(snapshot) = taken.or(point.filter(|point| RoundState::is_round_state(*point)))
+        if let Some(snapshot) = transfer_snapshot_id.or(point.filter(|point| RoundState::is_round_state(*point)))
             && request.describes
         {
             store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
-        let freeze = match taken {
+        let freeze = match transfer_snapshot_id {
             Some(snapshot) => Freeze::Taken(snapshot),
-            None if at_once => Freeze::Always,
+            None if has_instant_clones => Freeze::Always,
             None => Freeze::Never,
         };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((moment, exported, sent, acquired)) })
+        Ok(VolumeExport {
+            store,
+            freeze,
+            rate,
+            compress,
+            lock: Box::new((transfer_snapshot, export_lock, snapshot_locks, send_slot)),
+        })
     }
 }
 
@@ -174,18 +189,19 @@ pub fn is_being_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
 
 /// Locks a volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
 pub async fn lock_to_remove_snapshot(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> VolumeGuard {
-    let held = pools.lock(id).lock_for_snapshot().await;
+    let volume_lock = pools.lock(id).lock_for_snapshot().await;
     if !is_being_sent(pools, snapshot) {
-        return held;
+        return volume_lock;
     }
-    drop(held);
+    drop(volume_lock);
     pools.lock(id).write().await
 }
 
-/// Limits how many volumes are sent at once. Initial copies are slow, and leave a permit for the others.
+/// Limits how many volumes are sent at once. Initial copies are slow, so they always leave one permit for incremental
+/// transfers.
 #[derive(Debug)]
 struct SendSlots {
-    all: Arc<Semaphore>,
+    all_transfers: Arc<Semaphore>,
     first_copies: Arc<Semaphore>,
     /// The slot of the transfer to each copy.
     by_copy: Mutex<BTreeMap<VolumeId, Weak<Slot>>>,
@@ -197,7 +213,7 @@ type Slot = Mutex<Vec<OwnedSemaphorePermit>>;
 impl Default for SendSlots {
     fn default() -> Self {
         SendSlots {
-            all: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS)),
+            all_transfers: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS)),
             first_copies: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS - 1)),
             by_copy: Mutex::default(),
         }
@@ -205,105 +221,115 @@ impl Default for SendSlots {
 }
 
 impl SendSlots {
-    async fn acquire(&self, copy: VolumeId, is_first: bool) -> Arc<Slot> {
-        let mut acquired = Vec::new();
-        for permits in is_first.then_some(&self.first_copies).into_iter().chain([&self.all]) {
+    async fn acquire(&self, copy_id: VolumeId, is_first_copy: bool) -> Arc<Slot> {
+        let mut acquired_permits = Vec::new();
+        for permits in is_first_copy.then_some(&self.first_copies).into_iter().chain([&self.all_transfers]) {
             // The semaphores are never closed.
-            acquired.extend(permits.clone().acquire_owned().await);
+            acquired_permits.extend(permits.clone().acquire_owned().await);
         }
-        let slot = Arc::new(Mutex::new(acquired));
-        let mut taken = self.by_copy.lock();
-        taken.retain(|_, slot| slot.strong_count() > 0);
-        taken.insert(copy, Arc::downgrade(&slot));
+        let slot = Arc::new(Mutex::new(acquired_permits));
+        let mut slots_by_copy = self.by_copy.lock();
+        slots_by_copy.retain(|_, slot| slot.strong_count() > 0);
+        slots_by_copy.insert(copy_id, Arc::downgrade(&slot));
         slot
     }
 
     /// Frees the slot of a transfer that waits for its receiver. If the receiver returns, the transfer finishes without
     /// a slot, because it holds locks for which transfers with a slot may be waiting.
-    fn release(&self, copy: VolumeId) {
-        let slot = self.by_copy.lock().remove(&copy);
+    fn release(&self, copy_id: VolumeId) {
+        let slot = self.by_copy.lock().remove(&copy_id);
         if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
             slot.lock().clear();
         }
     }
 }
 
-/// Directories with records of the states that this owner keeps for the next copies, one for each copying member.
+/// The directory with the records of this owner's base snapshots. It has one subdirectory for each member that keeps
+/// standby copies.
 fn directory(pools: &Pools) -> PathBuf {
     pools.host().state_dir.join("standby-states")
 }
 
-fn base_snapshots(pools: &Pools, keeper: NodeId) -> TemporarySnapshots {
-    TemporarySnapshots::new(directory(pools).join(keeper.to_string()))
+fn base_snapshots(pools: &Pools, standby_member: NodeId) -> TemporarySnapshots {
+    TemporarySnapshots::new(directory(pools).join(standby_member.to_string()))
 }
 
-async fn list_recorded(states: &TemporarySnapshots) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
-    states.list_recorded().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
+async fn list_recorded(records: &TemporarySnapshots) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
+    records.list_recorded().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
 }
 
 /// Takes the snapshot that this transfer sends last, as the base for the next transfer. Earlier bases are kept if the
-/// receiver has them, even during a full resend: the old copy stays in use until that is complete.
-async fn take_next_base(states: &TemporarySnapshots, store: &Store, request: &Request) -> Result<(), StepError> {
+/// receiver has them, even during a full resend, because the old copy stays in use until the resend is complete.
+async fn take_next_base(records: &TemporarySnapshots, store: &Store, request: &Request) -> Result<(), StepError> {
     let volume = request.source;
-    let next = request.snapshots.last().map(|(state, _)| *state);
+    let next_base = request.snapshots.last().map(|(state, _)| *state);
     // A receiver that resumes after a disconnect does not report what it has.
     let is_resumed = request.describes && request.have.is_empty();
-    let has = |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
-    for (_, state) in list_recorded(states).await?.into_iter().filter(|(of, _)| *of == volume && !is_resumed) {
-        if next != Some(state) && !has(state) {
-            states.remove_snapshot(store, volume, state).await;
+    let receiver_has =
+        |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
+    for (_, state) in list_recorded(records)
+        .await?
+        .into_iter()
+        .filter(|(recorded_volume, _)| *recorded_volume == volume && !is_resumed)
+    {
+        if next_base != Some(state) && !receiver_has(state) {
+            records.remove_snapshot(store, volume, state).await;
         }
     }
-    let Some(next) = next else { return Ok(()) };
-    let added = states.record(volume, next).await;
-    added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
-    Ok(store.snapshots.take(volume, next).await?)
+    let Some(next_base) = next_base else { return Ok(()) };
+    let record_result = records.record(volume, next_base).await;
+    record_result.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
+    Ok(store.snapshots.take(volume, next_base).await?)
 }
 
-/// Locks the volumes of a round, records the states that the caller is about to take, and removes earlier states that
-/// the keeper does not have. Returns the store of each state, and the locks.
+/// Prepares a round, which is one update of the standby copies of an instance group. Locks its volumes, records the
+/// snapshots that the caller is about to take, and removes earlier base snapshots that the requesting member does not
+/// have. Returns the pool of each volume, and the locks.
 pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
     let records = base_snapshots(&ctx.pools, request.keeper);
     let mut stores = Vec::new();
-    let mut held = Vec::new();
-    for RoundState { volume, state, have } in &request.states {
-        held.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
-        held.push(pools.lock(*volume).read().await);
+    let mut locks = Vec::new();
+    for RoundState { volume, state, have: receiver_snapshots } in &request.states {
+        locks.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
+        locks.push(pools.lock(*volume).read().await);
         let store = pools.get(&ctx.cluster.view().pool_of(*volume).ok_or("one of its volumes no longer exists")?)?;
-        for (of, earlier) in list_recorded(&records).await? {
-            if of == *volume && !have.contains(&earlier) && !is_being_sent(pools, earlier) {
-                records.remove_snapshot(&store, of, earlier).await;
+        for (recorded_volume, earlier_base) in list_recorded(&records).await? {
+            if recorded_volume == *volume
+                && !receiver_snapshots.contains(&earlier_base)
+                && !is_being_sent(pools, earlier_base)
+            {
+                records.remove_snapshot(&store, recorded_volume, earlier_base).await;
             }
         }
-        let added = records.record(*volume, *state).await;
-        added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
+        let record_result = records.record(*volume, *state).await;
+        record_result.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
         stores.push(store);
     }
-    Ok((stores, held))
+    Ok((stores, locks))
 }
 
-/// Removes the base snapshots of standby copies that are no longer updated.
+/// Removes the base snapshots of standby copies that are not updated any more.
 pub async fn sweep(ctx: &Context) {
     let view = ctx.cluster.view();
     let pools = &ctx.pools;
-    let open: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
-    let are_all_pools = open.len() == view.pools.len();
-    let keepers = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
-    let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
-    for keeper in keepers {
-        let states = base_snapshots(pools, keeper);
-        for (volume, state) in list_recorded(&states).await.unwrap_or_default() {
+    let open_stores: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
+    let are_all_pools = open_stores.len() == view.pools.len();
+    let entries = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
+    let standby_members: Vec<NodeId> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for standby_member in standby_members {
+        let records = base_snapshots(pools, standby_member);
+        for (volume, state) in list_recorded(&records).await.unwrap_or_default() {
             let is_kept = view.volume_owner(volume) == Some(ctx.me)
-                && view.is_copied_to(keeper, volume)
-                && may_return(&view, keeper, ctx.clock.now());
+                && view.is_copied_to(standby_member, volume)
+                && may_return(&view, standby_member, ctx.clock.now());
             // Do not wait for the lock: another member's first copy can hold it for days, and a guest must be able to
             // start.
             if !is_kept
-                && let Some(_held) = pools.lock(volume).try_lock_for_snapshot()
+                && let Some(_lock) = pools.lock(volume).try_lock_for_snapshot()
                 && !is_being_sent(pools, state)
             {
-                states.remove_leftover(volume, state, &open, are_all_pools).await;
+                records.remove_leftover(volume, state, &open_stores, are_all_pools).await;
             }
         }
     }
@@ -317,7 +343,8 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
     })
 }
 
-/// Returns an instance with its owner, if `node` keeps a copy of it and its disk is not being moved or replaced.
+/// Returns an instance with its owner and epoch, if `node` keeps a standby copy of it and its disk is not being moved
+/// or replaced.
 pub fn copyable_instance(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     let instance = view.instances.get(&id)?;
     if !view.is_assigned_standby(node, id) {
@@ -325,8 +352,8 @@ pub fn copyable_instance(view: &ClusterState, node: NodeId, id: InstanceId) -> O
     }
     let Placement::On { node: owner, epoch } = instance.placement else { return None };
     let is_replaced = instance.job().is_some();
-    let is_there = instance.has_root_volume() && !is_replaced && instance.run.intent != Intent::Deleted;
-    is_there.then_some((instance, (owner, epoch)))
+    let has_stable_disk = instance.has_root_volume() && !is_replaced && instance.run.intent != Intent::Deleted;
+    has_stable_disk.then_some((instance, (owner, epoch)))
 }
 
 #[cfg(test)]

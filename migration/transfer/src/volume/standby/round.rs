@@ -1,33 +1,35 @@
-//! States of several volumes from one moment. The keeper of a group has them taken before it fetches the first one.
+//! The request for a round, which is one update of the standby copies of an instance group. The member that keeps the
+//! copies asks the owner to take snapshots of all volumes at the same point in time, before it fetches the first one.
 
 use basalt_model::{Epoch, InstanceId, NodeId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use uuid::{Builder, Uuid, Version};
 
-/// Request for the states of one round, sent to the owner of a group.
+/// Request for the snapshots of one round, sent to the owner of an instance group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundRequest {
+    /// The member that keeps the standby copies.
     pub keeper: NodeId,
     /// An instance of the group, and the epoch of its owner.
     pub instance: InstanceId,
     pub epoch: Epoch,
-    /// In the order of the volumes' ids, in which they are locked.
+    /// The snapshots to take, in the order of the volumes' ids, in which the volumes are locked.
     pub states: Vec<RoundState>,
 }
 
-/// The state of one volume.
+/// The requested snapshot of one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundState {
     pub volume: VolumeId,
-    /// From [`RoundState::new_id`].
+    /// The id for the new snapshot, from [`RoundState::new_id`].
     pub state: SnapshotId,
-    /// The snapshots of the copy. Other states of earlier rounds are not needed any more.
+    /// The snapshots that the standby copy has. The owner may remove all other snapshots of earlier rounds.
     pub have: Vec<SnapshotId>,
 }
 
 impl RoundState {
-    /// Returns an id that marks a state as part of a round. A transfer never takes such a state itself: if it is missing,
-    /// a new one would be from another moment.
+    /// Returns an id that marks a snapshot as part of a round. A transfer never takes such a snapshot itself if it is
+    /// missing, because the new snapshot would be from another point in time than the others.
     pub fn new_id() -> SnapshotId {
         SnapshotId(Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid())
     }
