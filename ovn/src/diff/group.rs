@@ -11,13 +11,13 @@ pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     let mut parents: BTreeMap<&str, &str> = BTreeMap::new();
     for step in &steps {
         for linked_unit in &step.linked_units {
-            let own_representative = find_representative(&parents, step.unit);
+            let step_representative = find_representative(&parents, step.unit);
             let linked_representative = find_representative(&parents, linked_unit);
-            if own_representative != linked_representative {
+            if step_representative != linked_representative {
                 // The lesser name is the representative, so that the plan does not depend on the order of steps.
                 parents.insert(
-                    own_representative.max(linked_representative),
-                    own_representative.min(linked_representative),
+                    step_representative.max(linked_representative),
+                    step_representative.min(linked_representative),
                 );
             }
         }
