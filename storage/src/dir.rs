@@ -281,7 +281,7 @@ fn remove_directories(base: &PoolBase, stamp: &PoolStamp, location: &LocationRec
     if existing_stamp.is_none() {
         return Ok(false);
     }
-    let trees = find(base).map_err(io_error)?.trees;
+    let trees = detect_capabilities(base).map_err(io_error)?.trees;
     for (directory, _) in DIRECTORIES {
         trees.remove(&base.join(directory)).map_err(io_error)?;
     }
