@@ -1,5 +1,8 @@
-//! A volume state under construction, in an image that no manifest names. No other member knows the image, so its
-//! client is not recorded, and changes to it need not be crash-safe.
+//! A draft is volume content under construction, in an image that no volume's manifest names yet. No other member knows
+//! the image, so its client need not be recorded for fencing, and changes to it need not be crash-safe.
+//!
+//! The small files of a disk, such as its firmware state, are kept as archives in the volume's register, a key-value
+//! store in the shared storage.
 
 use std::fs::File;
 use std::io;
@@ -24,8 +27,10 @@ pub(crate) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 #[derive(Debug)]
 pub(crate) struct Draft {
+    /// The temporary directory and images, which are removed unless the draft is committed.
     pub(crate) scratch: Scratch,
-    /// The register and the epoch that name its images and archives.
+    /// The name of the volume's register and the epoch, from which the names of the draft's images and archives are
+    /// derived.
     register_name: String,
     epoch: Epoch,
     pub(crate) content: Content,
@@ -97,18 +102,19 @@ impl Draft {
         self.backend().run_blocking("create file system", restrict_mode).await
     }
 
-    /// Makes a clone of a snapshot of `from` the current state. The archives of `from` are read from `register`.
+    /// Makes a clone of a snapshot of `source_state` the current state. The archive of `source_state` is read from
+    /// `register`.
     pub(crate) async fn clone_snapshot(
         &mut self,
         register: &Register<'_>,
-        from: &State,
+        source_state: &State,
         snapshot: &str,
     ) -> Result<(), Error> {
         self.reset().await?;
         let image = self.new_image().await?;
-        let depth = self.backend().clone_image(from, snapshot, &image).await?;
-        let mut state = State { image, depth, size: from.size, files: None };
-        if let Some(archive) = &from.files {
+        let depth = self.backend().clone_image(source_state, snapshot, &image).await?;
+        let mut state = State { image, depth, size: source_state.size, files: None };
+        if let Some(archive) = &source_state.files {
             state.files = Some(self.add_archive(register.get(&archive.key()).await?));
         }
         self.state = Some(state);
@@ -139,8 +145,8 @@ impl Draft {
             return self.export().attached_files().await;
         }
         let state = self.state()?;
-        let packed = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
-        if let Some((_, bytes)) = packed
+        let packed_archive = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
+        if let Some((_, bytes)) = packed_archive
             && !self.has_unpacked_files
         {
             let bytes = bytes.clone();
@@ -160,19 +166,19 @@ impl Draft {
         self.start_export().await?;
         let file = directory.join(disk::DISK_FILE);
         let device = self.export().device();
-        let write = move || {
+        let write_disk = move || {
             disk::copy_data(&File::open(&file)?, &File::options().write(true).open(device)?, size)?;
             std::fs::remove_file(file)
         };
-        self.backend().run_blocking("write disk", write).await
+        self.backend().run_blocking("write disk", write_disk).await
     }
 
     /// Makes a new file system of this size the current state, and copies a directory into it.
     pub(crate) async fn copy_directory(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
         self.create(size).await?;
         let to = self.export().volume_directory;
-        let copy = move || copy::volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
-        self.backend().run_blocking("copy files", copy).await.map_err(|error| match error.kind() {
+        let copy_files = move || copy::volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
+        self.backend().run_blocking("copy files", copy_files).await.map_err(|error| match error.kind() {
             ErrorKind::NoSpace => Error::invalid("size", format!("the files do not fit into {} MiB", size >> 20)),
             ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
                 error
@@ -213,12 +219,12 @@ impl Draft {
     /// Copies the files to a smaller file system. `resize2fs` could not shrink the journal and the inode tables.
     async fn shrink(&mut self, size: u64) -> Result<(), Error> {
         self.attach().await?;
-        let mut smaller = Draft::new(&self.scratch.pool, self.register_name.clone(), self.epoch, self.content);
-        smaller.copy_directory(self.export().volume_directory, size).await?;
-        smaller.flush_and_close().await?;
+        let mut smaller_draft = Draft::new(&self.scratch.pool, self.register_name.clone(), self.epoch, self.content);
+        smaller_draft.copy_directory(self.export().volume_directory, size).await?;
+        smaller_draft.flush_and_close().await?;
         self.reset().await?;
-        self.scratch.adopt_images(&mut smaller.scratch);
-        self.state = smaller.state;
+        self.scratch.adopt_images(&mut smaller_draft.scratch);
+        self.state = smaller_draft.state;
         Ok(())
     }
 
@@ -266,17 +272,20 @@ impl Export<'_> {
     /// Moves the backup partition table to the new end of a grown disk, unless a guest is using the disk.
     pub(crate) async fn extend_partition_table(&self, size: u64) -> Result<(), Error> {
         let device = self.device();
-        let extend = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
-        self.backend.run_blocking("grow disk", extend).await
+        let extend_table =
+            move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
+        self.backend.run_blocking("grow disk", extend_table).await
     }
 }
 
 /// Makes an empty local directory.
 pub(crate) async fn make_empty_directory(backend: &dyn Backend, directory: &Path) -> Result<(), Error> {
     let directory = directory.to_owned();
-    let make = move || -> io::Result<()> {
+    let recreate_directory = move || -> io::Result<()> {
         ignore_missing(std::fs::remove_dir_all(&directory))?;
         make_directory(&directory, 0o700)
     };
-    spawn_blocking("make directory", make).await?.map_err(|error| backend.io_error("make directory", error))
+    spawn_blocking("make directory", recreate_directory)
+        .await?
+        .map_err(|error| backend.io_error("make directory", error))
 }

@@ -1,4 +1,5 @@
-//! Ends exports without an open pool and without the cluster, after their guests have stopped.
+//! Ends exports (the local devices of shared volumes) after their guests have stopped. This needs neither an open pool
+//! nor the cluster.
 
 use std::io;
 use std::path::Path;
@@ -24,31 +25,43 @@ pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &Poo
 
 /// Ends the exports of all volumes. Must run early in the host's shutdown, while the network is up for flushing.
 pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
-    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut ends = Vec::new();
-    for pool in entries(&StorageHost::pools_dir(state_dir)) {
-        let ids = entries(&pool.path().join("devices")).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        ends.extend(ids.map(|id| (pool.path(), id)));
+    let list_entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut exports = Vec::new();
+    for pool_entry in list_entries(&StorageHost::pools_dir(state_dir)) {
+        let ids = list_entries(&pool_entry.path().join("devices"))
+            .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        exports.extend(ids.map(|id| (pool_entry.path(), id)));
     }
-    for ended in join_all(ends.iter().map(|(pool, id)| close_export(runner, pool, *id, SHUTDOWN_TIMEOUT))).await {
-        if let Err(error) = ended {
+    for result in
+        join_all(exports.iter().map(|(pool_directory, id)| close_export(runner, pool_directory, *id, SHUTDOWN_TIMEOUT)))
+            .await
+    {
+        if let Err(error) = result {
             tracing::warn!(%error, "cannot close a shared volume");
         }
     }
 }
 
-async fn close_export(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, step_timeout: Duration) -> io::Result<()> {
-    let base = fs::canonicalize(pool)?;
-    let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
+async fn close_export(
+    runner: &dyn CommandRunner,
+    pool_directory: &Path,
+    id: VolumeId,
+    step_timeout: Duration,
+) -> io::Result<()> {
+    let base = fs::canonicalize(pool_directory)?;
+    let [directory, volume_directory] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
     let running_daemons = find_daemons(&directory)?;
     let mapping = Mapping(&directory);
-    if (!running_daemons.is_empty() || mapping.device().is_some()) && is_mount_point(&volume) {
+    if (!running_daemons.is_empty() || mapping.device().is_some()) && is_mount_point(&volume_directory) {
         // Removing the mount point makes writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
         // Use a timeout instead of a command deadline, because the command cannot be killed while the storage hangs.
-        let unmounted =
-            timeout(step_timeout, runner.run(Invocation::new("sh").args(["-c", script, &path_text(&volume)]))).await;
-        if !matches!(unmounted, Ok(Ok(_))) {
+        let unmount_result = timeout(
+            step_timeout,
+            runner.run(Invocation::new("sh").args(["-c", script, &path_text(&volume_directory)])),
+        )
+        .await;
+        if !matches!(unmount_result, Ok(Ok(_))) {
             tracing::warn!(volume = %id, "closing a volume that cannot be unmounted");
         }
     }
@@ -62,7 +75,7 @@ async fn close_export(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, ste
             tokio::time::sleep(BUSY_PAUSE).await;
         }
     };
-    // If the mapping remains, the next holder fences it.
+    // If the mapping remains, the next member that takes the volume fences it.
     if timeout(step_timeout, unmap).await.is_err() || mapping.find_device_number().is_some() {
         tracing::warn!(volume = %id, "cannot unmap a volume");
     }

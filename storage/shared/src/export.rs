@@ -1,4 +1,5 @@
-//! An image as a file on this host, which `qemu-storage-daemon` serves through FUSE, or as a [`Mapping`].
+//! An export presents an image of the shared storage on this host: as a file that `qemu-storage-daemon` serves through
+//! FUSE, or as a block device of the kernel ([`Mapping`]).
 //!
 //! ```text
 //!   <directory>/export   the FUSE mount
@@ -44,7 +45,8 @@ pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Export<'a> {
     pub(crate) backend: &'a dyn Backend,
     pub(crate) directory: PathBuf,
-    /// The volume's own directory: the mount point of a file system, or the small files of a disk.
+    /// The volume's own directory: the mount point of a file system, or the small files of a disk, such as its firmware
+    /// state.
     pub(crate) volume_directory: PathBuf,
 }
 
@@ -90,10 +92,10 @@ impl Export<'_> {
     /// Maps an image through the kernel's client. Returns `false` if that is not possible. The export must be closed.
     pub(crate) async fn try_map(&self, image: &str) -> Result<bool, Error> {
         let Some(client) = self.backend.kernel_client() else { return Ok(false) };
-        let failed = |error| self.backend.io_error("map image", error);
-        make_directory(&self.directory, 0o700).and_then(|()| self.mapping().record_image(image)).map_err(failed)?;
+        let to_error = |error| self.backend.io_error("map image", error);
+        make_directory(&self.directory, 0o700).and_then(|()| self.mapping().record_image(image)).map_err(to_error)?;
         match client.map(image).await {
-            Ok(device) => self.mapping().record_device(&device).map(|()| true).map_err(failed),
+            Ok(device) => self.mapping().record_device(&device).map(|()| true).map_err(to_error),
             Err(error) => {
                 tracing::warn!(image, error = chain(&error), "cannot use the kernel's RBD client; using FUSE instead");
                 self.unmap(true).await.map(|_| false)
@@ -102,28 +104,28 @@ impl Export<'_> {
     }
 
     async fn unmap(&self, is_forced: bool) -> Result<bool, Error> {
-        let unmapped = self.mapping().unmap(self.backend.runner(), is_forced).await;
-        unmapped.map_err(|error| Error::exec(self.backend.error_context(), "unmap image", error))
+        let result = self.mapping().unmap(self.backend.runner(), is_forced).await;
+        result.map_err(|error| Error::exec(self.backend.error_context(), "unmap image", error))
     }
 
     /// Starts the daemon. The export must be closed.
     pub(crate) async fn start(&self, source: Source<'_>) -> Result<(), Error> {
         let step = "export image";
         self.backend.link().check_reachable()?;
-        let made = make_directory(&self.directory, 0o700).and_then(|()| fs::write(self.fuse_file(), b""));
-        made.map_err(|error| self.backend.io_error(step, error))?;
-        let (mut node, writable) = match source {
+        let prepare_result = make_directory(&self.directory, 0o700).and_then(|()| fs::write(self.fuse_file(), b""));
+        prepare_result.map_err(|error| self.backend.io_error(step, error))?;
+        let (mut node, is_writable) = match source {
             Source::Writable(image) => (self.backend.block_node(image, None), true),
             Source::ReadOnly(image, snapshot) => (self.backend.block_node(image, snapshot), false),
             Source::Overlay(state) => (self.create_overlay(state).await?, true),
         };
         node["node-name"] = "image".into();
-        node["read-only"] = (!writable).into();
+        node["read-only"] = (!is_writable).into();
         // `allow-other` is needed because QEMU inspects its disks after dropping privileges. Only root can open the
         // file.
         let export = json!({
             "type": "fuse", "id": "image", "node-name": "image", "mountpoint": path_text(&self.fuse_file()),
-            "writable": writable, "allow-other": "on",
+            "writable": is_writable, "allow-other": "on",
         });
         let command = Invocation::new(DAEMON)
             .args([
@@ -148,9 +150,10 @@ impl Export<'_> {
     async fn create_overlay(&self, state: &State) -> Result<Value, Error> {
         let file = path_text(&self.directory.join("overlay"));
         let mut backing = self.backend.block_node(&state.image, None);
-        let create = Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
-        self.backend.run_on_host("create overlay", create).await?;
-        // A former holder may still have the image locked.
+        let create_command =
+            Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
+        self.backend.run_on_host("create overlay", create_command).await?;
+        // The member that held the volume before may still have the image locked.
         backing["read-only"] = true.into();
         backing["force-share"] = true.into();
         Ok(json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file }, "backing": backing }))
@@ -183,24 +186,29 @@ impl Export<'_> {
             // No direct I/O is needed: opening the FUSE file drops its page cache.
             None => (self.fuse_file(), None),
         };
-        let read =
+        let read_command =
             Invocation::new("dd").args([&format!("if={}", path_text(&device)), "of=/dev/null", "count=1"]).args(flag);
-        if self.backend.runner().run(read.deadline(LONG_DEADLINE)).await.is_err_and(|error| error.exit_code().is_some())
+        if self
+            .backend
+            .runner()
+            .run(read_command.deadline(LONG_DEADLINE))
+            .await
+            .is_err_and(|error| error.exit_code().is_some())
         {
             return true;
         }
         // Only a write reveals an aborted journal: not all kernels show it in the mount options.
         let directory = self.volume_directory.clone();
         let is_aborted = move || {
-            let created = File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory);
-            Ok(created.is_err_and(|error| matches!(Errno::try_from(error), Ok(Errno::EROFS | Errno::EIO))))
+            let create_result = File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory);
+            Ok(create_result.is_err_and(|error| matches!(Errno::try_from(error), Ok(Errno::EROFS | Errno::EIO))))
         };
         is_writable && self.is_mounted() && self.backend.run_blocking("test volume", is_aborted).await.unwrap_or(false)
     }
 
     /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let mounted = mount(&self.volume_directory);
+        let previous_mount = mount(&self.volume_directory);
         // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
@@ -213,7 +221,7 @@ impl Export<'_> {
             tokio::time::sleep(BUSY_PAUSE).await;
         }
         // A container still has the file system mounted in its own namespace, so restore the host's mount.
-        if let Some(Mount { is_writable }) = mounted {
+        if let Some(Mount { is_writable }) = previous_mount {
             self.mount(is_writable).await?;
         }
         Err(Error::Busy { what: "the volume".into(), why: "stop the instances that use it first".into() })
@@ -231,10 +239,10 @@ impl Export<'_> {
         self.stop_daemon_and_unmap().await
     }
 
-    /// Closes the export of a volume whose data is no longer needed, even if it cannot be flushed, as in a full pool.
+    /// Closes the export of a volume whose data can be discarded, even if it cannot be flushed, as in a full pool.
     pub(crate) async fn discard(&self) -> Result<(), Error> {
-        if let Ok(closed) = tokio::time::timeout(DISCARD_TIMEOUT, self.force_close()).await {
-            return closed;
+        if let Ok(result) = tokio::time::timeout(DISCARD_TIMEOUT, self.force_close()).await {
+            return result;
         }
         for daemon in find_daemons(&self.directory).map_err(|error| self.backend.io_error("close image", error))? {
             daemon.kill().map_err(|error| self.backend.io_error("close image", error))?;
@@ -244,18 +252,18 @@ impl Export<'_> {
     }
 
     async fn stop_daemon_and_unmap(&self) -> Result<(), Error> {
-        let failed = |error| self.backend.io_error("close image", error);
+        let to_error = |error| self.backend.io_error("close image", error);
         if fs::read_dir(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());
         }
-        ignore_missing(fs::remove_file(self.device())).map_err(failed)?;
+        ignore_missing(fs::remove_file(self.device())).map_err(to_error)?;
         if !self.unmap(true).await? {
             return Err(storage_hangs_error());
         }
-        for daemon in find_daemons(&self.directory).map_err(failed)? {
-            if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(failed)? {
-                daemon.kill().map_err(failed)?;
-                daemon.wait_for_exit().await.map_err(failed)?;
+        for daemon in find_daemons(&self.directory).map_err(to_error)? {
+            if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(to_error)? {
+                daemon.kill().map_err(to_error)?;
+                daemon.wait_for_exit().await.map_err(to_error)?;
             }
         }
         // Remove all stacked mounts. The call fails once none is left.
@@ -271,9 +279,10 @@ impl Export<'_> {
                 why: "it is still mounted".into(),
             });
         }
-        let all = [self.volume_directory.clone(), self.directory.clone()];
-        let remove = move || all.iter().try_for_each(|directory| ignore_missing(fs::remove_dir_all(directory)));
-        self.backend.run_blocking("remove directories", remove).await
+        let directories = [self.volume_directory.clone(), self.directory.clone()];
+        let remove_directories =
+            move || directories.iter().try_for_each(|directory| ignore_missing(fs::remove_dir_all(directory)));
+        self.backend.run_blocking("remove directories", remove_directories).await
     }
 }
 

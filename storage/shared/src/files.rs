@@ -1,5 +1,6 @@
 //! The small files beside a disk: firmware variables, the TPM's state, templates. They are in a local directory, so
-//! that nothing is mounted on two members during a live migration, and are saved as an archive. Everything here blocks.
+//! that nothing is mounted on two members during a live migration, and are saved as an archive. All functions here do
+//! blocking I/O.
 
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,10 +20,10 @@ const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// Returns the entries below a directory, parents first, with relative paths.
 fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let mut found = Vec::new();
-    let mut pending = vec![PathBuf::new()];
-    let mut bytes = 0;
-    while let Some(parent) = pending.pop() {
+    let mut entries = Vec::new();
+    let mut unvisited_directories = vec![PathBuf::new()];
+    let mut total_bytes = 0;
+    while let Some(parent) = unvisited_directories.pop() {
         for entry in std::fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
             let path = parent.join(entry.file_name());
@@ -35,17 +36,18 @@ fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
             if is_generated || !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
                 continue;
             }
-            bytes += metadata.len().max(512);
-            if bytes > MAX_BYTES {
-                let why = "the files beside a disk, such as saved memory, exceed the limit of 16 MiB on shared storage";
-                return Err(io::Error::other(why));
+            total_bytes += metadata.len().max(512);
+            if total_bytes > MAX_BYTES {
+                let reason =
+                    "the files beside a disk, such as saved memory, exceed the limit of 16 MiB on shared storage";
+                return Err(io::Error::other(reason));
             }
-            pending.extend(metadata.is_dir().then(|| path.clone()));
-            found.push((path, metadata));
+            unvisited_directories.extend(metadata.is_dir().then(|| path.clone()));
+            entries.push((path, metadata));
         }
     }
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(found)
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(entries)
 }
 
 /// Returns a number that changes with the files.
@@ -73,7 +75,8 @@ pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
             archive.append_link(&mut header, path, std::fs::read_link(source)?)?;
             continue;
         }
-        // The engine may change a file meanwhile, so its length is that of what was read.
+        // The guest's processes may change a file meanwhile, so the header gets the length of the content that was
+        // read.
         let content = if metadata.is_file() { read(directory, &path)? } else { Vec::new() };
         header.set_size(content.len() as u64);
         archive.append_data(&mut header, path, content.as_slice())?;

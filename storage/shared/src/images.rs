@@ -1,5 +1,6 @@
-//! Unpacked images: a register with a manifest, and an image with one snapshot that volumes are cloned from. Members
-//! that unpack the same image at once each add a complete copy.
+//! Unpacked instance images in a shared pool. Each has a register (a key-value store) with a manifest, and an image in
+//! the storage backend with one snapshot that volumes are cloned from. Members that unpack the same image at once each
+//! add a complete copy.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -48,11 +49,11 @@ pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) ->
 /// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Blocks.
 fn file_system_size_for(directory: &Path) -> io::Result<u64> {
     // The default bytes-per-inode ratio of ext4.
-    const INODE: u64 = 16 << 10;
+    const BYTES_PER_INODE: u64 = 16 << 10;
     let mut bytes: u64 = 0;
     Tree::open(directory)?.walk(&mut |_, node, visit| -> io::Result<()> {
         if matches!(visit, Visit::Enter) {
-            bytes = bytes.saturating_add(node.attributes().allocated + INODE);
+            bytes = bytes.saturating_add(node.attributes().allocated + BYTES_PER_INODE);
         }
         Ok(())
     })?;
@@ -64,43 +65,45 @@ impl SharedPool {
         let register = image_register(&*self.backend, fingerprint);
         let origin = format!("image {fingerprint}");
         let keys = register.list_keys().await?;
-        let cloned = match register.read_manifest(&keys).await? {
+        let clone_result = match register.read_manifest(&keys).await? {
             Some(manifest) => {
                 disk::check_content(manifest.content, draft.content, &origin)?;
                 draft.clone_snapshot(&register, &manifest.current, &snapshot_name(BASE_SNAPSHOT, manifest.epoch)).await
             }
             None => Err(Error::not_found(format!("{origin} in {}", self.backend.error_context()))),
         };
-        if matches!(cloned, Err(Error::NotFound { .. })) {
+        if matches!(clone_result, Err(Error::NotFound { .. })) {
             // The image was removed, or the agent was killed, during registration. The next request unpacks the image
             // again.
             register.remove(register::latest_manifest_key(&keys).into_iter().collect()).await?;
         }
-        cloned
+        clone_result
     }
 
-    /// Unpacks an image on the host, where its size and kind are found, and writes it into a draft.
+    /// Unpacks an image on the host, where its size and kind are determined, and writes it into a draft (an image under
+    /// construction).
     async fn unpack(&self, register_name: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
         let backend = &*self.backend;
-        let staging = Scratch::new(self);
-        let into = staging.export().volume_directory;
-        make_empty_directory(backend, &into).await?;
-        let limits = Limits { bytes: reserve::spare_bytes(&into).await?, ..Limits::default() };
-        let job = UnpackJob { error_context: "the state directory", files, target: &into, limits, progress };
+        let scratch = Scratch::new(self);
+        let staging_directory = scratch.export().volume_directory;
+        make_empty_directory(backend, &staging_directory).await?;
+        let limits = Limits { bytes: reserve::spare_bytes(&staging_directory).await?, ..Limits::default() };
+        let job =
+            UnpackJob { error_context: "the state directory", files, target: &staging_directory, limits, progress };
         unpack::unpack(backend.runner(), job).await?;
-        let content = if fs::exists(into.join(disk::DISK_FILE)) { Content::Block } else { Content::Files };
+        let content = if fs::exists(staging_directory.join(disk::DISK_FILE)) { Content::Block } else { Content::Files };
         let mut draft = Draft::new(self, register_name, Epoch::default(), content);
         if content == Content::Block {
-            let to = draft.export().volume_directory;
-            make_empty_directory(backend, &to).await?;
-            backend.run_blocking("unpack image", move || std::fs::rename(into, to)).await?;
+            let draft_directory = draft.export().volume_directory;
+            make_empty_directory(backend, &draft_directory).await?;
+            backend.run_blocking("unpack image", move || std::fs::rename(staging_directory, draft_directory)).await?;
             draft.upload_disk_file().await?;
         } else {
-            let measured = into.clone();
+            let directory_to_measure = staging_directory.clone();
             draft
                 .copy_directory(
-                    into,
-                    backend.run_blocking("measure image", move || file_system_size_for(&measured)).await?,
+                    staging_directory,
+                    backend.run_blocking("measure image", move || file_system_size_for(&directory_to_measure)).await?,
                 )
                 .await?;
         }
@@ -119,13 +122,13 @@ impl Images for SharedPool {
             return Ok(());
         }
         let register = image_register(&*self.backend, fingerprint);
-        let stored = async {
+        let store_image = async {
             let mut draft = self.unpack(register.name.clone(), files, progress).await?;
-            let current = draft.snapshot(BASE_SNAPSHOT, BASE_SNAPSHOT.into()).await?.state;
+            let current_state = draft.snapshot(BASE_SNAPSHOT, BASE_SNAPSHOT.into()).await?.state;
             if self.has(fingerprint).await? {
                 return Ok(());
             }
-            draft.prepare_commit(&register, vec![&current]).await?;
+            draft.prepare_commit(&register, vec![&current_state]).await?;
             let epoch = Epoch::default();
             let content = draft.content;
             let manifest = Manifest {
@@ -134,16 +137,16 @@ impl Images for SharedPool {
                 custom: false,
                 content,
                 remote: false,
-                current,
+                current: current_state,
                 snapshots: Vec::new(),
             };
             let json =
                 serde_json::to_vec(&manifest).map_err(|error| self.backend.io_error("store image", error.into()))?;
             register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await
         };
-        let stored = Box::pin(stored).await;
+        let result = Box::pin(store_image).await;
         self.sweep_scratch().await;
-        stored
+        result
     }
 
     async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {

@@ -10,10 +10,15 @@
 //!               tmp/<n>/               the same for an image that is being built or viewed
 //! ```
 //!
+//! **Terms.** The holder of a volume is the one member that may write to it; a member becomes the holder by a claim.
+//! The register is the volume's key-value store in the shared storage. The manifest lists the volume's images and
+//! snapshots. The target of a live migration joins a volume: it opens it before it claims it. The marker names the
+//! cluster and pool that own the storage.
+//!
 //! **Invariants.** A writer is recorded, or has locked its file, before it writes. A claim fences all writers of
 //! earlier holders before the volume is used. Only guests change an image in place: everything else makes a new image,
-//! and commits a manifest that names it. Images are removed only after a commit has shown that nobody has claimed the
-//! volume since. Data is destroyed only with the consent of the [`Custodian`].
+//! and commits a manifest that names it. Images are removed only after a commit has shown that no other member has
+//! claimed the volume since. Data is destroyed only with the consent of the [`Custodian`].
 //!
 //! **Failure.** Every call can be repeated after a crash or an error. `list` and `find` answer from the local records.
 //! After a timeout, calls fail at once until a probe succeeds.
@@ -76,7 +81,7 @@ pub trait Custodian: Send + Sync + Debug {
     /// Whether another member can be expected to release its volumes by itself.
     fn can_release(&self, node: NodeId) -> bool;
 
-    /// Whether another member has opened the pool, which then has its marker.
+    /// Whether another member has opened the pool, so that the storage must already have its marker.
     fn is_open_elsewhere(&self) -> bool;
 
     /// Whether no guest runs with the volume, or is about to.
@@ -98,7 +103,7 @@ pub struct Member {
 /// An open shared pool. A process must have only one instance per pool directory.
 #[derive(Debug)]
 pub struct SharedPool {
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
     settings: Settings,
     backend: Box<dyn Backend>,
     member: Member,
@@ -106,8 +111,10 @@ pub struct SharedPool {
     base: PathBuf,
     records: Arc<Records>,
     locks: KeyedLocks<VolumeId>,
+    /// Temporary directories and images.
     scratch: scratch::ScratchRegistry,
     capacity: capacity::Capacity,
+    /// When each volume was last used, for the background task.
     activity: Mutex<BTreeMap<VolumeId, upkeep::Activity>>,
     _upkeep: Task<()>,
 }
@@ -119,9 +126,9 @@ impl SharedPool {
         let directory = host.pool_dir(&settings.name);
         let records =
             Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
-        // A member that has mounted another export must not begin a second pool there.
+        // A member that has mounted a different NFS export must not create a second pool there.
         backend.check_ownership(records.volume_ids().is_empty() && !member.custodian.is_open_elsewhere()).await?;
-        let prepare = move || {
+        let make_directories = move || {
             // `volumes` must be searchable by the unprivileged user ids of guests.
             for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {
                 make_directory(&directory.join(name), mode)?;
@@ -129,9 +136,9 @@ impl SharedPool {
             // Canonicalize, because paths are compared with those in the mount table.
             directory.canonicalize()
         };
-        let base = backend.run_blocking("make directories", prepare).await?;
-        let pool = Arc::new_cyclic(|this: &Weak<Self>| SharedPool {
-            this: this.clone(),
+        let base = backend.run_blocking("make directories", make_directories).await?;
+        let pool = Arc::new_cyclic(|weak_self: &Weak<Self>| SharedPool {
+            weak_self: weak_self.clone(),
             settings,
             backend,
             member,
@@ -141,7 +148,7 @@ impl SharedPool {
             scratch: scratch::ScratchRegistry::default(),
             capacity: capacity::Capacity::default(),
             activity: Mutex::default(),
-            _upkeep: spawn("shared pool", upkeep::run(this.clone())),
+            _upkeep: spawn("shared pool", upkeep::run(weak_self.clone())),
         });
         pool.adopt_leftovers()?;
         Ok(pool)
@@ -162,38 +169,38 @@ impl SharedPool {
     }
 
     fn arc(&self) -> Arc<Self> {
-        self.this.upgrade().expect("a pool exists only in its Arc")
+        self.weak_self.upgrade().expect("a pool exists only in its Arc")
     }
 }
 
-/// Removes a pool with its unpacked images. Refused while it has volumes; a missing pool is a success.
+/// Removes a pool with its unpacked images. Refused while it has volumes. Succeeds if the pool does not exist.
 ///
 /// Every member calls this function, possibly much later. The empty OSD pool or directory is therefore kept: it may be
 /// in use again by then.
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
     let backend = settings.new_backend(host);
     let directory = host.pool_dir(&settings.name);
-    let busy = |why: &str| Error::Busy { what: backend.error_context().into(), why: why.into() };
+    let busy_error = |reason: &str| Error::Busy { what: backend.error_context().into(), why: reason.into() };
     let records = Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
     if !records.volume_ids().is_empty() {
-        return Err(busy("this member still has volumes of it"));
+        return Err(busy_error("this member still has volumes of it"));
     }
     if backend.has_marker().await? {
         let stored_images = backend.list_images().await?;
         if stored_images.iter().any(|image| image.starts_with("vol.")) {
-            return Err(busy("it holds volumes"));
+            return Err(busy_error("it holds volumes"));
         }
         for fingerprint in images::fingerprints(&stored_images) {
             images::destroy(&*backend, &fingerprint).await?;
         }
         backend.remove_marker().await?;
     }
-    // Not recursively: something may still be mounted there.
-    let remove = move || {
-        let all = ["records", "volumes", "devices", "tmp", ""].map(|name| directory.join(name));
-        all.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir(directory)))
+    // The directories are not removed recursively, because something may still be mounted there.
+    let remove_directories = move || {
+        let directories = ["records", "volumes", "devices", "tmp", ""].map(|name| directory.join(name));
+        directories.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir(directory)))
     };
-    backend.run_blocking("remove directories", remove).await
+    backend.run_blocking("remove directories", remove_directories).await
 }
 
 /// Returns the version of each driver, or why this host cannot use it.

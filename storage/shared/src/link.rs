@@ -55,9 +55,9 @@ impl StorageLink {
 
     /// Waits until a command may run.
     pub(crate) async fn acquire_permit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        let calls = if command.deadline == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
+        let semaphore = if command.deadline == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
         self.check_reachable()?;
-        let permit = calls.acquire().await.ok();
+        let permit = semaphore.acquire().await.ok();
         self.check_reachable().map(|()| permit)
     }
 

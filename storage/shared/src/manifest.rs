@@ -1,4 +1,5 @@
-//! The manifest, which lists the images and snapshots of a volume. This is a stored format.
+//! The manifest, which lists the images and snapshots of a volume. It is stored in the volume's register, a key-value
+//! store in the shared storage.
 
 use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::{Content, Error, Guid, Point};
@@ -6,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// The first field, so that a later version is refused before any field that it has changed.
+    /// This is the first field, so that a manifest of a later version is refused before any changed field is parsed.
     #[serde(default)]
     pub(crate) version: Version,
     /// The epoch that is stamped on the volume.
     pub(crate) epoch: Epoch,
     /// Whether this is a storage volume, as opposed to the root volume of an instance.
     pub(crate) custom: bool,
-    /// A disk is the image itself. Files and ISO images are in an ext4 on it.
+    /// A disk is the image itself. Files and ISO images are stored in an ext4 file system on the image.
     pub(crate) content: Content,
     /// Whether QEMU opens the image with its own client.
     pub(crate) remote: bool,
@@ -59,11 +60,11 @@ pub(crate) struct State {
     pub(crate) depth: u32,
     /// Size of the image in bytes.
     pub(crate) size: u64,
-    /// The small files of a disk.
+    /// The archive with the small files of a disk, such as its firmware state.
     pub(crate) files: Option<ArchiveName>,
 }
 
-/// Names an archive in the register.
+/// Names an archive in the register, by the epoch in which it was written and a random suffix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ArchiveName(pub(crate) Epoch, pub(crate) String);
 
@@ -71,7 +72,8 @@ pub(crate) struct ArchiveName(pub(crate) Epoch, pub(crate) String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) id: SnapshotId,
-    /// The snapshot's name in the storage. It includes the holder's epoch, so that a former holder cannot overwrite it.
+    /// The snapshot's name in the storage. It includes the epoch, so that a member that held the volume earlier cannot
+    /// overwrite it.
     pub(crate) name: String,
     pub(crate) guid: Guid,
     /// When the snapshot was started, in seconds since the Unix epoch.
@@ -90,7 +92,7 @@ impl Manifest {
         self.content == Content::Block
     }
 
-    /// An ISO image is attached read-only: in a live migration, two members mount its file system.
+    /// An ISO image is attached read-only, because two members mount its file system during a live migration.
     pub(crate) fn is_writable(&self) -> bool {
         self.content != Content::Iso
     }
@@ -100,8 +102,8 @@ impl Manifest {
     }
 
     pub(crate) fn snapshot(&self, id: SnapshotId) -> Result<&Snapshot, Error> {
-        let found = self.snapshots.iter().find(|snapshot| snapshot.id == id);
-        found.ok_or_else(|| Error::not_found(format!("snapshot {id}")))
+        let snapshot_record = self.snapshots.iter().find(|snapshot| snapshot.id == id);
+        snapshot_record.ok_or_else(|| Error::not_found(format!("snapshot {id}")))
     }
 
     pub(crate) fn state(&self, point: Point) -> Result<&State, Error> {

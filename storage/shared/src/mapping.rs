@@ -41,10 +41,12 @@ impl Mapping<'_> {
         self.has_image(device.to_str()?.strip_prefix(DEVICE_PREFIX)?).then_some(device)
     }
 
-    fn has_image(self, number: &str) -> bool {
-        let read = |name| fs::read_to_string(format!("{SYSFS_BUS}/devices/{number}/{name}")).unwrap_or_default();
+    fn has_image(self, device_number: &str) -> bool {
+        let read_attribute =
+            |name| fs::read_to_string(format!("{SYSFS_BUS}/devices/{device_number}/{name}")).unwrap_or_default();
         let image = fs::read_link(self.0.join("image"));
-        image.is_ok_and(|image| image.as_os_str() == read("name").trim_end()) && read("current_snap").trim_end() == "-"
+        image.is_ok_and(|image| image.as_os_str() == read_attribute("name").trim_end())
+            && read_attribute("current_snap").trim_end() == "-"
     }
 
     /// Returns the number of any device of the image.
@@ -57,14 +59,14 @@ impl Mapping<'_> {
     pub(crate) async fn unmap(self, runner: &dyn CommandRunner, is_forced: bool) -> Result<bool, ExecError> {
         while let Some(number) = self.find_device_number() {
             // Unlike `rbd unmap`, this needs neither Ceph's configuration nor udev, which may have ended in a shutdown.
-            let single = format!("{SYSFS_BUS}/remove_single_major");
-            let file = if fs::exists(&single) { single } else { format!("{SYSFS_BUS}/remove") };
+            let single_major_file = format!("{SYSFS_BUS}/remove_single_major");
+            let file = if fs::exists(&single_major_file) { single_major_file } else { format!("{SYSFS_BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
             match runner.run(command.deadline(LONG_DEADLINE)).await {
                 Err(error) if BUSY_MESSAGES.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
                 Err(error) if self.has_image(&number) => return Err(error),
-                // The guard process may have removed the device first.
+                // The lease guard may have removed the device first.
                 Ok(_) | Err(_) => {}
             }
         }

@@ -1,5 +1,6 @@
-//! Local records of the volumes that this member holds. Only the holder changes a manifest, so its record is
-//! authoritative.
+//! Local records of the volumes that this member holds, that is, has claimed for writing. Only the holder changes a
+//! volume's manifest (the list of its images and snapshots), so its record is authoritative. The register is the
+//! volume's key-value store in the shared storage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +19,7 @@ use crate::manifest::{ArchiveName, Manifest};
 pub(crate) struct Record {
     /// Epoch of this member's keys in the register. After a failed rebuild, it is above the manifest's.
     pub(crate) epoch: Epoch,
-    /// Number of the last commit that was attempted.
+    /// Sequence number of the last commit of a manifest that was attempted.
     pub(crate) sequence: u64,
     /// Whether the last commit failed and may still have written its manifest to the register.
     pub(crate) is_in_doubt: bool,
@@ -26,7 +27,8 @@ pub(crate) struct Record {
     pub(crate) is_joined: bool,
     /// `None` while the volume is being claimed, created or destroyed.
     pub(crate) manifest: Option<Manifest>,
-    /// The archive that the directory of a disk was made from, or last saved as.
+    /// The archive of small files (such as firmware state) that the directory of a disk was unpacked from, or last
+    /// saved as.
     pub(crate) unpacked: Option<ArchiveName>,
     /// Digest of the names, sizes and times in that directory when it was unpacked or saved.
     pub(crate) digest: u64,
@@ -42,8 +44,8 @@ impl Record {
         let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.custom);
         let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
         let epoch = self.stamped_epoch().unwrap_or_default();
-        let complete = self.manifest.is_some();
-        FoundVolume { id, owner, epoch, bytes_used: None, complete }
+        let is_complete = self.manifest.is_some();
+        FoundVolume { id, owner, epoch, bytes_used: None, complete: is_complete }
     }
 }
 
@@ -56,7 +58,7 @@ pub(crate) struct Records {
 impl Records {
     /// Loads all records from `directory`. Does blocking I/O.
     pub(crate) fn read(directory: PathBuf) -> io::Result<Self> {
-        let mut all = BTreeMap::new();
+        let mut records = BTreeMap::new();
         let entries = match fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             entries => Some(entries?),
@@ -65,10 +67,10 @@ impl Records {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| name.strip_suffix(".json")?.parse().ok());
             if let Some(id) = id {
-                all.insert(id, serde_json::from_slice(&fs::read(entry.path())?)?);
+                records.insert(id, serde_json::from_slice(&fs::read(entry.path())?)?);
             }
         }
-        Ok(Records { directory, records: Mutex::new(all) })
+        Ok(Records { directory, records: Mutex::new(records) })
     }
 
     pub(crate) fn get(&self, id: VolumeId) -> Option<Record> {
@@ -87,11 +89,11 @@ impl Records {
             Some(record) => directory.replace(name, &serde_json::to_vec(record)?, 0o600)?,
             None => ignore_missing(directory.remove(name))?,
         }
-        let synced = std::fs::File::open(&self.directory).and_then(|directory| directory.sync_all());
+        let sync_result = std::fs::File::open(&self.directory).and_then(|directory| directory.sync_all());
         match record {
             Some(record) => self.records.lock().insert(id, record),
             None => self.records.lock().remove(&id),
         };
-        synced
+        sync_result
     }
 }

@@ -17,7 +17,8 @@ use serde_json::json;
 use super::{Directory, image_path};
 use crate::backend::FileLocks;
 
-/// How long a claim waits for the lock. The default lease of a Linux NFS server is 90 seconds.
+/// How long a member that takes over a volume waits for the lock. The default lease of a Linux NFS server is 90
+/// seconds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Opening a file can take a whole lease too, if the server has delegated it to a host that is lost.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(200);
@@ -31,7 +32,7 @@ impl Directory {
         let node = json!({ "driver": "raw", "size": 512, "file": file }).to_string();
         match self.run("test lock", self.pool_command(script, &[&node]).deadline(OPEN_TIMEOUT)).await {
             Err(error) if chain(&error).contains("Is another process using the image") => Ok(true),
-            tested => tested.map(|_| false),
+            result => result.map(|_| false),
         }
     }
 }
@@ -41,19 +42,19 @@ impl FileLocks for Directory {
     async fn await_writers(&self, image: &str) -> Result<(), Error> {
         // With unsafe mount options, a free lock would not prove that the former holder has stopped writing.
         self.check_mount().await?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         loop {
             match self.is_locked(image).await {
                 // A volume without its image can still be restored or deleted.
                 Ok(false) | Err(Error::NotFound { .. }) => return Ok(()),
-                Ok(true) if begun.elapsed() < LOCK_TIMEOUT => tokio::time::sleep(backoff.next_delay()).await,
+                Ok(true) if started_at.elapsed() < LOCK_TIMEOUT => tokio::time::sleep(backoff.next_delay()).await,
                 Ok(true) => {
-                    let why = "its former holder still has a lock on it: turn that host off, or disconnect it from the \
+                    let reason = "its former holder still has a lock on it: turn that host off, or disconnect it from the \
                                file server";
                     return Err(Error::Busy {
                         what: format!("{}: image {image}", self.link.error_context),
-                        why: why.into(),
+                        why: reason.into(),
                     });
                 }
                 Err(error) => return Err(error),

@@ -7,8 +7,9 @@ use super::scripts::shell_command;
 
 const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
 const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
-/// Prints the file system's type and options, and then up to three flags: `one-kernel`, `recovers-locks` and
-/// `no-io-uring`. `cd` triggers an automount, which `findmnt` lists last.
+/// Prints the file system's type and options, and then up to three flags: `one-kernel` (a file declares that all
+/// members share one kernel, as in tests), `recovers-locks` and `no-io-uring`. `cd` triggers an automount, which
+/// `findmnt` lists last.
 const DESCRIBE_MOUNT_SCRIPT: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
     echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks
     case $mounts in *nfs*) ! grep -qs '[12]' "$3" && said=$(qemu-img bench -f raw -i io_uring -c 1 -U /bin/sh 2>&1 >/dev/null) &&
@@ -20,21 +21,22 @@ impl Directory {
         let description = self.run_as_probe("inspect mount", command).await?;
         let description =
             description.ok_or_else(|| self.invalid_source_error("does not exist: mount it on each member"))?;
-        mount_problem(&String::from_utf8_lossy(&description)).map_or(Ok(()), |why| Err(self.invalid_source_error(&why)))
+        mount_problem(&String::from_utf8_lossy(&description))
+            .map_or(Ok(()), |problem| Err(self.invalid_source_error(&problem)))
     }
 }
 
 /// Returns why the mount is unsafe, if it is, given the output of [`DESCRIBE_MOUNT_SCRIPT`].
 fn mount_problem(description: &str) -> Option<String> {
     let mut words = description.split_whitespace();
-    let kind = words.next().unwrap_or_default();
+    let file_system_type = words.next().unwrap_or_default();
     let options = words.next().unwrap_or_default();
     let options: Vec<&str> = options.split(',').collect();
     let flags: Vec<&str> = words.collect();
     if options.contains(&"ro") {
         return Some("is mounted read-only".into());
     }
-    match kind {
+    match file_system_type {
         "nfs" | "nfs4" if flags.contains(&"recovers-locks") => Some(
             "is on NFS, and lost locks would be taken again: unset the kernel parameter nfs.recover_lost_locks".into(),
         ),
@@ -45,19 +47,19 @@ fn mount_problem(description: &str) -> Option<String> {
                 .into(),
         ),
         "nfs" | "nfs4" => {
-            let why = nfs_problem(&options)?;
-            Some(format!("is mounted {why}: mount it with vers=4.2,hard,lookupcache=none"))
+            let problem = nfs_problem(&options)?;
+            Some(format!("is mounted {problem}: mount it with vers=4.2,hard,lookupcache=none"))
         }
         "ceph" | "fuse.ceph-fuse" => None,
         // For tests. On a file server, it would be unsafe: local locks ignore the grace period after its restart.
         "ext4" | "xfs" | "btrfs" | "zfs" if flags.contains(&"one-kernel") => None,
-        _ => Some(format!("is on {kind}, not on NFS or CephFS: mount it on each member")),
+        _ => Some(format!("is on {file_system_type}, not on NFS or CephFS: mount it on each member")),
     }
 }
 
 fn nfs_problem(options: &[&str]) -> Option<String> {
-    let value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
-    let version = value("vers").unwrap_or_default();
+    let option_value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
+    let version = option_value("vers").unwrap_or_default();
     if version.strip_prefix("4.").is_none_or(|minor| minor == "0") {
         return Some(format!("with NFS {version}"));
     }
@@ -67,7 +69,7 @@ fn nfs_problem(options: &[&str]) -> Option<String> {
     };
     match options.iter().find(is_unsafe) {
         Some(option) => Some(format!("with {option}")),
-        None => (value("lookupcache") != Some("none")).then(|| "without lookupcache=none".into()),
+        None => (option_value("lookupcache") != Some("none")).then(|| "without lookupcache=none".into()),
     }
 }
 

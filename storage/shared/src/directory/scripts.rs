@@ -1,4 +1,5 @@
-//! Runs shell scripts in the pool's directory, and keeps its marker.
+//! Runs shell scripts in the pool's directory, and manages its marker: the file that names the cluster and pool that
+//! own the directory.
 
 use std::io;
 use std::time::Duration;
@@ -65,10 +66,10 @@ impl Directory {
 
     /// Converts the error of a script. The message omits the script's text, which would bury the reason.
     fn classify_error(&self, step: &str, error: ExecError) -> Error {
-        let place = &self.link.error_context;
+        let error_context = &self.link.error_context;
         let stderr = error.stderr().trim();
         if stderr.is_empty() {
-            return Error::exec(place, step, error);
+            return Error::exec(error_context, step, error);
         }
         if stderr.ends_with("Permission denied") {
             return self
@@ -76,14 +77,14 @@ impl Directory {
         }
         let is_full = ["No space left on device", "Disk quota exceeded"].iter().any(|text| stderr.contains(text));
         Error::io(
-            place,
+            error_context,
             step,
             io::Error::new(if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other }, stderr),
         )
     }
 
-    pub(super) fn invalid_source_error(&self, why: &str) -> Error {
-        Error::invalid(&self.link.error_context, format!("{} {why}", self.source))
+    pub(super) fn invalid_source_error(&self, reason: &str) -> Error {
+        Error::invalid(&self.link.error_context, format!("{} {reason}", self.source))
     }
 
     pub(super) fn missing_marker_error(&self) -> Error {
@@ -94,11 +95,12 @@ impl Directory {
 
     /// Returns the text in the marker, if there is one.
     pub(super) async fn read_marker(&self) -> Result<Option<String>, Error> {
-        let found = self.run_as_probe("read marker", shell_command(r#"cat "$1/owner""#, &[&self.root()])).await?;
-        Ok(found.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
+        let content = self.run_as_probe("read marker", shell_command(r#"cat "$1/owner""#, &[&self.root()])).await?;
+        Ok(content.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
 
-    /// Whether the directory has been used by a pool. The marker does not tell, as it is removed before a recovery.
+    /// Whether the directory has been used by a pool. The marker does not show that, because it is removed before a
+    /// recovery.
     pub(super) async fn has_images(&self) -> Result<bool, Error> {
         Ok(self.run_as_probe("inspect pool", shell_command(r#"ls -d "$1/images""#, &[&self.root()])).await?.is_some())
     }

@@ -1,4 +1,5 @@
-//! The ext4 file system on an export, mounted from the kernel's RBD device or from a loop device.
+//! The ext4 file system on an export (an image as a local device or file), mounted from the kernel's RBD device or from
+//! a loop device.
 
 use std::path::Path;
 
@@ -110,17 +111,17 @@ impl Export<'_> {
             .run(command)
             .await
             .map_err(|error| Error::exec(self.backend.error_context(), MOUNT_STEP, error))?;
-        let mounted = self.mount_device(String::from_utf8_lossy(&output.stdout).trim(), options).await;
-        mounted.and(self.release_loop_devices().await)
+        let mount_result = self.mount_device(String::from_utf8_lossy(&output.stdout).trim(), options).await;
+        mount_result.and(self.release_loop_devices().await)
     }
 
     fn loop_devices(&self) -> Result<Vec<String>, Error> {
-        let all = fs::read_dir("/sys/block").map_err(|error| self.backend.io_error("list loop devices", error))?;
-        let devices = all.flatten().map(|device| path_text(&Path::new("/dev").join(device.file_name())));
+        let entries = fs::read_dir("/sys/block").map_err(|error| self.backend.io_error("list loop devices", error))?;
+        let devices = entries.flatten().map(|device| path_text(&Path::new("/dev").join(device.file_name())));
         Ok(devices.filter(|device| loop_setting(device, "backing_file") == path_text(&self.fuse_file())).collect())
     }
 
-    /// Has the kernel remove the export's loop devices as soon as nothing uses them.
+    /// Makes the kernel remove the export's loop devices as soon as nothing uses them.
     pub(crate) async fn release_loop_devices(&self) -> Result<(), Error> {
         for device in self.loop_devices()?.iter().filter(|device| loop_setting(device, "autoclear") == "0") {
             self.backend
@@ -165,12 +166,12 @@ pub(crate) struct Mount {
 
 /// Returns what is mounted at a path, without accessing it.
 pub(crate) fn mount(path: &Path) -> Option<Mount> {
-    let escaped = path_text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
+    let escaped_path = path_text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let mounts = fs::read("/proc/self/mounts").ok()?;
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {
         let mut fields = line.split(' ');
-        let point = fields.nth(1)?;
+        let mount_point = fields.nth(1)?;
         let options = fields.nth(1)?;
-        (point == escaped).then(|| Mount { is_writable: options.starts_with("rw") })
+        (mount_point == escaped_path).then(|| Mount { is_writable: options.starts_with("rw") })
     })
 }
