@@ -151,7 +151,7 @@ fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) 
             let to_sample = |f: &LiveFileSystem| {
                 (
                     format_labels(instance, &[("device", &f.device), ("fstype", &f.kind), ("mountpoint", &f.path)]),
-                    size(f) as f64,
+                    read_size(f) as f64,
                 )
             };
             file_systems(&instance.live).iter().map(to_sample).collect::<Vec<_>>()

@@ -44,7 +44,7 @@ pub struct MigrationStreams {
 
 impl Debug for MigrationStreams {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Lines")
+        f.write_str("MigrationStreams")
     }
 }
 

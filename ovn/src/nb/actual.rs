@@ -56,9 +56,11 @@ impl<'a> ActualRows<'a> {
         };
         self.keys.insert((table, uuid), key);
         match self.rows.get(&(table, key)).copied() {
-            None => drop(self.rows.insert((table, key), actual_row)),
+            None => {
+                self.rows.insert((table, key), actual_row);
+            }
             Some(existing_row) if existing_row.uuid < uuid => {
-                drop(self.duplicates.insert((table, uuid), (key, actual_row)))
+                self.duplicates.insert((table, uuid), (key, actual_row));
             }
             Some(existing_row) => {
                 self.duplicates.insert((table, existing_row.uuid), (key, existing_row));

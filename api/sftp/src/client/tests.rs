@@ -134,7 +134,7 @@ impl FileServers for ListingServer {
                 let mut out = PacketWriter::default();
                 match kind {
                     1 => out.version(),
-                    ask::OPENDIR => out.handle(id, 1),
+                    request_code::OPENDIR => out.handle(id, 1),
                     _ => {
                         let list = &lists[reported.min(lists.len() - 1)];
                         let names: Vec<_> =

@@ -139,7 +139,7 @@ async fn serve_connection(mut stream: TcpStream, client: IpAddr, zones: &watch::
 }
 
 async fn read_request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length = usize::client(stream.read_u16().await?);
+    let length = usize::from(stream.read_u16().await?);
     if length > MAX_REQUEST_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }

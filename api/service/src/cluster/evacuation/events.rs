@@ -80,9 +80,12 @@ mod tests {
     #[test]
     fn a_failover_is_no_move() {
         let mut web = testing::instance("web");
-        let [here, again, there] = [(1, 1), (1, 2), (2, 3)].map(|(node, epoch)| (NodeId(node), Epoch(epoch)));
+        let status = |node, epoch| InstanceStatus { owner: NodeId(node), epoch: Epoch(epoch), may_run: true };
+        let here = status(1, 1);
+        let again = status(1, 2);
+        let there = status(2, 3);
         assert!(is_moved(&web, here, there) && !is_moved(&web, here, again));
-        web.pending.abandoned.insert(here.1);
+        web.pending.abandoned.insert(here.epoch);
         assert!(!is_moved(&web, here, there) && is_moved(&web, there, here));
     }
 }
