@@ -1,7 +1,9 @@
-//! The register of a volume: a key-value map whose operations all members see in the same order.
+//! The register of a volume: a key-value map in the shared storage, whose operations all members see in the same order.
+//! It records which member holds the volume (has claimed it for writing), and the volume's manifest (the list of its
+//! images and snapshots).
 //!
-//! There is no compare-and-set, so every party first adds its key, and then lists the keys. Of two that race, at least
-//! one sees the other. Every key has an epoch, and those of a superseded member are ignored.
+//! There is no compare-and-set, so every member first adds its key, and then lists the keys. If two members race, at
+//! least one sees the other's key. Every key has an epoch, and the keys of a superseded member are ignored.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,13 +23,14 @@ pub(crate) struct Key {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Entry {
-    /// The value is a manifest. The manifest with the highest epoch and sequence number is the current one.
+    /// The value is a manifest with this sequence number. The manifest with the highest epoch and sequence number is
+    /// the current one.
     Manifest(u64),
     /// This member holds the volume, and may have changes that are not in the storage yet.
     Holder(NodeId),
-    /// A client on this member, with its address, may write.
+    /// A Ceph client with this address, on this member, may write.
     Client(NodeId, String),
-    /// The value is an archive of the small files of a disk.
+    /// The value is an archive of the small files of a disk, such as its firmware state.
     Files(String),
 }
 
@@ -113,14 +116,14 @@ impl Register<'_> {
         self.backend.get(&self.name, &key.to_string()).await
     }
 
-    /// Reads the latest complete manifest among the keys. An agent that is killed while it writes one may leave a part
-    /// of it.
+    /// Reads the latest complete manifest among the keys. An agent that is killed while it writes a manifest may leave
+    /// it truncated.
     pub(crate) async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
         let manifests: BTreeSet<&Key> = keys.iter().filter(|key| key.is_manifest()).collect();
         for key in manifests.into_iter().rev() {
             match serde_json::from_slice(&self.get(key).await?) {
                 Err(error) if error.is_eof() => {}
-                parsed => return parsed.map_err(|error| self.backend.io_error("read manifest", error.into())),
+                result => return result.map_err(|error| self.backend.io_error("read manifest", error.into())),
             }
         }
         Ok(None)

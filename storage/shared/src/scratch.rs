@@ -1,5 +1,5 @@
-//! Temporary exports, for images that are being built or viewed. Closing is asynchronous and cannot run in `Drop`, so
-//! the next sweep closes dropped exports.
+//! Scratch space: temporary exports (local devices), for images that are being built or viewed. Closing an export is
+//! asynchronous and cannot run in `Drop`, so dropped exports are closed by the next call of `sweep_scratch`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::{SharedPool, random_suffix};
 
 #[derive(Debug, Default)]
 pub(crate) struct ScratchRegistry {
-    /// Images that no manifest names yet.
+    /// Images that do not belong to a volume yet.
     building_images: Mutex<BTreeSet<String>>,
     dropped: Mutex<Vec<DroppedScratch>>,
-    sweeping: tokio::sync::Mutex<()>,
+    sweep_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Clone)]
@@ -70,9 +70,9 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let dropped = DroppedScratch { directory: self.directory.clone(), images: self.images.clone() };
+        let dropped_scratch = DroppedScratch { directory: self.directory.clone(), images: self.images.clone() };
         self.disown_images();
-        self.pool.scratch.dropped.lock().push(dropped);
+        self.pool.scratch.dropped.lock().push(dropped_scratch);
     }
 }
 
@@ -92,22 +92,22 @@ impl SharedPool {
 
     /// Closes and removes the dropped exports. Failures are retried by the next sweep.
     pub(crate) async fn sweep_scratch(&self) {
-        let _guard = self.scratch.sweeping.lock().await;
-        let all = self.scratch.dropped.lock().clone();
-        for dropped in all {
-            match self.remove_scratch(&dropped).await {
-                Ok(()) => self.scratch.dropped.lock().retain(|other| other.directory != dropped.directory),
+        let _guard = self.scratch.sweep_lock.lock().await;
+        let dropped_scratches = self.scratch.dropped.lock().clone();
+        for dropped_scratch in dropped_scratches {
+            match self.remove_scratch(&dropped_scratch).await {
+                Ok(()) => self.scratch.dropped.lock().retain(|entry| entry.directory != dropped_scratch.directory),
                 Err(error) => tracing::debug!(%error, "cannot remove a temporary image yet"),
             }
         }
     }
 
-    async fn remove_scratch(&self, dropped: &DroppedScratch) -> Result<(), Error> {
-        let export = self.export_in(dropped.directory.clone());
+    async fn remove_scratch(&self, dropped_scratch: &DroppedScratch) -> Result<(), Error> {
+        let export = self.export_in(dropped_scratch.directory.clone());
         export.force_close().await?;
         export.remove().await?;
         // Reverse order removes clones before their parents.
-        for image in dropped.images.iter().rev() {
+        for image in dropped_scratch.images.iter().rev() {
             self.backend.remove_image(image).await?;
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::directory::{self, Directory};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub(crate) name: PoolName,
-    /// The text in the pool's marker.
+    /// The text in the pool's marker, which identifies the owner of the storage.
     marker_text: String,
     storage: Storage,
 }
@@ -48,10 +48,10 @@ impl Settings {
     }
 
     pub(crate) fn new_backend(&self, host: &StorageHost) -> Box<dyn Backend> {
-        let Settings { name, marker_text: owner, storage } = self.clone();
+        let Settings { name, marker_text, storage } = self.clone();
         match storage {
-            Storage::Ceph(settings) => Box::new(Ceph::new(host, &name, settings, owner)),
-            Storage::Directory(source) => Box::new(Directory::new(host, &name, source, owner)),
+            Storage::Ceph(settings) => Box::new(Ceph::new(host, &name, settings, marker_text)),
+            Storage::Directory(source) => Box::new(Directory::new(host, &name, source, marker_text)),
         }
     }
 }

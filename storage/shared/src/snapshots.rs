@@ -16,7 +16,7 @@ use crate::scratch::Scratch;
 use crate::{SharedPool, files};
 
 impl LockedVolume<'_> {
-    /// Takes a snapshot of the current image, and returns the state in it.
+    /// Takes a snapshot of the current image, and returns the description of its content.
     pub(crate) async fn snapshot_current(&self, snapshot: &str) -> Result<State, Error> {
         let manifest = self.manifest()?;
         self.pool.check_space().await?;
@@ -25,16 +25,16 @@ impl LockedVolume<'_> {
             self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await?;
             return Ok(self.manifest()?.current);
         }
-        // Mounting also replays the journal that a lost holder has left.
+        // Mounting also replays the journal that a lost member has left.
         let root = self.attach().await?.volume().join(ROOTFS);
         self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
         self.pool.record_frozen(self.id);
-        let taken = match self.export().set_frozen(true).await {
+        let snapshot_result = match self.export().set_frozen(true).await {
             Ok(()) => self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await,
-            failed => failed,
+            failure => failure,
         };
         self.thaw().await;
-        taken.map(|()| manifest.current)
+        snapshot_result.map(|()| manifest.current)
     }
 
     async fn view(&self, point: Point) -> Result<TreeView, Error> {
@@ -46,8 +46,8 @@ impl LockedVolume<'_> {
             let open_directory = directory.clone();
             // An open directory keeps the file system mounted.
             let open_directory = backend.run_blocking("view volume", move || File::open(open_directory)).await?;
-            let map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
-            return Ok(TreeView::new(directory, map, Some(Box::new(open_directory))));
+            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
+            return Ok(TreeView::new(directory, id_map, Some(Box::new(open_directory))));
         }
         let snapshot = match point {
             Point::Now => self.flush().await.map(|()| None)?,
@@ -58,7 +58,7 @@ impl LockedVolume<'_> {
 }
 
 impl SharedPool {
-    /// Opens the current image of a volume, or its snapshot, for reading. That needs no claim.
+    /// Opens the current image of a volume, or its snapshot, for reading. This member need not hold the volume.
     pub(crate) async fn view_state(
         &self,
         id: VolumeId,
@@ -79,13 +79,13 @@ impl SharedPool {
         let Some(archive) = &state.files else {
             export.mount(replays_journal).await?;
             let root = directory.join(ROOTFS);
-            let map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
-            let view = TreeView::new(directory, map, Some(Box::new(scratch)));
+            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
+            let view = TreeView::new(directory, id_map, Some(Box::new(scratch)));
             return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.begun)));
         };
         let bytes = self.register(id).get(&archive.key()).await?;
-        let into = directory.clone();
-        self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &into)).await?;
+        let target_directory = directory.clone();
+        self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &target_directory)).await?;
         Ok(TreeView::new(directory, None, Some(Box::new(scratch))).with_device(device))
     }
 }
@@ -94,14 +94,14 @@ impl SharedPool {
 impl Snapshots for SharedPool {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         let volume = self.lock_and_claim(id, Access::Change).await?;
-        let begun = filesystem::unix_time();
+        let begun_at = filesystem::unix_time();
         if volume.manifest()?.snapshot(snapshot).is_ok() {
             return Ok(());
         }
         let name = snapshot_name(snapshot, volume.record().epoch);
         let state = volume.snapshot_current(&name).await?;
         let mut manifest = volume.manifest()?;
-        manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), begun, state });
+        manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), begun: begun_at, state });
         volume.commit(manifest).await
     }
 
@@ -111,7 +111,11 @@ impl Snapshots for SharedPool {
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         let manifest = self.current_record(id).await?.and_then(|record| record.manifest);
-        Ok(manifest.into_iter().flat_map(|manifest| manifest.snapshots).map(|taken| (taken.id, taken.guid)).collect())
+        Ok(manifest
+            .into_iter()
+            .flat_map(|manifest| manifest.snapshots)
+            .map(|snapshot| (snapshot.id, snapshot.guid))
+            .collect())
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
@@ -123,16 +127,16 @@ impl Snapshots for SharedPool {
             match draft.resize_with_content(manifest.current.size).await {
                 // If the files do not fit into the current size, the volume keeps the snapshot's size.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
-                fitted => fitted?,
+                result => result?,
             }
         }
-        let current = draft.seal().await?;
-        volume.commit_draft(draft, Manifest { current, ..manifest }).await
+        let current_state = draft.seal().await?;
+        volume.commit_draft(draft, Manifest { current: current_state, ..manifest }).await
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        // A commit may have failed because the pool is full. Free the snapshot's space first, so that it can be
-        // repeated.
+        // A commit of the volume's manifest may have failed because the pool is full. Free the snapshot's space first,
+        // so that the commit can be repeated.
         let manifest_in_doubt =
             self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
         if let Some(Ok(Snapshot { name, state, .. })) =
@@ -143,10 +147,10 @@ impl Snapshots for SharedPool {
         let volume = self.lock_and_claim(id, Access::Change).await?;
         let Some(mut manifest) = volume.record().manifest else { return Ok(()) };
         let Ok(Snapshot { name, state, .. }) = manifest.snapshot(snapshot).cloned() else { return Ok(()) };
-        // Remove the snapshot before the commit, after which a retry could no longer find the image.
+        // Remove the snapshot before the commit, because a retry after the commit could not find the image.
         self.backend.remove_snapshot(&state.image, &name).await?;
-        manifest.snapshots.retain(|taken| taken.id != snapshot);
-        let is_unused = manifest.states().all(|other| other.image != state.image);
+        manifest.snapshots.retain(|entry| entry.id != snapshot);
+        let is_unused = manifest.states().all(|other_state| other_state.image != state.image);
         volume.commit(manifest).await?;
         if is_unused {
             volume.collect_garbage().await;

@@ -12,33 +12,34 @@ use crate::SharedPool;
 pub struct StoredVolume {
     /// The epoch that is stamped on the volume.
     pub epoch: Epoch,
-    /// The lowest epoch under which a claim fences all of its holders and clients.
+    /// The lowest epoch under which a new owner fences all earlier owners and clients of the volume.
     pub next_epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
     pub view: Result<TreeView, Error>,
 }
 
 impl SharedPool {
-    /// Returns the ids of all volumes that have images, whoever holds them.
+    /// Returns the ids of all volumes that have images, whichever member holds them.
     pub async fn stored_ids(&self) -> Result<BTreeSet<VolumeId>, Error> {
-        let id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
-        Ok(self.backend.list_images().await?.iter().filter_map(id).collect())
+        let parse_volume_id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
+        Ok(self.backend.list_images().await?.iter().filter_map(parse_volume_id).collect())
     }
 
-    /// Claims a volume that the cluster does not know yet. This member then lists it, like one in a local pool.
+    /// Takes over a volume that the cluster does not know yet. This member then lists it, like a volume in a local
+    /// pool.
     pub async fn adopt(&self, id: VolumeId, epoch: Epoch) -> Result<(), Error> {
         Box::pin(self.lock(id).await.claim(epoch)).await
     }
 
     /// Opens a volume for reading. `None` if it was never complete.
     pub async fn open_stored(&self, id: VolumeId) -> Result<Option<StoredVolume>, Error> {
-        // Otherwise, the exports of all earlier views could still be running.
+        // Close the temporary exports of earlier views first, whose daemons could otherwise all still be running.
         self.sweep_scratch().await;
         let register = self.register(id);
         let keys = register.list_keys().await?;
         let Some(manifest) = register.read_manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
-        let snapshots = manifest.snapshots.iter().map(|taken| taken.id).collect();
+        let snapshots = manifest.snapshots.iter().map(|snapshot| snapshot.id).collect();
         let view = self.view_state(id, &manifest.current, None).await;
         Ok(Some(StoredVolume { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }

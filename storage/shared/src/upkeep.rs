@@ -1,5 +1,6 @@
-//! Background maintenance of a pool: saves the small files of disks, claims joined volumes, closes idle exports, and
-//! removes temporary images. Each volume has its own task, so a blocked volume does not delay the others.
+//! Background maintenance of a pool. It saves the small files of disks (such as firmware state), claims the volumes
+//! that a live migration has opened on this member, closes idle exports (the local devices of volumes), and removes
+//! temporary images. Each volume has its own task, so a blocked volume does not delay the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -73,8 +74,8 @@ impl SharedPool {
     }
 
     pub(crate) fn cached_usage(&self, id: VolumeId, image: &str) -> Option<u64> {
-        let (cached_image, bytes, at) = self.with_activity(id, |activity| activity.usage.clone())?;
-        (cached_image == image && at.elapsed() < USAGE_CACHE_TIME).then_some(bytes)
+        let (cached_image, bytes, measured_at) = self.with_activity(id, |activity| activity.usage.clone())?;
+        (cached_image == image && measured_at.elapsed() < USAGE_CACHE_TIME).then_some(bytes)
     }
 
     /// Takes over the exports and temporary directories of an earlier process. That process may have been killed during
@@ -105,9 +106,10 @@ impl SharedPool {
             drop(volume);
             return self.lock_and_claim(id, Access::Change).await?.save_files().await;
         }
-        let is_due =
-            self.with_activity(id, |activity| activity.last_attached.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT));
-        if is_due && !manifest.remote {
+        let has_idle_timeout_passed = self.with_activity(id, |activity| {
+            activity.last_attached.is_some_and(|attached_at| attached_at.elapsed() > IDLE_TIMEOUT)
+        });
+        if has_idle_timeout_passed && !manifest.remote {
             volume.close_if_idle().await?;
         }
         Ok(())

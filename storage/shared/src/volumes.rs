@@ -1,4 +1,5 @@
-//! The volumes of a pool.
+//! Implements `Volumes` for a shared pool. A volume's manifest lists its images and snapshots, and its record is this
+//! member's local copy of the manifest. A member claims a volume before it may write to it.
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
@@ -41,11 +42,11 @@ impl LockedVolume<'_> {
             self.attach().await?;
             let device = export.device();
             // Grow the image through the export, which is the only way for the daemon to learn the new size.
-            let grow = move || {
+            let grow_file = move || {
                 let file = std::fs::File::options().write(true).open(device)?;
                 if file.metadata()?.len() < size { file.set_len(size) } else { Ok(()) }
             };
-            self.run_blocking("grow disk", grow).await?;
+            self.run_blocking("grow disk", grow_file).await?;
             export.extend_partition_table(size).await?;
         } else {
             // An interrupted call may have left an export.
@@ -54,17 +55,17 @@ impl LockedVolume<'_> {
             backend.grow_image(image, size).await?;
             // A running guest moves its backup partition table itself.
             if is_unused {
-                let extended = match self.export_and_record_client(image, &[]).await {
+                let extend_result = match self.export_and_record_client(image, &[]).await {
                     Ok(()) => export.extend_partition_table(size).await,
-                    failed => failed,
+                    failure => failure,
                 };
-                export.force_close().await.and(extended)?;
+                export.force_close().await.and(extend_result)?;
             }
         }
         // Read the actual size: an interrupted call may have grown the image further.
         let size = backend.image_size(image).await?;
         self.commit(Manifest { current: State { size, ..manifest.current }, ..manifest }).await?;
-        // The engine reads the size from the disk's description.
+        // The instance driver reads the size from the disk's description.
         self.attach().await.map(drop)
     }
 
@@ -72,17 +73,17 @@ impl LockedVolume<'_> {
     async fn resize_files(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
         match self.detach().await {
             Err(Error::Busy { .. }) => {
-                let why =
+                let reason =
                     "a file system on shared storage cannot be resized while it is in use: stop its instances first";
-                return Err(Error::invalid("size", why));
+                return Err(Error::invalid("size", reason));
             }
-            detached => detached?,
+            result => result?,
         }
         let mut draft = self.new_draft(manifest.content);
         self.clone_into(&mut draft, Point::Now).await?;
         draft.resize_with_content(size).await?;
-        let current = draft.seal().await?;
-        self.commit_draft(draft, Manifest { current, ..manifest }).await.map(drop)
+        let current_state = draft.seal().await?;
+        self.commit_draft(draft, Manifest { current: current_state, ..manifest }).await.map(drop)
     }
 }
 
@@ -99,7 +100,7 @@ impl Volumes for SharedPool {
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
         let record = match self.current_record(id).await? {
-            // A volume can be deleted before this member has ever used it, so check the register.
+            // A volume can be deleted before this member has ever used it, so check its keys in the shared storage.
             None if self.member.custodian.custody(id) == Custody::Delete => {
                 (!self.register(id).list_keys().await?.is_empty()).then(Record::default)
             }
@@ -143,19 +144,21 @@ impl Volumes for SharedPool {
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         // Return early without a claim if the size is unchanged: every start calls this, even on the target of an
         // uncommitted live migration.
-        let current = self.current_manifest(id).await?;
-        let is_new = |size: &u64| current.content == Content::Iso || disk::aligned_size(*size) != current.current.size;
-        let Some(size) = size.filter(is_new) else { return Ok(()) };
+        let current_manifest = self.current_manifest(id).await?;
+        let is_change = |size: &u64| {
+            current_manifest.content == Content::Iso || disk::aligned_size(*size) != current_manifest.current.size
+        };
+        let Some(size) = size.filter(is_change) else { return Ok(()) };
         let volume = self.lock_and_claim(id, Access::Change).await?;
         let manifest = volume.manifest()?;
-        let rounded = disk::aligned_size(size);
+        let aligned_size = disk::aligned_size(size);
         match manifest.content {
             Content::Iso => disk::grow(volume.attach().await?.volume(), size),
-            Content::Block if rounded < manifest.current.size => {
+            Content::Block if aligned_size < manifest.current.size => {
                 Err(disk::cannot_shrink_error(manifest.current.size, size))
             }
-            Content::Block => volume.grow_disk(manifest, rounded).await,
-            Content::Files => volume.resize_files(manifest, rounded).await,
+            Content::Block => volume.grow_disk(manifest, aligned_size).await,
+            Content::Files => volume.resize_files(manifest, aligned_size).await,
         }
     }
 
