@@ -1,8 +1,8 @@
 //! Pools on btrfs.
 //!
 //! ```text
-//! a file of our own, a device   mounted on the pool's directory      <pool>/...   as in a pool of plain directories,
-//! a directory of the operator      used as it is                                  but each tree is a subvolume
+//! a loop file or a device       mounted on the pool's directory      <pool>/...   as in a pool of plain directories,
+//! a directory of the operator   used as it is                                     but each tree is a subvolume
 //! ```
 //!
 //! The driver for plain directories ([`crate::dir`]) manages the pool, and makes every change atomically. Only
@@ -11,7 +11,7 @@
 //!
 //! A stream from another server is untrusted, so this crate [applies](apply) it instead of `btrfs receive`.
 //!
-//! Needs Linux 5.15 and `mkfs.btrfs`; `btrfs` for sending.
+//! Needs Linux 5.15 and `mkfs.btrfs`. Sending also needs the program `btrfs`.
 
 pub mod apply;
 mod counted;

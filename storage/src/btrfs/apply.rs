@@ -1,8 +1,9 @@
-//! Applies the commands of a Btrfs send stream to a directory, on any file system.
+//! Applies the commands of a Btrfs send stream to a directory, on any file system. A stream describes one state of a
+//! volume, either completely or as changes to a parent state.
 //!
 //! A stream comes from another server but contains data from a guest, so nothing in it is trusted: every path is opened
-//! through [`crate::confined`], which follows no link, and only regular files are written. That is why this is not left
-//! to `btrfs receive`, which a stream can make write through links and device nodes. Blocks.
+//! through [`crate::confined`], which follows no link, and only regular files are written. `btrfs receive` is not used,
+//! because a stream can make it write through links and device nodes. All functions here do blocking I/O.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -30,10 +31,10 @@ pub(crate) struct Target<'a> {
 }
 
 /// Applies all commands up to the end mark of a stream.
-pub(crate) fn apply(target: Target<'_>, head: StreamHeader, stream: &mut Stream<impl Read>) -> io::Result<()> {
+pub(crate) fn apply(target: Target<'_>, header: StreamHeader, stream: &mut Stream<impl Read>) -> io::Result<()> {
     let parent_state = target.parent_state.map(Tree::open).transpose()?;
     let tree = Tree::open(target.directory)?;
-    let mut applier = CommandApplier { tree, parent_state, is_volume: target.is_volume, head, open_file: None };
+    let mut applier = CommandApplier { tree, parent_state, is_volume: target.is_volume, header, open_file: None };
     loop {
         match stream.next_command()? {
             Command { kind: Kind::End, .. } => return Ok(()),
@@ -46,8 +47,8 @@ struct CommandApplier {
     tree: Tree,
     parent_state: Option<Tree>,
     is_volume: bool,
-    head: StreamHeader,
-    /// The file that was written last: most commands write to the same one as the command before.
+    header: StreamHeader,
+    /// The file that was written last. It stays open, because consecutive commands usually write to the same file.
     open_file: Option<(PathBuf, File)>,
 }
 
@@ -106,11 +107,11 @@ impl CommandApplier {
 
     /// Opens the regular file at `path` for writing, or returns the cached one.
     fn open_for_write(&mut self, path: &Path) -> io::Result<&File> {
-        let written = match self.open_file.take().filter(|(written, _)| written == path) {
-            Some(written) => written,
+        let entry = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
+            Some(entry) => entry,
             None => (path.to_owned(), self.tree.open_for_write(path)?),
         };
-        Ok(&self.open_file.insert(written).1)
+        Ok(&self.open_file.insert(entry).1)
     }
 
     /// Applies a clone command, which copies a range from a file of the new state or of the parent state.
@@ -118,8 +119,8 @@ impl CommandApplier {
         let source_uuid = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
         let from = match &self.parent_state {
-            _ if source_uuid == self.head.state => self.tree.open_file(source)?,
-            Some(parent_state) if Some(source_uuid) == self.head.parent => parent_state.open_file(source)?,
+            _ if source_uuid == self.header.state => self.tree.open_file(source)?,
+            Some(parent_state) if Some(source_uuid) == self.header.parent => parent_state.open_file(source)?,
             Some(_) | None => return Err(malformed_error("shares data with another volume")),
         };
         copy_range(&from, self.open_for_write(path)?, command)
@@ -128,13 +129,13 @@ impl CommandApplier {
 
 /// Applies a write command. Zeros become a hole, because version 1 streams and older kernels send holes as zeros.
 pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
-    let at = command.number(Attribute::Offset)?;
+    let offset = command.number(Attribute::Offset)?;
     let data = command.value(Attribute::Data)?;
     if !sparse::is_zero(data) {
-        return sparse::write_data(file, at, data);
+        return sparse::write_data(file, offset, data);
     }
-    sparse::punch_hole(file, at, data.len() as u64)?;
-    let end = at.saturating_add(data.len() as u64);
+    sparse::punch_hole(file, offset, data.len() as u64)?;
+    let end = offset.saturating_add(data.len() as u64);
     if file.metadata()?.len() < end { file.set_len(end) } else { Ok(()) }
 }
 
@@ -149,14 +150,14 @@ pub fn punch_hole(file: &File, command: Command<'_>) -> io::Result<()> {
 
 /// Copies the range of a clone command, with a reflink if the file system supports that.
 pub fn copy_range(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
-    let mut read_at = command.number(Attribute::CloneOffset)?;
-    let mut write_at = command.number(Attribute::Offset)?;
-    let mut remaining = command.number(Attribute::CloneLength)?;
-    while remaining > 0 {
-        let chunk_bytes = usize::try_from(remaining).unwrap_or(usize::MAX).min(1 << 30);
-        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), chunk_bytes)? {
+    let mut read_offset = command.number(Attribute::CloneOffset)?;
+    let mut write_offset = command.number(Attribute::Offset)?;
+    let mut remaining_bytes = command.number(Attribute::CloneLength)?;
+    while remaining_bytes > 0 {
+        let chunk_bytes = usize::try_from(remaining_bytes).unwrap_or(usize::MAX).min(1 << 30);
+        match copy_file_range(from, Some(&mut read_offset), to, Some(&mut write_offset), chunk_bytes)? {
             0 => return Err(malformed_error("shares data that is not there")),
-            copied => remaining = remaining.saturating_sub(copied as u64),
+            copied_bytes => remaining_bytes = remaining_bytes.saturating_sub(copied_bytes as u64),
         }
     }
     Ok(())
@@ -164,14 +165,14 @@ pub fn copy_range(from: &File, to: &File, command: Command<'_>) -> io::Result<()
 
 /// Applies a chown command. `ids` translates the IDs that the sending server has shifted.
 pub fn set_owner(node: &Node, command: Command<'_>, ids: &ForeignIdMap) -> io::Result<()> {
-    let id = |attribute| match command.small(attribute)? {
+    let read_id = |attribute| match command.small(attribute)? {
         u32::MAX => Err(malformed_error("has an invalid owner")),
         id => Ok(id),
     };
-    node.chown(ids.user(id(Attribute::Uid)?), ids.group(id(Attribute::Gid)?))?;
+    node.chown(ids.user(read_id(Attribute::Uid)?), ids.group(read_id(Attribute::Gid)?))?;
     // Restore the set-uid and set-gid bits that chown has cleared: a stream includes a mode only if it has changed.
     match node.attributes() {
-        found if found.kind == NodeKind::File && found.mode & 0o6000 != 0 => node.chmod(found.mode),
+        attributes if attributes.kind == NodeKind::File && attributes.mode & 0o6000 != 0 => node.chmod(attributes.mode),
         _ => Ok(()),
     }
 }
@@ -183,20 +184,20 @@ pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>>
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
         return Ok(None);
     }
-    let done = if command.kind == Kind::RemoveXattr {
+    let result = if command.kind == Kind::RemoveXattr {
         node.remove_xattr(name)
     } else {
         node.set_xattr(name, command.value(Attribute::XattrValue)?)
     };
     let name = name.as_encoded_bytes();
-    match done.as_ref().err().and_then(Errno::from_io_error) {
+    match result.as_ref().err().and_then(Errno::from_io_error) {
         Some(Errno::OPNOTSUPP) if command.kind == Kind::SetXattr && name.starts_with(b"system.posix_acl_") => {
             Ok(Some(acl::mode_limit(name, command.value(Attribute::XattrValue)?)))
         }
         // The attribute to remove does not exist, for example because the file system could not store it.
         Some(Errno::NODATA) => Ok(None),
-        Some(_) if done.as_ref().is_err_and(|error| is_unsupported_xattr(name, error)) => Ok(None),
-        Some(_) | None => done.map(|()| None),
+        Some(_) if result.as_ref().is_err_and(|error| is_unsupported_xattr(name, error)) => Ok(None),
+        Some(_) | None => result.map(|()| None),
     }
 }
 
@@ -220,8 +221,8 @@ mod tests {
     fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
         let bytes = stream(true, steps);
         let mut stream = Stream::new(bytes.as_slice());
-        let head = stream.begin()?;
-        apply(Target { directory, parent_state: Some(before), is_volume: true }, head, &mut stream)
+        let header = stream.begin()?;
+        apply(Target { directory, parent_state: Some(before), is_volume: true }, header, &mut stream)
     }
 
     #[test]

@@ -35,11 +35,12 @@ impl FileSystem {
     /// Returns the space of a subvolume and its nested subvolumes as of the last commit, or `None` without accounting.
     pub(super) fn tree_usage(&self, top_id: u64) -> io::Result<Option<QgroupUsage>> {
         let Some(mut sum) = self.subvolume_usage(top_id)? else { return Ok(None) };
-        for nested in self.list_nested(top_id)? {
-            let QgroupUsage { referenced: all, exclusive: own } = self.subvolume_usage(nested.id)?.unwrap_or_default();
+        for subvolume in self.list_nested(top_id)? {
+            let QgroupUsage { referenced: referenced_bytes, exclusive: exclusive_bytes } =
+                self.subvolume_usage(subvolume.id)?.unwrap_or_default();
             sum = QgroupUsage {
-                referenced: sum.referenced.saturating_add(all),
-                exclusive: sum.exclusive.saturating_add(own),
+                referenced: sum.referenced.saturating_add(referenced_bytes),
+                exclusive: sum.exclusive.saturating_add(exclusive_bytes),
             };
         }
         Ok(Some(sum))
@@ -55,8 +56,8 @@ impl FileSystem {
     fn limit(&self, id: u64) -> io::Result<Limit> {
         let item = self.quota_item(LIMIT_ITEM, id)?.unwrap_or_default();
         let flags = call::number(&item, 0).unwrap_or(0);
-        let read = |flag: u64, at| if flags & flag != 0 { call::number(&item, at) } else { None };
-        Ok(Limit { referenced: read(1, 8), exclusive: read(2, 16) })
+        let read_limit = |flag: u64, offset| if flags & flag != 0 { call::number(&item, offset) } else { None };
+        Ok(Limit { referenced: read_limit(1, 8), exclusive: read_limit(2, 16) })
     }
 
     /// Returns the total limit of a subvolume and its nested subvolumes.
@@ -72,17 +73,17 @@ impl FileSystem {
     /// Limits a subvolume and each nested subvolume to the part of `size` that the others do not use.
     fn distribute_limit(&self, top_id: u64, size: Option<u64>) -> io::Result<()> {
         let ids: Vec<u64> =
-            std::iter::once(top_id).chain(self.list_nested(top_id)?.iter().map(|nested| nested.id)).collect();
+            std::iter::once(top_id).chain(self.list_nested(top_id)?.iter().map(|subvolume| subvolume.id)).collect();
         let used_bytes = ids.iter().map(|id| Ok(self.subvolume_usage(*id)?.unwrap_or_default().referenced));
         let used_bytes = used_bytes.collect::<io::Result<Vec<u64>>>()?;
-        let total = used_bytes.iter().copied().fold(0, u64::saturating_add);
+        let total_bytes = used_bytes.iter().copied().fold(0, u64::saturating_add);
         for (&id, used_bytes) in ids.iter().zip(used_bytes) {
-            let referenced = size.map(|size| size.saturating_sub(total - used_bytes));
+            let referenced = size.map(|size| size.saturating_sub(total_bytes - used_bytes));
             let exclusive = if id == top_id && ids.len() > 1 { size } else { None };
             match self.set_limit(id, Limit { referenced, exclusive }) {
                 // The guest has removed the nested subvolume concurrently.
                 Err(error) if id != top_id && error.kind() == io::ErrorKind::NotFound => {}
-                set => set?,
+                result => result?,
             }
         }
         Ok(())
@@ -103,8 +104,8 @@ fn subvolume_id(directory: &Path) -> io::Result<u64> {
 
 impl Limits for Subvolumes {
     fn used(&self, directory: &Path) -> io::Result<u64> {
-        if let Some(counted) = self.used_if_accounted(directory)? {
-            return Ok(counted);
+        if let Some(used_bytes) = self.used_if_accounted(directory)? {
+            return Ok(used_bytes);
         }
         tracing::info!(pool = %directory.display(), "btrfs starts space accounting for subvolumes");
         call::enable_quotas(&self.open_file_system()?.directory)?;
@@ -112,7 +113,7 @@ impl Limits for Subvolumes {
     }
 
     fn used_if_accounted(&self, directory: &Path) -> io::Result<Option<u64>> {
-        Ok(self.open_file_system()?.tree_usage(subvolume_id(directory)?)?.map(|counted| counted.referenced))
+        Ok(self.open_file_system()?.tree_usage(subvolume_id(directory)?)?.map(|usage| usage.referenced))
     }
 
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
@@ -120,7 +121,7 @@ impl Limits for Subvolumes {
     }
 
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let _limits = self.limits_lock.lock();
+        let _guard = self.limits_lock.lock();
         self.open_file_system()?.distribute_limit(subvolume_id(directory)?, bytes)
     }
 
@@ -131,7 +132,7 @@ impl Limits for Subvolumes {
         };
         let mut is_limited = false;
         for volume in std::fs::read_dir(volumes)? {
-            let _limits = self.limits_lock.lock();
+            let _guard = self.limits_lock.lock();
             // The volume may have been removed concurrently.
             let Ok(top_id) = subvolume_id(&volume?.path()) else { continue };
             if let Some(size) = pool.total_limit(top_id)? {

@@ -62,7 +62,7 @@ pub(crate) async fn update(
     if setup.is_mounted()? {
         setup.remount().await.map_err(|error| match error {
             Error::Host { .. } => Error::invalid(keys::pool::BTRFS_MOUNT_OPTIONS.name(), basalt_runtime::chain(&error)),
-            other => other,
+            other_error => other_error,
         })
     } else {
         Ok(())
@@ -111,21 +111,23 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     if !fs::exists("/dev/btrfs-control") {
         return Err("the kernel does not support btrfs".to_owned());
     }
-    if !filesystem::kernel_version().is_ok_and(|found| found >= MIN_KERNEL) {
+    if !filesystem::kernel_version().is_ok_and(|kernel_version| kernel_version >= MIN_KERNEL) {
         return Err(format!("btrfs pools require Linux {}.{}", MIN_KERNEL.0, MIN_KERNEL.1));
     }
-    let done = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
-    let text = done.text();
+    let output = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
+    let text = output.text();
     let version = text.split_whitespace().find_map(|word| word.strip_prefix('v'));
     Ok(version.unwrap_or("btrfs").to_owned())
 }
 
+/// The configuration of one pool, with the steps that create, mount and remove its file system.
 struct PoolSetup {
     source: Source,
     /// The mount point, unless the source is a directory that the operator has mounted.
     directory: PathBuf,
     /// The configured mount options.
     options: Option<String>,
+    /// The record of where the pool was created, by which a lost file system is detected.
     location: LocationRecord,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
@@ -150,19 +152,19 @@ impl PoolSetup {
     }
 
     async fn run(&self, step: &str, command: Invocation) -> Result<(), Error> {
-        let done = self.runner.run(command.deadline(COMMAND_DEADLINE)).await;
-        done.map(|_| ()).map_err(|error| Error::exec(&self.error_context, step, error))
+        let result = self.runner.run(command.deadline(COMMAND_DEADLINE)).await;
+        result.map(|_| ()).map_err(|error| Error::exec(&self.error_context, step, error))
     }
 
     fn base(&self) -> PoolBase {
-        let (path, is_own) = match &self.source {
+        let (path, is_default_file) = match &self.source {
             Source::Directory(path) => (path, false),
             Source::Device(_) => (&self.directory, false),
-            Source::File { own: is_own, .. } => (&self.directory, *is_own),
+            Source::File { own: is_default_file, .. } => (&self.directory, *is_default_file),
         };
         PoolBase {
             path: path.clone(),
-            is_in_state_dir: is_own,
+            is_in_state_dir: is_default_file,
             disk: self.disk().map(Path::to_owned),
             detect_capabilities: Subvolumes::capabilities,
         }
@@ -192,9 +194,9 @@ impl PoolSetup {
             (Content::Btrfs, _) => Ok(true),
             (Content::Nothing, _) | (Content::Other, Source::Device(_) | Source::Directory(_)) => Ok(false),
             (Content::Other, Source::File { .. }) => {
-                let why =
+                let reason =
                     format!("{} contains no btrfs file system: restore it, or remove it to start over", disk.display());
-                Err(Error::invalid(&self.error_context, why))
+                Err(Error::invalid(&self.error_context, reason))
             }
         }
     }
@@ -202,34 +204,37 @@ impl PoolSetup {
     /// Creates the file system. A loop file is renamed to its final path only once the file system is complete.
     async fn make_file_system(&self) -> Result<(), Error> {
         let mkfs = |disk: &Path| Invocation::new("mkfs.btrfs").arg("-q").arg(disk.display().to_string());
-        let (path, size, is_own) = match &self.source {
+        let (path, size, is_default_file) = match &self.source {
             Source::Device(device) if !fs::exists(device) => {
                 return Err(Error::not_found(device.display().to_string()));
             }
             // `mkfs.btrfs` refuses a device that has an existing signature.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
             Source::Directory(_) => return Ok(()),
-            Source::File { path, size, own: is_own } => (path, *size, *is_own),
+            Source::File { path, size, own: is_default_file } => (path, *size, *is_default_file),
         };
-        let new = temporary_path(path);
+        let new_path = temporary_path(path);
         let parent = path.parent().unwrap_or(path);
-        let made = if is_own { make_directory(parent, 0o700) } else { Ok(()) };
-        made.and_then(|()| loop_file::create(&new, size)).map_err(|error| self.io_error("make file", error))?;
-        if let Err(error) = self.run("make file system", mkfs(&new)).await {
+        let directory_result = if is_default_file { make_directory(parent, 0o700) } else { Ok(()) };
+        directory_result
+            .and_then(|()| loop_file::create(&new_path, size))
+            .map_err(|error| self.io_error("make file", error))?;
+        if let Err(error) = self.run("make file system", mkfs(&new_path)).await {
             // If the removal fails, the next attempt truncates the file.
-            let _ = fs::remove_file(&new);
+            let _ = fs::remove_file(&new_path);
             return Err(error);
         }
-        let stored = fs::rename(&new, path).and_then(|()| block_in_place(|| File::open(parent)?.sync_all()));
-        stored.map_err(|error| self.io_error("make file", error))?;
+        let rename_result =
+            fs::rename(&new_path, path).and_then(|()| block_in_place(|| File::open(parent)?.sync_all()));
+        rename_result.map_err(|error| self.io_error("make file", error))?;
         tracing::info!(file = %path.display(), "created a btrfs file system for {}", self.error_context);
         Ok(())
     }
 
     async fn remount(&self) -> Result<(), Error> {
         let (Some(_), Some(options)) = (self.disk(), &self.options) else { return Ok(()) };
-        let remount = Invocation::new("mount").arg("-o").arg(format!("remount,{options}"));
-        self.run("change mount options", remount.arg(self.directory.display().to_string())).await
+        let command = Invocation::new("mount").arg("-o").arg(format!("remount,{options}"));
+        self.run("change mount options", command.arg(self.directory.display().to_string())).await
     }
 
     /// Mounts the file system, or applies the mount options if it is already mounted.
@@ -248,8 +253,8 @@ impl PoolSetup {
             Source::File { .. } => format!("loop,{options}"),
             Source::Device(_) | Source::Directory(_) => options.to_owned(),
         };
-        let mount = Invocation::new("mount").args(["-t", "btrfs", "-o"]).arg(options);
-        self.run("mount", mount.arg(disk.display().to_string()).arg(directory)).await
+        let command = Invocation::new("mount").args(["-t", "btrfs", "-o"]).arg(options);
+        self.run("mount", command.arg(disk.display().to_string()).arg(directory)).await
     }
 
     /// Enables direct I/O on the loop device where that is safe. Otherwise the host caches the pool's data twice, and
@@ -265,9 +270,9 @@ impl PoolSetup {
 
     /// Applies an option of `losetup` to the devices of a file.
     async fn change_loop_devices(&self, step: &str, file: &Path, option: &str) -> Result<(), Error> {
-        let find = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
-        let found = self.runner.run(find.arg(file.display().to_string())).await;
-        let devices = found.map_err(|error| Error::exec(&self.error_context, "find loop device", error))?.text();
+        let find_command = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
+        let result = self.runner.run(find_command.arg(file.display().to_string())).await;
+        let devices = result.map_err(|error| Error::exec(&self.error_context, "find loop device", error))?.text();
         for device in devices.split_whitespace() {
             self.run(step, Invocation::new("losetup").args([option, device])).await?;
         }
@@ -289,7 +294,7 @@ impl PoolSetup {
         error
     }
 
-    /// Removes the directory that the file system was mounted on, and then the file if it is at our default path.
+    /// Removes the directory that the file system was mounted on, and then the loop file if it is at the default path.
     fn remove_files(&self) -> io::Result<()> {
         match &self.source {
             Source::Directory(_) => Ok(()),

@@ -1,4 +1,5 @@
-//! Builds volumes from Btrfs send streams. One build can mix such states with states that are filled in other ways.
+//! Builds volumes from Btrfs send streams, one state (a snapshot, or the final content) after another. One build can
+//! mix states from streams with states that are filled in other ways.
 //!
 //! ```text
 //! tmp/<n>/volume/      the present state, as in every volume under construction
@@ -36,15 +37,15 @@ pub(super) struct BtrfsBuild {
     pub(super) subvolumes: Subvolumes,
     /// `pool NAME`, for errors.
     pub(super) error_context: String,
-    /// The UUIDs by which streams may refer to the current state. Empty after it was changed in another way.
+    /// The UUIDs by which streams may refer to the current state. Empty after the state was changed without a stream.
     pub(super) state_uuids: Vec<Uuid>,
 }
 
 #[async_trait]
 impl Build for BtrfsBuild {
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+    async fn begin_state(&mut self, keeps_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         self.state_uuids.clear();
-        self.build.begin_state(keep, size).await
+        self.build.begin_state(keeps_content, size).await
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
@@ -69,12 +70,12 @@ impl NativeBuild for BtrfsBuild {
         progress: &Progress,
     ) -> Result<(), Error> {
         let (chunks, feed) = feed::blocking_channel();
-        // `pump` never returns: it forwards read errors to `fill`.
-        let received = tokio::select! {
-            done = self.receive_state(Stream::new(feed)) => done,
+        // `pump` never returns: it forwards read errors to `receive_state`.
+        let receive_result = tokio::select! {
+            result = self.receive_state(Stream::new(feed)) => result,
             never = feed::pump(input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
-        let stream_uuid = received?;
+        let stream_uuid = receive_result?;
         self.build.snapshot(point, guid).await?;
         // Streams of other servers identify states by their own UUIDs.
         self.state_uuids = vec![guid.0, stream_uuid];
@@ -85,24 +86,24 @@ impl NativeBuild for BtrfsBuild {
 impl BtrfsBuild {
     /// Builds the next state from a stream. Returns the state's UUID in the stream.
     async fn receive_state(&mut self, mut stream: Stream<BlockingReader>) -> Result<Uuid, Error> {
-        let (head, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
-        let head = head.map_err(|error| classify_stream_error(&self.error_context, error))?;
-        if let Some(parent) = head.parent.filter(|parent| !self.state_uuids.contains(parent)) {
+        let (header, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
+        let header = header.map_err(|error| classify_stream_error(&self.error_context, error))?;
+        if let Some(parent) = header.parent.filter(|parent| !self.state_uuids.contains(parent)) {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
-        let attached = self.build.begin_state(head.parent.is_some(), None).await?;
+        let attached = self.build.begin_state(header.parent.is_some(), None).await?;
         let subvolumes = self.subvolumes.clone();
         let directory = attached.volume().to_owned();
-        let receive =
-            move || Receiver::new(&subvolumes, &directory).and_then(|receiver| receiver.run(head, &mut stream));
-        spawn_blocking("receive volume", receive)
+        let run_receiver =
+            move || Receiver::new(&subvolumes, &directory).and_then(|receiver| receiver.run(header, &mut stream));
+        spawn_blocking("receive volume", run_receiver)
             .await?
             .map_err(|error| classify_stream_error(&self.error_context, error))?;
         match attached.root() {
             Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
             }
-            Some(_) | None => Ok(head.state),
+            Some(_) | None => Ok(header.state),
         }
     }
 }
@@ -130,7 +131,7 @@ fn classify_stream_error(error_context: &str, error: io::Error) -> Error {
     }
 }
 
-/// Makes a state from a stream. Everything here blocks.
+/// Builds a state from a stream. All its methods do blocking I/O.
 struct Receiver<'a> {
     subvolumes: &'a Subvolumes,
     /// The volume's directory, and its parent, which holds the temporary subvolumes.
@@ -145,36 +146,36 @@ impl<'a> Receiver<'a> {
         Ok(Receiver { subvolumes, volume, staging })
     }
 
-    fn run(&self, head: StreamHeader, stream: &mut Stream<BlockingReader>) -> io::Result<()> {
-        let mut moved_aside = match head.parent {
+    fn run(&self, header: StreamHeader, stream: &mut Stream<BlockingReader>) -> io::Result<()> {
+        let mut staged_by_path = match header.parent {
             Some(_) => self.move_nested_aside()?,
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
-        self.apply(self.volume, true, head, stream)?;
-        let mut number = moved_aside.len();
-        let mut read_only = Vec::new();
-        while let Some((frame, head)) = stream.read_nested_header()? {
-            let inner = match (moved_aside.remove(&frame.path), head.parent) {
-                (Some(inner), Some(_)) => inner,
+        self.apply(self.volume, true, header, stream)?;
+        let mut next_number = staged_by_path.len();
+        let mut read_only_paths = Vec::new();
+        while let Some((frame, header)) = stream.read_nested_header()? {
+            let staged_path = match (staged_by_path.remove(&frame.path), header.parent) {
+                (Some(staged_path), Some(_)) => staged_path,
                 (None, Some(_)) => return Err(malformed_error("changes a subvolume that is not there")),
                 (_, None) => {
-                    let inner = self.staged_subvolume_path(number);
-                    number += 1;
-                    self.subvolumes.make(&inner)?;
-                    inner
+                    let staged_path = self.staged_subvolume_path(next_number);
+                    next_number += 1;
+                    self.subvolumes.make(&staged_path)?;
+                    staged_path
                 }
             };
-            self.apply(&inner, false, head, stream)?;
-            let name = inner.file_name().unwrap_or_default();
+            self.apply(&staged_path, false, header, stream)?;
+            let name = staged_path.file_name().unwrap_or_default();
             let destination = Path::new(self.volume.file_name().unwrap_or_default()).join(&frame.path);
             let staging = Tree::open(self.staging)?;
             let parent_directory = staging.node(destination.parent().unwrap_or(&destination))?;
             staging.rename(Path::new("inner").join(name), &destination)?;
             parent_directory.set_modified(parent_directory.attributes().modified)?;
-            read_only.extend(frame.read_only.then_some(destination));
+            read_only_paths.extend(frame.read_only.then_some(destination));
         }
         // Set the read-only flags last, after nested subvolumes have been moved into their parents.
-        for destination in read_only {
+        for destination in read_only_paths {
             call::set_read_only(Tree::open(self.staging)?.subtree(destination)?.reopen()?, true)?;
         }
         self.subvolumes.remove(&self.staging.join("inner"))
@@ -189,15 +190,15 @@ impl<'a> Receiver<'a> {
         &self,
         directory: &Path,
         is_volume: bool,
-        head: StreamHeader,
+        header: StreamHeader,
         stream: &mut Stream<BlockingReader>,
     ) -> io::Result<()> {
         let parent_state = self.staging.join("before");
-        if head.parent.is_some() {
+        if header.parent.is_some() {
             self.subvolumes.copy(directory, &parent_state, &[], &mut |_| {})?;
         }
-        let target = Target { directory, parent_state: head.parent.is_some().then_some(&*parent_state), is_volume };
-        apply(target, head, stream)?;
+        let target = Target { directory, parent_state: header.parent.is_some().then_some(&*parent_state), is_volume };
+        apply(target, header, stream)?;
         self.subvolumes.remove(&parent_state)
     }
 
@@ -205,20 +206,21 @@ impl<'a> Receiver<'a> {
     /// new locations by their paths in the volume.
     fn move_nested_aside(&self) -> io::Result<HashMap<PathBuf, PathBuf>> {
         let pool = self.subvolumes.open_file_system()?;
-        let found = pool.list_nested(call::subvolume_info(File::open(self.volume)?)?.id)?;
-        let paths =
-            found.iter().map(|nested| path_in_volume(self.volume, &pool.open_parent_directory(nested)?, nested));
+        let nested_subvolumes = pool.list_nested(call::subvolume_info(File::open(self.volume)?)?.id)?;
+        let paths = nested_subvolumes
+            .iter()
+            .map(|nested| path_in_volume(self.volume, &pool.open_parent_directory(nested)?, nested));
         let paths = paths.collect::<io::Result<Vec<_>>>()?;
-        let inner = File::open(self.staging.join("inner"))?;
+        let staging_directory = File::open(self.staging.join("inner"))?;
         let mut locations = HashMap::new();
-        for (number, (nested, path)) in found.iter().zip(paths).enumerate() {
+        for (number, (nested, path)) in nested_subvolumes.iter().zip(paths).enumerate() {
             for id in [nested.parent, nested.id] {
                 pool.make_writable(id)?;
             }
             let parent_directory = File::from(pool.open_parent_directory(nested)?);
-            let modified = parent_directory.metadata()?.modified()?;
-            renameat(&parent_directory, nested.name.as_os_str(), &inner, number.to_string())?;
-            parent_directory.set_modified(modified)?;
+            let modified_at = parent_directory.metadata()?.modified()?;
+            renameat(&parent_directory, nested.name.as_os_str(), &staging_directory, number.to_string())?;
+            parent_directory.set_modified(modified_at)?;
             locations.insert(path, self.staged_subvolume_path(number));
         }
         Ok(locations)

@@ -1,8 +1,8 @@
 //! Sends snapshots as Btrfs send streams.
 //!
-//! A stream identifies its state and its parent state by UUID. The kernel takes both from the subvolumes, and they
-//! differ between copies. So each state is sent from a temporary snapshot whose received UUID is set to the state's
-//! [`Guid`]. Any copy of the parent state then works on the receiver, wherever it came from.
+//! A stream identifies its state (the snapshot that it contains) and its parent state by UUID. The kernel takes both
+//! from the subvolumes, and they differ between copies. So each state is sent from a temporary snapshot whose received
+//! UUID is set to the state's [`Guid`]. Any copy of the parent state then works on the receiver, wherever it came from.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -48,6 +48,7 @@ pub(super) struct BtrfsStreams {
 /// A subvolume to send: the volume itself, or a nested subvolume that a guest has created.
 #[derive(Debug)]
 struct SendPart {
+    /// The subvolume's path in the volume, and its flags.
     frame: Frame,
     snapshot_path: PathBuf,
 }
@@ -66,16 +67,17 @@ impl BtrfsStreams {
 
     async fn sends_v2(&self) -> bool {
         let probe = async || {
-            let kernel = tokio::fs::read_to_string("/sys/fs/btrfs/features/send_stream_version").await;
+            let kernel_version = tokio::fs::read_to_string("/sys/fs/btrfs/features/send_stream_version").await;
             let help = self.runner.run(Invocation::new("btrfs").args(["send", "--help"])).await;
-            kernel.is_ok_and(|newest| newest.trim() != "1") && help.is_ok_and(|help| help.text().contains("--proto"))
+            kernel_version.is_ok_and(|newest_version| newest_version.trim() != "1")
+                && help.is_ok_and(|help| help.text().contains("--proto"))
         };
         self.wants_v2 && *self.has_v2.get_or_init(probe).await
     }
 
     async fn guid(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
-        let found = self.store.guids(id).await?.into_iter().find(|(found, _)| *found == snapshot);
-        found.map(|(_, guid)| guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
+        let entry = self.store.guids(id).await?.into_iter().find(|(snapshot_id, _)| *snapshot_id == snapshot);
+        entry.map(|(_, guid)| guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
     /// Prepares a snapshot for sending by copying its subvolumes into `directory`. The volume itself is the first part.
@@ -88,8 +90,8 @@ impl BtrfsStreams {
         let guid = self.guid(id, snapshot).await?;
         let view = self.store.view(id, Point::Snapshot(snapshot)).await?;
         if view.id_map().is_some() {
-            let why = "its owner IDs are shifted and would be transferred that way";
-            return Err(Error::unsupported(format!("snapshot {snapshot} as a btrfs stream"), why));
+            let reason = "its owner IDs are shifted and would be transferred that way";
+            return Err(Error::unsupported(format!("snapshot {snapshot} as a btrfs stream"), reason));
         }
         let subvolumes = self.subvolumes.clone();
         let parts =
@@ -105,36 +107,36 @@ impl BtrfsStreams {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let failed = |error| Error::io(&self.error_context, "write volume to stream", error);
+        let to_error = |error| Error::io(&self.error_context, "write volume to stream", error);
         for part in parts {
             if !part.frame.path.as_os_str().is_empty() {
-                let frame = part.frame.encode().map_err(failed)?;
-                out.write_all(&frame).await.map_err(failed)?;
+                let frame = part.frame.encode().map_err(to_error)?;
+                out.write_all(&frame).await.map_err(to_error)?;
                 progress.add(frame.len() as u64);
             }
             let mut command = Invocation::new("btrfs").args(["send", "-q"]).deadline(SEND_DEADLINE);
             if self.sends_v2().await {
                 command = command.args(["--proto", "2"]);
             }
-            if let Some(base_parts) = base_parts.iter().find(|base_parts| base_parts.frame.path == part.frame.path) {
-                command = command.arg("-p").arg(base_parts.snapshot_path.display().to_string());
+            if let Some(base_part) = base_parts.iter().find(|base_part| base_part.frame.path == part.frame.path) {
+                command = command.arg("-p").arg(base_part.snapshot_path.display().to_string());
             }
-            let sending = self.runner.stream(command.arg(part.snapshot_path.display().to_string())).await;
-            let mut sending = sending.map_err(|error| Error::exec(&self.error_context, "send", error))?;
-            if let Some(mut stream) = sending.stdout.take() {
+            let process = self.runner.stream(command.arg(part.snapshot_path.display().to_string())).await;
+            let mut process = process.map_err(|error| Error::exec(&self.error_context, "send", error))?;
+            if let Some(mut stream) = process.stdout.take() {
                 // Enlarge the pipe, which by default holds only half a command, so that both ends can run in parallel.
                 // A failure only costs speed.
                 let _ = fcntl(&stream, FcntlArg::F_SETPIPE_SZ(1 << 20));
                 let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-                while stream.read_buf(&mut buffer).await.map_err(failed)? > 0 {
-                    out.write_all(&buffer).await.map_err(failed)?;
+                while stream.read_buf(&mut buffer).await.map_err(to_error)? > 0 {
+                    out.write_all(&buffer).await.map_err(to_error)?;
                     progress.add(buffer.len() as u64);
                     buffer.clear();
                 }
             }
-            sending.wait().await.map_err(|error| Error::exec(&self.error_context, "send", error))?;
+            process.wait().await.map_err(|error| Error::exec(&self.error_context, "send", error))?;
         }
-        out.flush().await.map_err(failed)
+        out.flush().await.map_err(to_error)
     }
 }
 
@@ -162,26 +164,26 @@ impl Native for BtrfsStreams {
             None => Vec::new(),
         };
         let parts = self.prepare_parts(id, point, directory.path.join("state")).await?;
-        let sent = self.send_parts(&parts, &base_parts, out, progress).await;
+        let result = self.send_parts(&parts, &base_parts, out, progress).await;
         drop(directory);
         self.store.remove_unused().await?;
-        sent
+        result
     }
 
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
-        let names = match base {
-            Some(base) => vec![self.guid(to.id, base).await?.0],
+    async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
+        let state_uuids = match base {
+            Some(base) => vec![self.guid(new_volume.id, base).await?.0],
             None => Vec::new(),
         };
-        match self.store.build(to, base).await? {
+        match self.store.build(new_volume, base).await? {
             BuildStart::New(build) => Ok(Box::new(BtrfsBuild {
                 build,
                 subvolumes: self.subvolumes.clone(),
                 error_context: self.error_context.clone(),
-                state_uuids: names,
+                state_uuids,
             })),
             BuildStart::Already(_) => {
-                Err(Error::Busy { what: format!("volume {}", to.id), why: "it is complete".into() })
+                Err(Error::Busy { what: format!("volume {}", new_volume.id), why: "it is complete".into() })
             }
         }
     }
@@ -193,9 +195,9 @@ fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, director
     let pool = subvolumes.open_file_system()?;
     let parent_directory = File::open(directory)?;
     let source = File::open(view.volume())?;
-    let top = call::subvolume_info(&source)?.id;
+    let top_id = call::subvolume_info(&source)?.id;
     let mut parts = Vec::new();
-    let mut add = |source: File, frame: Frame| -> io::Result<()> {
+    let mut add_part = |source: File, frame: Frame| -> io::Result<()> {
         let name = parts.len().to_string();
         let copy = directory.join(&name);
         call::snapshot(source, &parent_directory, OsStr::new(&name))?;
@@ -209,12 +211,12 @@ fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, director
         parts.push(SendPart { frame, snapshot_path: copy });
         Ok(())
     };
-    add(source, Frame { path: PathBuf::new(), read_only: false })?;
-    for nested in pool.list_nested(top)? {
+    add_part(source, Frame { path: PathBuf::new(), read_only: false })?;
+    for nested in pool.list_nested(top_id)? {
         let source = File::from(pool.open_subvolume(nested.id)?);
         let path = path_in_volume(view.volume(), &pool.open_parent_directory(&nested)?, &nested)?;
         let read_only = call::subvolume_info(&source)?.read_only;
-        add(source, Frame { path, read_only })?;
+        add_part(source, Frame { path, read_only })?;
     }
     Ok(parts)
 }

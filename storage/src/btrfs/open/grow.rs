@@ -28,7 +28,7 @@ impl PoolSetup {
     /// Grows the loop device and the mounted file system to the size of the file.
     async fn grow_to_file_size(&self, file: &Path) -> Result<(), Error> {
         self.change_loop_devices("enlarge loop device", file, "--set-capacity").await?;
-        let resize = Invocation::new("btrfs").args(["filesystem", "resize", "max"]);
-        self.run("enlarge file system", resize.arg(self.directory.display().to_string())).await
+        let command = Invocation::new("btrfs").args(["filesystem", "resize", "max"]);
+        self.run("enlarge file system", command.arg(self.directory.display().to_string())).await
     }
 }
