@@ -1,4 +1,4 @@
-//! Volumes whose content comes from outside: another member, a backup, an upload.
+//! Builds volumes whose content comes from outside: another member, a backup, or an upload.
 //!
 //! ```text
 //!  Streams::build --> state --the caller fills it--> snapshot --> state --> ... --> finish: it is the volume, at once
@@ -17,7 +17,7 @@ use crate::{Attached, Error, Guid};
 /// The result of starting to build a volume.
 #[derive(Debug)]
 pub enum BuildStart {
-    /// The volume is complete already, and nothing has to be read.
+    /// The volume is already complete, and nothing has to be read.
     Already(Attached),
     /// The volume has to be built.
     New(Box<dyn Build>),
@@ -30,11 +30,11 @@ pub enum BuildStart {
 /// measures the pool or needs space; after `kill -9`, when the pool is opened.
 #[async_trait]
 pub trait Build: Send + Debug {
-    /// Begins the next state, for the caller to fill. With `keep` it has the content of the previous state, otherwise
-    /// it is empty. Owner ids in it are unshifted. `size` is the size of the state's disk or ISO image and may be
-    /// smaller than before; it is ignored for files. Without `size`, a kept disk keeps its size, and a new one grows as
-    /// it is written. The returned paths are valid until the next call.
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error>;
+    /// Begins the next state, for the caller to fill. With `keeps_content` it has the content of the previous state,
+    /// otherwise it is empty. Owner ids in it are unshifted. `size` is the size of the state's disk or ISO image and
+    /// may be smaller than before; it is ignored for files. Without `size`, a kept disk keeps its size, and a new one
+    /// grows as it is written. The returned paths are valid until the next call.
+    async fn begin_state(&mut self, keeps_content: bool, size: Option<u64>) -> Result<Attached, Error>;
 
     /// Makes the current state the volume's newest snapshot. `guid` identifies the state across pools. Returns
     /// [`Error::Invalid`] if the volume already has a snapshot `id`, or if the content is of the wrong type.

@@ -1,5 +1,6 @@
-//! Cancellation of blocking steps. A blocking step keeps running when the future that waits for it is dropped. Its
-//! final, visible change must not come after what the caller does next, so it is only made while that future exists.
+//! Cancellation of blocking steps. A blocking step keeps running when the future that waits for it is dropped. The
+//! step's final, visible change must not happen after the caller has moved on, so that change is only made while the
+//! future exists.
 
 use std::io;
 use std::sync::Arc;
@@ -8,13 +9,13 @@ use parking_lot::Mutex;
 
 use crate::Error;
 
-/// The blocking step's side.
+/// The blocking step's handle, through which it checks whether it was cancelled.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cancellation {
-    cancelled: Arc<Mutex<bool>>,
+    is_cancelled: Arc<Mutex<bool>>,
 }
 
-/// The waiting future's side: cancels the step on drop.
+/// The waiting future's handle, which cancels the step on drop.
 #[derive(Debug)]
 pub(crate) struct CancelOnDrop(Cancellation);
 
@@ -30,8 +31,8 @@ impl Cancellation {
 
     /// Makes a short final change, unless the step was cancelled.
     pub(crate) fn commit<T>(&self, change: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        let cancelled = self.cancelled.lock();
-        if *cancelled {
+        let is_cancelled = self.is_cancelled.lock();
+        if *is_cancelled {
             Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
         } else {
             change()
@@ -41,7 +42,7 @@ impl Cancellation {
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        *self.0.cancelled.lock() = true;
+        *self.0.is_cancelled.lock() = true;
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a pool reports about the changes of a disk between two of its snapshots.
+//! The changes of a disk between two of its snapshots, as a pool reports them.
 
 use std::ops::Range;
 
@@ -10,37 +10,39 @@ pub(crate) const PIECE_BYTES: usize = 256 << 10;
 /// A hash that names the state of a disk.
 type StateHash = [u8; 16];
 
-/// Identifies the disk of a snapshot, and says how it differs from that of an earlier one, if that is known.
+/// Identifies the content (the state) of a snapshot's disk and, if known, how it differs from that of an earlier
+/// snapshot.
 #[derive(Debug)]
 pub struct ChangedBlocks {
     pub(crate) state: StateHash,
-    since: Option<(StateHash, ChangedPieces)>,
+    /// The state of the earlier snapshot, and the pieces that may have changed since.
+    changes_since_base: Option<(StateHash, ChangedPieces)>,
 }
 
 /// The parts of a disk that may have changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChangedPieces {
     pub(crate) written: PieceRanges,
-    /// These are zeros now, and may have been before.
+    /// Pieces that read as zeros, and may have done so before.
     pub(crate) freed: PieceRanges,
 }
 
 impl ChangedBlocks {
     /// A state is identified by three numbers, which must be equal only for disks of equal size and content.
-    pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], ChangedPieces)>) -> Self {
+    pub(crate) fn new(state: [u64; 3], changes_since_base: Option<([u64; 3], ChangedPieces)>) -> Self {
         let hash_state = |state: [u64; 3]| -> StateHash {
             let digest = Sha256::digest(state.map(u64::to_le_bytes).as_flattened());
-            std::array::from_fn(|at| digest[at])
+            std::array::from_fn(|index| digest[index])
         };
-        let since = since.map(|(base, ChangedPieces { written, freed })| {
+        let changes_since_base = changes_since_base.map(|(base, ChangedPieces { written, freed })| {
             (hash_state(base), ChangedPieces { written: written.sorted(), freed: freed.sorted() })
         });
-        ChangedBlocks { state: hash_state(state), since }
+        ChangedBlocks { state: hash_state(state), changes_since_base }
     }
 
     /// Whether the piece at this offset still has the content that it had in state `old_state`.
     pub(crate) fn is_unchanged(&self, offset: u64, old_state: StateHash, was_zeros: bool) -> bool {
-        self.since.as_ref().is_some_and(|(base, ChangedPieces { written, freed })| {
+        self.changes_since_base.as_ref().is_some_and(|(base, ChangedPieces { written, freed })| {
             *base == old_state && !written.contains(offset) && (was_zeros || !freed.contains(offset))
         })
     }
@@ -58,18 +60,20 @@ impl PieceRanges {
 
     fn push(&mut self, range: Range<u64>) {
         match self.0.last_mut() {
-            Some(last) if (last.start..=last.end).contains(&range.start) => last.end = last.end.max(range.end),
+            Some(last_range) if (last_range.start..=last_range.end).contains(&range.start) => {
+                last_range.end = last_range.end.max(range.end)
+            }
             Some(_) | None => self.0.push(range),
         }
     }
 
     fn sorted(mut self) -> Self {
         self.0.sort_unstable_by_key(|range| range.start);
-        let mut sorted = PieceRanges::default();
+        let mut merged_ranges = PieceRanges::default();
         for range in self.0 {
-            sorted.push(range);
+            merged_ranges.push(range);
         }
-        sorted
+        merged_ranges
     }
 
     /// The ranges must be [sorted](Self::sorted).

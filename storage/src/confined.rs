@@ -1,4 +1,4 @@
-//! Rooted files: the only way in which the host opens files in a tree that a guest or an image controls.
+//! Confined file access: the only way in which the host opens files in a tree that a guest or an image controls.
 //!
 //! Every path is relative to a [`Tree`] and is resolved by `openat2` with `RESOLVE_BENEATH`, `RESOLVE_NO_SYMLINKS`,
 //! `RESOLVE_NO_MAGICLINKS` and `RESOLVE_NO_XDEV`: no component may be a symbolic link, `..` or a mount. So nothing
@@ -40,7 +40,7 @@ const MAX_PATH_PIECE_BYTES: usize = 4095;
 #[derive(Debug)]
 pub struct Tree {
     root: OwnedFd,
-    /// See [`Tree::clears_protection`].
+    /// See `Tree::clearing_protection`.
     clears_protection: bool,
 }
 
@@ -65,7 +65,7 @@ impl AsFd for Parent<'_> {
 }
 
 impl Tree {
-    /// Opens `root`, a path that only we control: symbolic links in it are followed.
+    /// Opens `root`, a path that only the host controls: symbolic links in it are followed.
     pub fn open(root: &Path) -> io::Result<Self> {
         let root = fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Tree { root, clears_protection: false })
@@ -109,12 +109,12 @@ impl Tree {
         let path = path.as_ref();
         let mut name = OsString::from(".basalt-");
         name.push(path.file_name().ok_or_else(|| invalid_path_error("names no file"))?);
-        let temp = path.with_file_name(name);
-        ignore_missing(self.remove(&temp))?;
-        let mut file = self.create(&temp, mode)?;
+        let temporary_path = path.with_file_name(name);
+        ignore_missing(self.remove(&temporary_path))?;
+        let mut file = self.create(&temporary_path, mode)?;
         io::Write::write_all(&mut file, bytes)?;
         file.sync_data()?;
-        self.rename(&temp, path)
+        self.rename(&temporary_path, path)
     }
 
     /// Creates a directory.
@@ -130,9 +130,9 @@ impl Tree {
         Ok(fs::symlinkat(target.as_ref(), &location.parent, location.name)?)
     }
 
-    /// Creates a hard link to `existing`, which must be in the tree. Symbolic links are not followed.
-    pub fn hard_link(&self, existing: impl AsRef<Path>, path: impl AsRef<Path>) -> io::Result<()> {
-        let from = self.locate(existing.as_ref())?;
+    /// Creates a hard link to `existing_path`, which must be in the tree. Symbolic links are not followed.
+    pub fn hard_link(&self, existing_path: impl AsRef<Path>, path: impl AsRef<Path>) -> io::Result<()> {
+        let from = self.locate(existing_path.as_ref())?;
         let to = self.locate(path.as_ref())?;
         Ok(fs::linkat(&from.parent, from.name, &to.parent, to.name, AtFlags::empty())?)
     }
@@ -198,7 +198,7 @@ impl Tree {
             Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
                 Ok(fs::unlinkat(&location.parent, location.name, AtFlags::REMOVEDIR)?)
             }
-            other => other,
+            result => result,
         }
     }
 
@@ -237,7 +237,7 @@ impl Tree {
                 }
                 Ok(fs::unlinkat(parent, name, AtFlags::empty())?)
             }
-            other => Ok(other?),
+            result => Ok(result?),
         }
     }
 
@@ -281,13 +281,14 @@ fn resolve_at(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<Ow
     let mut parent = Parent::Root(root);
     let mut rest = path.as_os_str().as_bytes();
     while rest.len() > MAX_PATH_PIECE_BYTES {
-        let cut = rest[..MAX_PATH_PIECE_BYTES]
+        let split_offset = rest[..MAX_PATH_PIECE_BYTES]
             .iter()
             .rposition(|byte| *byte == b'/')
             .ok_or(rustix::io::Errno::NAMETOOLONG)?;
         // Without `O_NOFOLLOW`, a link at the end of a piece is `ELOOP`, like one in its middle.
-        parent = Parent::Inner(resolve_piece(parent.as_fd(), &rest[..=cut], OFlags::PATH | OFlags::DIRECTORY)?);
-        rest = &rest[cut..];
+        parent =
+            Parent::Inner(resolve_piece(parent.as_fd(), &rest[..=split_offset], OFlags::PATH | OFlags::DIRECTORY)?);
+        rest = &rest[split_offset..];
         while let [b'/', tail @ ..] = rest {
             rest = tail;
         }
@@ -299,9 +300,9 @@ fn resolve_piece(root: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> io::Result
     let path = OsStr::from_bytes(if path.is_empty() { b"." } else { path });
     loop {
         match fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), RESOLVE) {
-            // The kernel could not rule out that a concurrent rename moved us out of the tree: try again.
+            // The kernel could not rule out that a concurrent rename moved the lookup out of the tree: try again.
             Err(rustix::io::Errno::AGAIN) => {}
-            other => return Ok(other?),
+            result => return Ok(result?),
         }
     }
 }
@@ -321,8 +322,8 @@ fn check_relative(path: &Path) -> io::Result<&Path> {
     Ok(path)
 }
 
-fn invalid_path_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, format!("the path {why}"))
+fn invalid_path_error(problem: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("the path {problem}"))
 }
 
 #[cfg(test)]

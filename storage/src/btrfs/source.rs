@@ -1,4 +1,4 @@
-//! Where a pool keeps its data: the configured place, or a file of its own.
+//! Determines where a Btrfs pool keeps its data: at the configured path, or in a loop file that Basalt creates.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +17,7 @@ const MIN_SIZE: u64 = 128 << 20;
 /// Storage of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A sparse file. `own` if it is at our default path, so that we may remove it.
+    /// A sparse file. `own` says that it is at the default path, so that Basalt may remove it.
     File { path: PathBuf, size: Option<u64>, own: bool },
     /// A whole disk or partition, which may be missing.
     Device(PathBuf),
@@ -35,7 +35,7 @@ impl Source {
 
 /// Determines the pool's source from its configuration and from the type of the configured path.
 pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String, String>) -> Result<Source, Error> {
-    let invalid_error = |why: String| Error::invalid(format!("pool {pool}"), why);
+    let invalid_error = |reason: String| Error::invalid(format!("pool {pool}"), reason);
     let size = loop_file::configured_size(pool, config)?;
     if size.is_some_and(|size| size < MIN_SIZE) {
         return Err(invalid_error(format!("size must be at least {} MiB for btrfs", MIN_SIZE >> 20)));
@@ -53,12 +53,12 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
     };
     let is_btrfs = |directory: &Path| filesystem::is_btrfs(directory).unwrap_or(false);
     match fs::metadata(&path) {
-        Ok(found) if found.is_dir() && is_btrfs(&path) => Ok(Source::Directory(path)),
-        Ok(found) if found.is_dir() => {
+        Ok(metadata) if metadata.is_dir() && is_btrfs(&path) => Ok(Source::Directory(path)),
+        Ok(metadata) if metadata.is_dir() => {
             Err(invalid_error(format!("the directory {source} is not on btrfs: is its disk mounted?")))
         }
-        Ok(found) if found.file_type().is_block_device() => Ok(Source::Device(path)),
-        Ok(found) if found.is_file() => Ok(Source::File { path, size, own: false }),
+        Ok(metadata) if metadata.file_type().is_block_device() => Ok(Source::Device(path)),
+        Ok(metadata) if metadata.is_file() => Ok(Source::File { path, size, own: false }),
         Ok(_) => Err(invalid_error(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
@@ -70,9 +70,9 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
 
 /// The pools whose file systems are in the default files of a state directory.
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
-    let mut found = loop_file::list_files(state_dir, "btrfs")?;
-    found.retain(|(_, path)| Content::detect(path).is_ok_and(|content| content == Content::Btrfs));
-    Ok(found.into_iter().map(|(pool, _)| pool).collect())
+    let mut files = loop_file::list_files(state_dir, "btrfs")?;
+    files.retain(|(_, path)| Content::detect(path).is_ok_and(|content| content == Content::Btrfs));
+    Ok(files.into_iter().map(|(pool, _)| pool).collect())
 }
 
 /// What a file or device holds.
@@ -89,19 +89,19 @@ impl Content {
     /// Checks for the magic number of Btrfs, which `mkfs.btrfs` writes last.
     pub(super) fn detect(path: &Path) -> io::Result<Self> {
         block_in_place(|| {
-            const MARK: &[u8; 8] = b"_BHRfS_M";
+            const MAGIC: &[u8; 8] = b"_BHRfS_M";
             let file = match File::open(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Content::Nothing),
-                opened => opened?,
+                result => result?,
             };
-            let found = file.metadata()?;
-            if found.is_file() && found.len() == 0 {
+            let metadata = file.metadata()?;
+            if metadata.is_file() && metadata.len() == 0 {
                 return Ok(Content::Nothing);
             }
-            let mut magic = [0; MARK.len()];
+            let mut magic = [0; MAGIC.len()];
             match file.read_exact_at(&mut magic, (64 << 10) + 64) {
                 Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-                Ok(()) if magic == *MARK => Ok(Content::Btrfs),
+                Ok(()) if magic == *MAGIC => Ok(Content::Btrfs),
                 Ok(()) | Err(_) => Ok(Content::Other),
             }
         })

@@ -1,4 +1,4 @@
-//! Reads streams in the format of btrfs.
+//! Parses and encodes Btrfs send streams. A stream describes one state (a snapshot) of a subvolume.
 //!
 //! ```text
 //! "btrfs-stream\0" version u32   then commands:   length u32 | kind u16 | checksum u32 | attributes
@@ -8,8 +8,9 @@
 //! The first command identifies the stream's state and, in an incremental stream, its parent state. The last command is
 //! an end mark, so that a truncated stream is always detected.
 //!
-//! A volume with subvolumes in it is several such streams, one after the other, each but the first after a [`Frame`].
-//! So a volume without them is a plain stream, as `btrfs send` writes and `btrfs receive` reads it.
+//! A volume with nested subvolumes is sent as several such streams, one after the other. Each but the first is preceded
+//! by a [`Frame`]. A volume without nested subvolumes is therefore a plain stream, as `btrfs send` writes and `btrfs
+//! receive` reads it.
 
 mod kind;
 #[cfg(test)]
@@ -90,26 +91,28 @@ impl<R: Read> Stream<R> {
         let mut version = [0; 4];
         self.read_exact(&mut version)?;
         match u32::from_le_bytes(version) {
-            known @ 1..=MAX_VERSION => self.version = known,
-            other => {
+            supported_version @ 1..=MAX_VERSION => self.version = supported_version,
+            other_version => {
                 return Err(malformed_error(&format!(
-                    "has version {other}, and the newest supported one is {MAX_VERSION}"
+                    "has version {other_version}, and the newest supported one is {MAX_VERSION}"
                 )));
             }
         }
-        let first = self.next_command()?;
-        let state = first.uuid(Attribute::Uuid)?;
-        match first.kind {
+        let first_command = self.next_command()?;
+        let state = first_command.uuid(Attribute::Uuid)?;
+        match first_command.kind {
             Kind::Subvolume => Ok(StreamHeader { state, parent: None }),
-            Kind::Snapshot => Ok(StreamHeader { state, parent: Some(first.uuid(Attribute::CloneUuid)?) }),
-            other => Err(malformed_error(&format!("begins with {other:?} and does not say what it contains"))),
+            Kind::Snapshot => Ok(StreamHeader { state, parent: Some(first_command.uuid(Attribute::CloneUuid)?) }),
+            other_kind => {
+                Err(malformed_error(&format!("begins with {other_kind:?} and does not say what it contains")))
+            }
         }
     }
 
     /// Call after an end mark. Reads the frame and the first command of the next nested subvolume, if there is one.
     pub(super) fn read_nested_header(&mut self) -> io::Result<Option<(Frame, StreamHeader)>> {
         let mut magic = [0; FRAME_MAGIC.len()];
-        let mut head = [0; 3];
+        let mut header = [0; 3];
         if self.input.read(&mut magic[..1])? == 0 {
             return Ok(None);
         }
@@ -117,19 +120,19 @@ impl<R: Read> Stream<R> {
         if magic != *FRAME_MAGIC {
             return Err(malformed_error("has trailing data"));
         }
-        self.read_exact(&mut head)?;
-        let mut path = vec![0; usize::from(u16::from_le_bytes([head[1], head[2]]))];
+        self.read_exact(&mut header)?;
+        let mut path = vec![0; usize::from(u16::from_le_bytes([header[1], header[2]]))];
         self.read_exact(&mut path)?;
-        let frame = Frame { path: OsString::from_vec(path).into(), read_only: head[0] != 0 };
+        let frame = Frame { path: OsString::from_vec(path).into(), read_only: header[0] != 0 };
         Ok(Some((frame, self.begin()?)))
     }
 
     /// Reads the next command.
     pub fn next_command(&mut self) -> io::Result<Command<'_>> {
-        let mut head = [0; COMMAND_HEADER_BYTES];
-        self.read_exact(&mut head)?;
-        let [a, b, c, d, kind @ .., e, f, g, h] = head;
-        let length = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+        let mut header = [0; COMMAND_HEADER_BYTES];
+        self.read_exact(&mut header)?;
+        let [len0, len1, len2, len3, kind_bytes @ .., crc0, crc1, crc2, crc3] = header;
+        let length = usize::try_from(u32::from_le_bytes([len0, len1, len2, len3])).unwrap_or(usize::MAX);
         if length > MAX_COMMAND_BYTES {
             return Err(malformed_error("has a command that is too long"));
         }
@@ -137,18 +140,18 @@ impl<R: Read> Stream<R> {
         attributes.resize(length, 0);
         self.read_exact(&mut attributes)?;
         self.attributes = attributes;
-        head[6..].fill(0);
-        if checksum(checksum(0, &head), &self.attributes) != u32::from_le_bytes([e, f, g, h]) {
+        header[6..].fill(0);
+        if checksum(checksum(0, &header), &self.attributes) != u32::from_le_bytes([crc0, crc1, crc2, crc3]) {
             return Err(malformed_error("is damaged"));
         }
-        let kind = u16::from_le_bytes(kind);
-        let found = Kind::ALL.iter().find(|known| **known as u16 + 1 == kind);
-        let found = found.ok_or_else(|| malformed_error(&format!("has command {kind}, which is not supported")))?;
-        Ok(Command { kind: *found, version: self.version, attributes: &self.attributes })
+        let number = u16::from_le_bytes(kind_bytes);
+        let kind = Kind::ALL.iter().find(|kind| **kind as u16 + 1 == number);
+        let kind = kind.ok_or_else(|| malformed_error(&format!("has command {number}, which is not supported")))?;
+        Ok(Command { kind: *kind, version: self.version, attributes: &self.attributes })
     }
 
-    fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.input.read_exact(into).map_err(|error| match error.kind() {
+    fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        self.input.read_exact(buffer).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof if error.get_ref().is_none() => malformed_error("ends too early"),
             _ => error,
         })
@@ -158,20 +161,20 @@ impl<R: Read> Stream<R> {
 impl<'a> Command<'a> {
     pub fn value(&self, attribute: Attribute) -> io::Result<&'a [u8]> {
         let mut rest = self.attributes;
-        while let [a, b, after @ ..] = rest {
-            if self.version > 1 && u16::from_le_bytes([*a, *b]) == Attribute::Data as u16 {
+        while let [kind_low, kind_high, tail @ ..] = rest {
+            if self.version > 1 && u16::from_le_bytes([*kind_low, *kind_high]) == Attribute::Data as u16 {
                 if attribute == Attribute::Data {
-                    return Ok(after);
+                    return Ok(tail);
                 }
                 break;
             }
-            let [c, d, after @ ..] = after else { break };
-            let length = usize::from(u16::from_le_bytes([*c, *d]));
-            let Some(value) = after.get(..length) else { break };
-            if u16::from_le_bytes([*a, *b]) == attribute as u16 {
+            let [length_low, length_high, tail @ ..] = tail else { break };
+            let length = usize::from(u16::from_le_bytes([*length_low, *length_high]));
+            let Some(value) = tail.get(..length) else { break };
+            if u16::from_le_bytes([*kind_low, *kind_high]) == attribute as u16 {
                 return Ok(value);
             }
-            rest = &after[length..];
+            rest = &tail[length..];
         }
         Err(malformed_error(&format!("has a command without {attribute:?}")))
     }
@@ -197,11 +200,11 @@ impl<'a> Command<'a> {
 
     /// Seconds and nanoseconds since 1970.
     pub fn time(&self, attribute: Attribute) -> io::Result<(i64, u32)> {
-        let found = match self.value(attribute)?.split_first_chunk() {
+        let time = match self.value(attribute)?.split_first_chunk() {
             Some((seconds, [a, b, c, d])) => (i64::from_le_bytes(*seconds), u32::from_le_bytes([*a, *b, *c, *d])),
             Some(_) | None => return Err(malformed_error("has a timestamp of the wrong length")),
         };
-        if found.1 < 1_000_000_000 { Ok(found) } else { Err(malformed_error("has an invalid timestamp")) }
+        if time.1 < 1_000_000_000 { Ok(time) } else { Err(malformed_error("has an invalid timestamp")) }
     }
 }
 
@@ -214,19 +217,19 @@ pub fn encode(kind: Kind, attributes: &[(Attribute, &[u8])]) -> Vec<u8> {
         body.extend(*value);
     }
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
-    let head = [&length[..], &(kind as u16 + 1).to_le_bytes()].concat();
-    let sum = checksum(checksum(checksum(0, &head), &[0; 4]), &body);
-    [&head[..], &sum.to_le_bytes(), &body].concat()
+    let header = [&length[..], &(kind as u16 + 1).to_le_bytes()].concat();
+    let crc = checksum(checksum(checksum(0, &header), &[0; 4]), &body);
+    [&header[..], &crc.to_le_bytes(), &body].concat()
 }
 
 /// Continues a checksum, which begins with 0: CRC-32C without its usual inversions.
-fn checksum(sum: u32, bytes: &[u8]) -> u32 {
-    !crc32c::crc32c_append(!sum, bytes)
+fn checksum(crc: u32, bytes: &[u8]) -> u32 {
+    !crc32c::crc32c_append(!crc, bytes)
 }
 
 /// Returns the error for a malformed stream, as opposed to a system error.
-pub fn malformed_error(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
+pub fn malformed_error(problem: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {problem}"))
 }
 
 #[cfg(test)]

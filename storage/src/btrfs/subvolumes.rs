@@ -1,4 +1,5 @@
-//! Trees as subvolumes, which are copied atomically and share their data.
+//! Stores the file trees of a pool (volumes, snapshots and images) as subvolumes, which are copied atomically and share
+//! their data.
 //!
 //! A guest can create nested subvolumes in its volume. A Btrfs snapshot replaces them with empty directories, so they
 //! are snapshotted separately afterwards, and their read-only flags are restored.
@@ -45,8 +46,8 @@ impl Subvolumes {
     }
 
     pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
-        let found = Arc::new(Self::new(base));
-        Ok(Capabilities { trees: found.clone(), limits: Some(found) })
+        let subvolumes = Arc::new(Self::new(base));
+        Ok(Capabilities { trees: subvolumes.clone(), limits: Some(subvolumes) })
     }
 
     pub(super) fn open_file_system(&self) -> io::Result<FileSystem> {
@@ -54,7 +55,7 @@ impl Subvolumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(io::Error::other(format!("its file system is not mounted on {} any more", self.base.display())))
             }
-            opened => Ok(FileSystem { directory: opened? }),
+            result => Ok(FileSystem { directory: result? }),
         }
     }
 }
@@ -77,20 +78,20 @@ pub(super) struct NestedSubvolume {
 }
 
 impl FileSystem {
-    /// Returns all subvolumes nested in `top` at any depth, parents first.
-    pub(super) fn list_nested(&self, top: u64) -> io::Result<Vec<NestedSubvolume>> {
-        let mut found = Vec::new();
-        let mut next = 0;
-        let mut parent = top;
+    /// Returns all subvolumes nested in the subvolume `top_id` at any depth, parents first.
+    pub(super) fn list_nested(&self, top_id: u64) -> io::Result<Vec<NestedSubvolume>> {
+        let mut nested_subvolumes = Vec::new();
+        let mut next_index = 0;
+        let mut parent = top_id;
         loop {
             let items = call::search_items(&self.directory, ROOT_TREE, parent, ROOT_REF, 0..=u64::MAX)?;
-            found.extend(items.iter().filter_map(|item| read_reference(parent, item)));
-            match found.get(next).map(|nested| nested.id) {
+            nested_subvolumes.extend(items.iter().filter_map(|item| read_reference(parent, item)));
+            match nested_subvolumes.get(next_index).map(|subvolume| subvolume.id) {
                 Some(id) => {
                     parent = id;
-                    next += 1;
+                    next_index += 1;
                 }
-                None => return Ok(found),
+                None => return Ok(nested_subvolumes),
             }
         }
     }
@@ -108,15 +109,15 @@ impl FileSystem {
     /// Snapshots a nested subvolume to the same path in `parent`, the copy of its parent. Returns the snapshot's id and
     /// whether the original is read-only, or `None` if the guest has removed or moved the original concurrently.
     fn copy_nested(&self, nested: &NestedSubvolume, parent: u64) -> io::Result<Option<(u64, bool)>> {
-        let opened = self.open_subvolume(nested.id).and_then(|source| {
+        let result = self.open_subvolume(nested.id).and_then(|source| {
             Ok((source, self.open_parent_directory(&NestedSubvolume { parent, ..nested.clone() })?))
         });
-        let (source, parent_directory) = match opened {
+        let (source, parent_directory) = match result {
             Err(error) if is_gone(&error) => return Ok(None),
-            opened => opened?,
+            result => result?,
         };
         let parent_directory = File::from(parent_directory);
-        let modified = parent_directory.metadata()?.modified()?;
+        let modified_at = parent_directory.metadata()?.modified()?;
         Node::of_file(&parent_directory)?.unprotect()?;
         match unlinkat(&parent_directory, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT) => {}
@@ -124,7 +125,7 @@ impl FileSystem {
             Err(error) => return Err(error.into()),
         }
         call::snapshot(&source, &parent_directory, &nested.name)?;
-        parent_directory.set_modified(modified)?;
+        parent_directory.set_modified(modified_at)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let copy = openat(&parent_directory, nested.name.as_os_str(), flags, Mode::empty())?;
         Ok(Some((call::subvolume_info(copy)?.id, call::subvolume_info(source)?.read_only)))
@@ -138,8 +139,8 @@ impl FileSystem {
 
     /// Removes a subvolume and all nested subvolumes.
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let top = call::subvolume_info(File::open(path)?)?.id;
-        let nested_subvolumes = self.list_nested(top)?;
+        let top_id = call::subvolume_info(File::open(path)?)?.id;
+        let nested_subvolumes = self.list_nested(top_id)?;
         for nested in nested_subvolumes.iter().rev() {
             // A subvolume cannot be removed from a parent that has reached its limit.
             self.set_limit(nested.parent, Limit::default())?;
@@ -153,11 +154,11 @@ impl FileSystem {
                     Node::of_file(&parent_directory)?.unprotect()?;
                     self.destroy(&parent_directory, &nested.name, nested.id)?;
                 }
-                other => other?,
+                result => result?,
             }
         }
         let (parent, name) = open_parent(path)?;
-        self.destroy(parent, name, top)
+        self.destroy(parent, name, top_id)
     }
 
     fn destroy(&self, parent_directory: impl AsFd, name: &OsStr, id: u64) -> io::Result<()> {
@@ -168,14 +169,14 @@ impl FileSystem {
 
     /// Removes the subvolume at `path`, or the subvolumes up to `levels` deep below a plain directory.
     fn remove_below(&self, path: &Path, levels: usize) -> io::Result<()> {
-        let found = match std::fs::symlink_metadata(path) {
+        let metadata = match std::fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            found => found?,
+            metadata => metadata?,
         };
-        if !found.is_dir() || levels == 0 {
+        if !metadata.is_dir() || levels == 0 {
             return Ok(());
         }
-        if found.ino() == ROOT_INODE {
+        if metadata.ino() == ROOT_INODE {
             return self.remove(path);
         }
         for entry in std::fs::read_dir(path)? {
@@ -192,12 +193,12 @@ impl Trees for Subvolumes {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
     }
 
-    fn copy(&self, from: &Path, to: &Path, exclude: &[&str], _: &mut dyn FnMut(u64)) -> io::Result<()> {
+    fn copy(&self, from: &Path, to: &Path, excluded_names: &[&str], _: &mut dyn FnMut(u64)) -> io::Result<()> {
         let file_system = self.open_file_system()?;
         let source = File::open(from)?;
         let (parent, name) = open_parent(to)?;
-        let top = call::subvolume_info(&source)?.id;
-        let nested_subvolumes = file_system.list_nested(top)?;
+        let top_id = call::subvolume_info(&source)?.id;
+        let nested_subvolumes = file_system.list_nested(top_id)?;
         if nested_subvolumes.len() > MAX_SUBVOLUMES {
             return Err(io::Error::other(format!(
                 "it contains {} subvolumes; at most {MAX_SUBVOLUMES} can be copied",
@@ -205,25 +206,25 @@ impl Trees for Subvolumes {
             )));
         }
         call::snapshot(&source, parent, name)?;
-        let copy = call::subvolume_info(File::open(to)?)?.id;
+        let copy_id = call::subvolume_info(File::open(to)?)?.id;
         // The copy inherits the original's limit and may be full, which would leave no space for the following changes.
-        file_system.set_limit(copy, Limit::default())?;
-        let mut copies = HashMap::from([(top, copy)]);
-        let mut read_only = Vec::new();
+        file_system.set_limit(copy_id, Limit::default())?;
+        let mut copies = HashMap::from([(top_id, copy_id)]);
+        let mut read_only_ids = Vec::new();
         for nested in nested_subvolumes {
             // The parent was removed concurrently, together with its nested subvolumes.
             let Some(parent) = copies.get(&nested.parent) else { continue };
-            if let Some((copy, was_read_only)) = file_system.copy_nested(&nested, *parent)? {
-                file_system.set_limit(copy, Limit::default())?;
-                copies.insert(nested.id, copy);
-                read_only.extend(was_read_only.then_some(copy));
+            if let Some((copy_id, was_read_only)) = file_system.copy_nested(&nested, *parent)? {
+                file_system.set_limit(copy_id, Limit::default())?;
+                copies.insert(nested.id, copy_id);
+                read_only_ids.extend(was_read_only.then_some(copy_id));
             }
         }
         // Set the read-only flags last, after nested subvolumes have been created in their parents.
-        for copy in read_only {
-            call::set_read_only(file_system.open_subvolume(copy)?, true)?;
+        for copy_id in read_only_ids {
+            call::set_read_only(file_system.open_subvolume(copy_id)?, true)?;
         }
-        for name in exclude {
+        for name in excluded_names {
             ignore_missing(std::fs::remove_file(to.join(name)))?;
         }
         Ok(())
@@ -251,7 +252,7 @@ impl Trees for Subvolumes {
 
     fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
         let id = call::subvolume_info(File::open(path)?)?.id;
-        Ok(self.open_file_system()?.tree_usage(id)?.map(|counted| counted.exclusive))
+        Ok(self.open_file_system()?.tree_usage(id)?.map(|usage| usage.exclusive))
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {

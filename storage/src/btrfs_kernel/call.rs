@@ -1,4 +1,4 @@
-//! System calls for btrfs: neither nix nor rustix has them.
+//! System calls for Btrfs, for which neither nix nor rustix has wrappers.
 //!
 //! Directories are opened by subvolume id and inode number, never by path, so a guest cannot redirect a call by
 //! renaming its directories.
@@ -163,13 +163,13 @@ fn volume_args(name: &OsStr) -> io::Result<VolumeArgs> {
 
 /// Returns a name as a zero-terminated array.
 fn nul_padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
-    let mut padded = [0; LENGTH];
+    let mut buffer = [0; LENGTH];
     let name = name.as_bytes();
-    match padded.get_mut(..name.len()) {
+    match buffer.get_mut(..name.len()) {
         Some(start) if name.len() < LENGTH => start.copy_from_slice(name),
         Some(_) | None => return Err(Errno::ENAMETOOLONG.into()),
     }
-    Ok(padded)
+    Ok(buffer)
 }
 
 /// A subvolume.
@@ -182,16 +182,16 @@ pub struct Subvolume {
 /// The subvolume of an open directory.
 pub fn subvolume_info(directory: impl AsFd) -> io::Result<Subvolume> {
     // SAFETY: this operation writes one `struct btrfs_ioctl_get_subvol_info_args`.
-    let found = unsafe { ioctl::ioctl(directory, Getter::<GET_SUBVOLUME_INFO, SubvolumeInfoArgs>::new())? };
-    Ok(Subvolume { id: found.id, read_only: found.flags & IS_READ_ONLY != 0 })
+    let info = unsafe { ioctl::ioctl(directory, Getter::<GET_SUBVOLUME_INFO, SubvolumeInfoArgs>::new())? };
+    Ok(Subvolume { id: info.id, read_only: info.flags & IS_READ_ONLY != 0 })
 }
 
 /// The UUID of the file system of an open file.
 pub fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
-    let mut found = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
+    let mut info = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_fs_info_args`.
-    unsafe { ioctl::ioctl(file, Updater::<GET_FILESYSTEM_INFO, Filesystem>::new(&mut found))? };
-    Ok(found.id)
+    unsafe { ioctl::ioctl(file, Updater::<GET_FILESYSTEM_INFO, Filesystem>::new(&mut info))? };
+    Ok(info.id)
 }
 
 /// Allows or forbids changes in a subvolume.
@@ -203,10 +203,9 @@ pub fn set_read_only(subvolume: impl AsFd, read_only: bool) -> io::Result<()> {
 
 /// Sets the received UUID of a writable subvolume, by which send streams identify it.
 pub fn set_received_uuid(subvolume: impl AsFd, received_uuid: Uuid) -> io::Result<()> {
-    let mut received = ReceivedArgs { uuid: received_uuid.into_bytes(), rest: [0; 23] };
+    let mut args = ReceivedArgs { uuid: received_uuid.into_bytes(), rest: [0; 23] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_received_subvol_args`.
-    unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, ReceivedArgs>::new(&mut received)) }
-        .map_err(io::Error::from)
+    unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, ReceivedArgs>::new(&mut args)) }.map_err(io::Error::from)
 }
 
 /// Opens a directory by subvolume id and inode number. `pool` is any directory of the file system.
@@ -215,10 +214,10 @@ pub fn open_by_inode(pool: impl AsFd, subvolume: u64, inode: u64) -> io::Result<
     let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
     // SAFETY: the descriptor stays open until the call returns. The kernel reads `length` bytes after the header of the
     // handle.
-    let opened = unsafe { libc::open_by_handle_at(pool.as_fd().as_raw_fd(), (&raw mut handle).cast(), flags) };
-    let opened = Errno::result(opened)?;
-    // SAFETY: the call has just made this descriptor, and nobody else knows it.
-    Ok(unsafe { OwnedFd::from_raw_fd(opened) })
+    let descriptor = unsafe { libc::open_by_handle_at(pool.as_fd().as_raw_fd(), (&raw mut handle).cast(), flags) };
+    let descriptor = Errno::result(descriptor)?;
+    // SAFETY: the call has just created this descriptor, and no other code has it.
+    Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
 /// An item of a tree of the file system.
@@ -228,7 +227,7 @@ pub struct Item {
     pub content: Vec<u8>,
 }
 
-/// The items of one kind that belong to an object.
+/// Returns the items of one kind that belong to an object in a tree of the file system.
 pub fn search_items(
     pool: impl AsFd,
     tree: u64,
@@ -236,13 +235,13 @@ pub fn search_items(
     kind: u32,
     offsets: RangeInclusive<u64>,
 ) -> io::Result<Vec<Item>> {
-    let (mut next, end) = offsets.into_inner();
+    let (mut next_offset, end) = offsets.into_inner();
     let mut items = Vec::new();
     loop {
         let mut search = SearchArgs {
             tree,
             objects: [object; 2],
-            offsets: [next, end],
+            offsets: [next_offset, end],
             transactions: [0, u64::MAX],
             kinds: [kind; 2],
             items: u32::MAX,
@@ -251,11 +250,11 @@ pub fn search_items(
         };
         // SAFETY: this operation reads and writes one `struct btrfs_ioctl_search_args`.
         unsafe { ioctl::ioctl(&pool, Updater::<SEARCH, SearchArgs>::new(&mut search))? };
-        let found = read_items(&search.results, search.items);
-        let last = found.last().map(|item| item.offset);
-        items.extend(found);
-        match last.and_then(|last| last.checked_add(1)) {
-            Some(after) if after <= end => next = after,
+        let page = read_items(&search.results, search.items);
+        let last_offset = page.last().map(|item| item.offset);
+        items.extend(page);
+        match last_offset.and_then(|last_offset| last_offset.checked_add(1)) {
+            Some(following_offset) if following_offset <= end => next_offset = following_offset,
             Some(_) | None => return Ok(items),
         }
     }
@@ -276,9 +275,9 @@ fn read_items(mut results: &[u8], count: u32) -> Vec<Item> {
     items
 }
 
-/// Reads a little-endian `u64` at offset `at` of an item.
-pub fn number(content: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*content.get(at..)?.first_chunk()?))
+/// Reads a little-endian `u64` at `offset` in an item.
+pub fn number(content: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*content.get(offset..)?.first_chunk()?))
 }
 
 /// Enables space accounting for subvolumes, and waits for the initial scan, which may take minutes.
@@ -286,7 +285,7 @@ pub fn enable_quotas(pool: impl AsFd) -> io::Result<()> {
     let mut control = QuotaControl { command: 1, status: 0 };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_quota_ctl_args`.
     unsafe { ioctl::ioctl(&pool, Updater::<CONTROL_QUOTAS, QuotaControl>::new(&mut control))? };
-    // SAFETY: this operation takes nothing.
+    // SAFETY: this operation takes no argument.
     unsafe { ioctl::ioctl(&pool, NoArg::<WAIT_FOR_RESCAN>::new()) }.map_err(io::Error::from)
 }
 

@@ -7,7 +7,8 @@ use uuid::Uuid;
 
 use crate::btrfs_kernel::call;
 
-/// Describes the faulty devices of the file system that holds `directory`. `None` also if that is not Btrfs.
+/// Describes the faulty devices of the file system that holds `directory`. Returns `None` if there are none, or if the
+/// file system is not Btrfs.
 pub fn describe_faults(directory: &Path) -> Option<String> {
     let id = Uuid::from_bytes(call::filesystem_id(File::open(directory).ok()?).ok()?);
     describe_faults_in(Path::new(&format!("/sys/fs/btrfs/{id}/devinfo")))
@@ -16,23 +17,23 @@ pub fn describe_faults(directory: &Path) -> Option<String> {
 fn describe_faults_in(devinfo: &Path) -> Option<String> {
     let mut devices: Vec<_> = fs::read_dir(devinfo).ok()?.flatten().map(|entry| entry.path()).collect();
     devices.sort();
-    let fault = |device: &Path| {
+    let describe_fault = |device: &Path| {
         let id = device.file_name()?.to_string_lossy();
-        let read = |name: &str| fs::read_to_string(device.join(name)).unwrap_or_default();
-        if read("missing").trim() == "1" {
+        let read_attribute = |name: &str| fs::read_to_string(device.join(name)).unwrap_or_default();
+        if read_attribute("missing").trim() == "1" {
             return Some(format!("Btrfs device {id} is missing: replace it with `btrfs replace`"));
         }
         // A disk that fails while mounted is never marked as missing, so check its error counters. With a single disk,
         // users see the errors directly.
-        let counts = read("error_stats");
-        let errors: u64 = counts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
-        (errors > 0 && devices.len() > 1).then(|| {
+        let counts = read_attribute("error_stats");
+        let error_count: u64 = counts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
+        (error_count > 0 && devices.len() > 1).then(|| {
             format!(
                 "Btrfs device {id} has had errors: replace it, or run `btrfs scrub` and `btrfs device stats --reset`"
             )
         })
     };
-    let faults: Vec<String> = devices.iter().filter_map(|device| fault(device)).collect();
+    let faults: Vec<String> = devices.iter().filter_map(|device| describe_fault(device)).collect();
     (!faults.is_empty()).then(|| faults.join("; "))
 }
 

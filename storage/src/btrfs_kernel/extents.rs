@@ -15,7 +15,7 @@ use rustix::fs::{IFlags, ioctl_getflags, syncfs};
 
 use crate::btrfs_kernel::call::{self, Item, number};
 
-/// In a search, the tree of the open file.
+/// The tree id that makes a search use the tree of the open file.
 const OWN_TREE: u64 = 0;
 /// The kind of a `struct btrfs_file_extent_item`.
 const EXTENT_DATA: u32 = 108;
@@ -24,7 +24,7 @@ const LARGEST_INLINE: u64 = 64 << 10;
 /// Size of the file range whose extents are loaded at a time.
 const WINDOW_BYTES: u64 = 256 << 20;
 
-/// The extents of a file that nobody changes.
+/// The extents of a file that does not change.
 #[derive(Debug)]
 pub struct Extents {
     file: File,
@@ -47,11 +47,11 @@ impl Extent {
     fn parse(Item { offset, content }: &Item) -> Option<Self> {
         const REGULAR: u8 = 1;
         const PREALLOCATED: u8 = 2;
-        match (content.get(20).copied(), [0, 21, 37, 45].map(|at| number(content, at))) {
+        match (content.get(20).copied(), [0, 21, 37, 45].map(|field_offset| number(content, field_offset))) {
             (Some(PREALLOCATED), _) | (Some(REGULAR), [_, Some(0), ..]) => None,
-            (Some(REGULAR), [Some(transaction), Some(address), Some(skipped), Some(length)]) => Some(Extent {
+            (Some(REGULAR), [Some(transaction), Some(address), Some(extent_offset), Some(length)]) => Some(Extent {
                 range: *offset..offset.saturating_add(length),
-                identity: Some([transaction, address, offset.wrapping_sub(skipped)]),
+                identity: Some([transaction, address, offset.wrapping_sub(extent_offset)]),
             }),
             _ => Some(Extent { range: *offset..offset.saturating_add(LARGEST_INLINE), identity: None }),
         }
@@ -73,18 +73,13 @@ impl Extents {
         }
         // Unwritten data has no extents, and the number of an uncommitted transaction may be used again after a crash.
         syncfs(&file)?;
-        let filesystem = call::filesystem_id(&file)?;
-        Ok(Some(Extents {
-            file,
-            inode: metadata.ino(),
-            filesystem_id: filesystem,
-            loaded_up_to: 0,
-            pending: VecDeque::new(),
-        }))
+        let filesystem_id = call::filesystem_id(&file)?;
+        Ok(Some(Extents { file, inode: metadata.ino(), filesystem_id, loaded_up_to: 0, pending: VecDeque::new() }))
     }
 
     /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
-    pub fn content_identity(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+    pub fn content_identity(&mut self, byte_range: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+        let Range { start, end } = byte_range;
         while self.loaded_up_to < end {
             let items = call::search_items(
                 &self.file,
@@ -120,12 +115,12 @@ impl SharedExtents {
             return Ok(0);
         }
         let items = call::search_items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
-        let extents =
+        let list_extents =
             || items.iter().filter_map(Extent::parse).filter_map(|extent| Some((extent.identity?[1], extent.range)));
-        let repeated = extents().filter(|(address, _)| self.0.contains(address));
-        let shared = repeated.map(|(_, range)| range.end - range.start).sum();
+        let repeated_extents = list_extents().filter(|(address, _)| self.0.contains(address));
+        let shared_bytes = repeated_extents.map(|(_, range)| range.end - range.start).sum();
         // Add the addresses only after counting: a partly overwritten file refers to one extent several times.
-        self.0.extend(extents().map(|(address, _)| address));
-        Ok(shared)
+        self.0.extend(list_extents().map(|(address, _)| address));
+        Ok(shared_bytes)
     }
 }

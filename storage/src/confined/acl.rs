@@ -17,15 +17,15 @@ pub fn remap(value: &[u8], map_id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     if !remainder.is_empty() {
         return None;
     }
-    let mut out = VERSION.to_vec();
+    let mut remapped_acl = VERSION.to_vec();
     for entry in entries {
         let tag = u16::from_le_bytes([entry[0], entry[1]]);
-        let old = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
-        let new = if tag == USER || tag == GROUP { map_id(old) } else { old };
-        out.extend_from_slice(&entry[..4]);
-        out.extend_from_slice(&new.to_le_bytes());
+        let old_id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
+        let new_id = if tag == USER || tag == GROUP { map_id(old_id) } else { old_id };
+        remapped_acl.extend_from_slice(&entry[..4]);
+        remapped_acl.extend_from_slice(&new_id.to_le_bytes());
     }
-    (out != value).then_some(out)
+    (remapped_acl != value).then_some(remapped_acl)
 }
 
 /// Returns the mask of the mode bits that are safe to keep if this attribute cannot be stored, so that nobody gains
@@ -36,17 +36,19 @@ pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
         return 0o7777;
     }
     let entries = value.strip_prefix(&VERSION).unwrap_or_default().as_chunks::<8>().0.iter();
-    let rights = |tag: u16| entries.clone().filter(move |entry| entry[..2] == tag.to_le_bytes()).map(|entry| entry[2]);
-    let mask = rights(MASK).next().unwrap_or(7);
-    let common_rights = |tag| rights(tag).fold(7, |common_rights, rights| common_rights & rights & mask);
-    let group = rights(OWNING_GROUP).next().unwrap_or(0) & mask & common_rights(USER);
-    0o7700 | (u32::from(group) << 3) | u32::from(common_rights(USER) & common_rights(GROUP))
+    let rights_of =
+        |tag: u16| entries.clone().filter(move |entry| entry[..2] == tag.to_le_bytes()).map(|entry| entry[2]);
+    let mask = rights_of(MASK).next().unwrap_or(7);
+    let common_rights_of = |tag| rights_of(tag).fold(7, |common_rights, rights| common_rights & rights & mask);
+    let group_rights = rights_of(OWNING_GROUP).next().unwrap_or(0) & mask & common_rights_of(USER);
+    0o7700 | (u32::from(group_rights) << 3) | u32::from(common_rights_of(USER) & common_rights_of(GROUP))
 }
 
-/// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
+/// Returns the key and value of the pax record from which `tar --acls` restores the ACL in an attribute. Returns `None`
+/// for any other attribute.
 pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let acl_type = name.strip_prefix(b"system.posix_acl_")?;
-    let line = |entry: &[u8; 8]| {
+    let format_entry = |entry: &[u8; 8]| {
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
         let qualifier = match u16::from_le_bytes([entry[0], entry[1]]) {
             OWNER => "user:".to_owned(),
@@ -57,19 +59,25 @@ pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
             OTHER => "other:".to_owned(),
             _ => return None,
         };
-        let permission = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
-        Some(format!("{qualifier}:{}{}{}\n", permission(4, 'r'), permission(2, 'w'), permission(1, 'x')))
+        let permission_letter = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
+        Some(format!(
+            "{qualifier}:{}{}{}\n",
+            permission_letter(4, 'r'),
+            permission_letter(2, 'w'),
+            permission_letter(1, 'x')
+        ))
     };
-    let text: Option<String> = value.strip_prefix(&VERSION)?.as_chunks::<8>().0.iter().map(line).collect();
+    let text: Option<String> = value.strip_prefix(&VERSION)?.as_chunks::<8>().0.iter().map(format_entry).collect();
     Some(([b"SCHILY.acl.", acl_type].concat(), text?.into_bytes()))
 }
 
-/// The attribute for the ACL in a pax record. `None` for any other record, and for an ACL that cannot be parsed.
+/// Returns the name and value of the attribute for the ACL in a pax record. Returns `None` for any other record, and
+/// for an ACL that cannot be parsed.
 pub fn from_pax_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let name = [b"system.posix_acl_", key.strip_prefix(b"SCHILY.acl.")?].concat();
     // LXD and Incus store the binary attribute in the record, and tar programs store the text form.
     let acl = if value.starts_with(&VERSION) { value.to_vec() } else { parse(std::str::from_utf8(value).ok()?)? };
-    XATTR_NAMES.iter().any(|known| known.as_bytes() == name).then_some((name, acl))
+    XATTR_NAMES.iter().any(|xattr_name| xattr_name.as_bytes() == name).then_some((name, acl))
 }
 
 /// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that
@@ -90,15 +98,16 @@ fn parse(text: &str) -> Option<Vec<u8>> {
             _ => return None,
         };
         let id = if qualifier.is_empty() { Ok(u32::MAX) } else { id.first().unwrap_or(&qualifier).parse() };
-        let permission = |letter, bit: u16| if rights.contains(letter) { bit } else { 0 };
-        entries.extend(id.map(|id| (tag, id, permission('r', 4) | permission('w', 2) | permission('x', 1))));
+        let permission_bit = |letter, bit: u16| if rights.contains(letter) { bit } else { 0 };
+        entries
+            .extend(id.map(|id| (tag, id, permission_bit('r', 4) | permission_bit('w', 2) | permission_bit('x', 1))));
     }
     // The kernel accepts only this order.
     entries.sort_unstable();
-    let bytes = |(tag, id, rights): &(u16, u32, u16)| {
+    let encode_entry = |(tag, id, rights): &(u16, u32, u16)| {
         [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat()
     };
-    (!entries.is_empty()).then(|| VERSION.into_iter().chain(entries.iter().flat_map(bytes)).collect())
+    (!entries.is_empty()).then(|| VERSION.into_iter().chain(entries.iter().flat_map(encode_entry)).collect())
 }
 
 #[cfg(test)]

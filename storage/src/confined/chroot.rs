@@ -1,8 +1,8 @@
 //! A tree as its guest sees it: symbolic links are followed, and resolved within the tree.
 //!
 //! The kernel resolves each path in one call (`openat2` with `RESOLVE_IN_ROOT`): absolute links and `..` stay inside,
-//! however the guest moves things meanwhile, and the magic links of `/proc` are never followed. An entry is held by an
-//! `O_PATH` descriptor, and checked before it is opened for real. All calls block.
+//! however the guest moves files meanwhile, and the magic links of `/proc` are never followed. An entry is held by an
+//! `O_PATH` descriptor, and checked before it is opened for I/O. All calls block.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -55,9 +55,9 @@ impl Chroot {
         Ok(Chroot { root, flags: ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS })
     }
 
-    /// The entry at `path`. A symbolic link there is followed, or returned itself.
-    pub fn node(&self, path: &Path, follow: bool) -> io::Result<Node> {
-        let follow_flag = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
+    /// Returns the entry at `path`. A symbolic link there is followed only if `follows_link` is set.
+    pub fn node(&self, path: &Path, follows_link: bool) -> io::Result<Node> {
+        let follow_flag = if follows_link { OFlags::empty() } else { OFlags::NOFOLLOW };
         Node::open(self.resolve(path, OFlags::PATH | follow_flag)?)
     }
 
@@ -73,9 +73,9 @@ impl Chroot {
         let path = if path.as_os_str().is_empty() { Path::new("/") } else { path };
         for _ in 0..MAX_TRIES {
             match fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), self.flags) {
-                // The kernel could not rule out that a concurrent rename moved us out of the tree: try again.
+                // The kernel could not rule out that a concurrent rename moved the lookup out of the tree: try again.
                 Err(Errno::AGAIN) => {}
-                other => return Ok(other?),
+                result => return Ok(result?),
             }
         }
         Err(Errno::AGAIN.into())
@@ -107,10 +107,10 @@ impl Directory {
     /// Creates a directory.
     pub fn mkdir(&self, name: &OsStr, mode: u32) -> io::Result<()> {
         fs::mkdirat(self.node.fd(), name, Mode::from_raw_mode(mode & 0o777))?;
-        let created = self.entry(name)?;
-        match created.attributes().kind {
-            NodeKind::Dir => created.chmod(mode),
-            // The guest has replaced it already.
+        let new_node = self.entry(name)?;
+        match new_node.attributes().kind {
+            NodeKind::Dir => new_node.chmod(mode),
+            // The guest has already replaced the new directory.
             _ => Ok(()),
         }
     }
@@ -170,9 +170,9 @@ impl Node {
     }
 
     /// Sets the times of last access and last modification, in seconds since 1970.
-    pub fn set_times(&self, accessed: i64, modified: i64) -> io::Result<()> {
-        let at = |tv_sec| Timespec { tv_sec, tv_nsec: 0 };
-        let times = Timestamps { last_access: at(accessed), last_modification: at(modified) };
+    pub fn set_times(&self, accessed_at: i64, modified_at: i64) -> io::Result<()> {
+        let to_timespec = |tv_sec| Timespec { tv_sec, tv_nsec: 0 };
+        let times = Timestamps { last_access: to_timespec(accessed_at), last_modification: to_timespec(modified_at) };
         Ok(fs::utimensat(fs::CWD, self.proc_path(), &times, AtFlags::empty())?)
     }
 

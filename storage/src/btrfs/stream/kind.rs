@@ -26,7 +26,7 @@ pub enum Kind {
     End,
     /// Since version 2.
     Allocate = 22,
-    /// Flags of an inode, such as those of `chattr`; since version 2. No transfer carries them.
+    /// Flags of an inode, such as those of `chattr`; since version 2. They are not transferred.
     Flags,
 }
 

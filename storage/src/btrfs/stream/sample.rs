@@ -12,15 +12,16 @@ pub(in crate::btrfs) type Step<'a> = (Kind, &'a [(Attribute, &'a [u8])]);
 
 /// A stream with state [`STATE_UUID`], perhaps as changes to state [`PARENT_UUID`].
 pub(in crate::btrfs) fn stream(is_incremental: bool, steps: &[Step<'_>]) -> Vec<u8> {
-    let names: [(Attribute, &[u8]); 3] = [
+    let header_attributes: [(Attribute, &[u8]); 3] = [
         (Attribute::Path, b"x"),
         (Attribute::Uuid, STATE_UUID.as_bytes()),
         (Attribute::CloneUuid, PARENT_UUID.as_bytes()),
     ];
-    let first: Step<'_> = if is_incremental { (Kind::Snapshot, &names) } else { (Kind::Subvolume, &names[..2]) };
-    let last: Step<'_> = (Kind::End, &[]);
+    let first_step: Step<'_> =
+        if is_incremental { (Kind::Snapshot, &header_attributes) } else { (Kind::Subvolume, &header_attributes[..2]) };
+    let end_step: Step<'_> = (Kind::End, &[]);
     let mut bytes = [&MAGIC[..], &[1, 0, 0, 0]].concat();
-    for (kind, attributes) in std::iter::once(&first).chain(steps).chain([&last]) {
+    for (kind, attributes) in std::iter::once(&first_step).chain(steps).chain([&end_step]) {
         bytes.extend(encode(*kind, attributes));
     }
     bytes
