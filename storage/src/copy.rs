@@ -1,9 +1,9 @@
-//! Copies a whole tree, with shared blocks where the file system supports them (reflink), else in the kernel; holes
-//! stay.
+//! Copies a whole file tree, with shared blocks (reflinks) where the file system supports them, and otherwise within
+//! the kernel. Holes are preserved.
 //!
-//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nobody else uses the target
-//! meanwhile. The source may belong to a running guest: files that vanish or shrink are copied as far as they are
-//! found.
+//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nothing else uses the target
+//! meanwhile. The source may belong to a running guest: a file that vanishes is skipped, and a file that shrinks is
+//! copied as far as it can be read.
 
 pub(crate) mod mirror;
 
@@ -17,7 +17,7 @@ use rustix::fs::{self, Gid, Mode, SeekFrom, Timespec, Timestamps, Uid, XattrFlag
 
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, flags};
 
-/// The attribute that a host with SELinux lets nobody remove.
+/// The extended attribute that cannot be removed on a host with SELinux.
 pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 
 /// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id
@@ -45,7 +45,7 @@ fn copy_root(source: &Tree, target: &Tree) -> io::Result<()> {
 struct TreeCopy<'a> {
     source: &'a Tree,
     target: &'a Tree,
-    /// The first copied name of each file with several hard links.
+    /// The first copied path of each file with several hard links, by device and inode.
     first_links: HashMap<(u64, u64), PathBuf>,
     /// Cleared once the file system has refused to share blocks.
     can_reflink: bool,
@@ -67,7 +67,7 @@ impl TreeCopy<'_> {
                     on_copied(node.attributes().size);
                     Ok(())
                 }
-                other => other,
+                result => result,
             }
         })
     }
@@ -77,15 +77,15 @@ impl TreeCopy<'_> {
         if attributes.kind == NodeKind::Dir {
             return match visit {
                 Visit::Enter => self.target.mkdir(path, 0o700),
-                // Last, because each new entry changes the times.
+                // The attributes are copied last, because each new entry changes the directory's times.
                 Visit::Leave => copy_attributes(node, &self.target.node(path)?),
             };
         }
         if attributes.links > 1
-            && let Some(first) = self.first_links.get(&attributes.identity)
+            && let Some(first_path) = self.first_links.get(&attributes.identity)
         {
-            let copy = self.target.node(first)?;
-            copy.with_protection_cleared(|| self.target.hard_link(first, path))?;
+            let copy = self.target.node(first_path)?;
+            copy.with_protection_cleared(|| self.target.hard_link(first_path, path))?;
             return copy.set_flags(node.flags()?).map(drop);
         }
         match attributes.kind {
@@ -139,26 +139,26 @@ impl TreeCopy<'_> {
             }
         }
         to.set_len(size)?;
-        let mut at = 0;
-        while let Some((start, end)) = next_data_extent(from, at, size)? {
+        let mut offset = 0;
+        while let Some((start, end)) = next_data_extent(from, offset, size)? {
             copy_extent(from, to, start, end)?;
-            at = end;
+            offset = end;
         }
         Ok(())
     }
 }
 
-/// The next run of data at or after `at`.
-pub(crate) fn next_data_extent(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
+/// Returns the start and end of the next run of data at or after `offset`, in a file of `size` bytes.
+pub(crate) fn next_data_extent(file: &File, offset: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
     use rustix::io::Errno;
-    if at >= size {
+    if offset >= size {
         return Ok(None);
     }
-    let start = match fs::seek(file, SeekFrom::Data(at)) {
+    let start = match fs::seek(file, SeekFrom::Data(offset)) {
         Ok(start) => start,
         Err(Errno::NXIO) => return Ok(None),
         // The file system does not report holes: everything counts as data.
-        Err(Errno::INVAL | Errno::OPNOTSUPP) => return Ok(Some((at, size))),
+        Err(Errno::INVAL | Errno::OPNOTSUPP) => return Ok(Some((offset, size))),
         Err(error) => return Err(error.into()),
     };
     let end = match fs::seek(file, SeekFrom::Hole(start)) {
@@ -172,16 +172,16 @@ pub(crate) fn next_data_extent(file: &File, at: u64, size: u64) -> io::Result<Op
 /// Copies a part of a file to the same place in another one.
 pub(crate) fn copy_extent(from: &File, to: &File, start: u64, end: u64) -> io::Result<()> {
     use rustix::io::Errno;
-    let mut read_at = start;
-    let mut write_at = start;
-    while read_at < end {
-        let wanted_bytes = usize::try_from(end - read_at).unwrap_or(usize::MAX).min(1 << 30);
-        match fs::copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), wanted_bytes) {
+    let mut read_offset = start;
+    let mut write_offset = start;
+    while read_offset < end {
+        let wanted_bytes = usize::try_from(end - read_offset).unwrap_or(usize::MAX).min(1 << 30);
+        match fs::copy_file_range(from, Some(&mut read_offset), to, Some(&mut write_offset), wanted_bytes) {
             // The guest has truncated the file meanwhile; the missing part reads as zeros.
             Ok(0) => return Ok(()),
             Ok(_) => {}
             Err(Errno::NOSYS | Errno::XDEV | Errno::INVAL | Errno::OPNOTSUPP) => {
-                return copy_buffered(from, to, read_at, end);
+                return copy_buffered(from, to, read_offset, end);
             }
             Err(error) => return Err(error.into()),
         }
@@ -189,17 +189,17 @@ pub(crate) fn copy_extent(from: &File, to: &File, start: u64, end: u64) -> io::R
     Ok(())
 }
 
-fn copy_buffered(from: &File, to: &File, mut at: u64, end: u64) -> io::Result<()> {
+fn copy_buffered(from: &File, to: &File, mut offset: u64, end: u64) -> io::Result<()> {
     use std::os::unix::fs::FileExt;
     let mut buffer = vec![0u8; 256 << 10];
-    while at < end {
-        let wanted_bytes = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        let got = from.read_at(&mut buffer[..wanted_bytes], at)?;
-        if got == 0 {
+    while offset < end {
+        let wanted_bytes = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
+        let read_bytes = from.read_at(&mut buffer[..wanted_bytes], offset)?;
+        if read_bytes == 0 {
             return Ok(());
         }
-        to.write_all_at(&buffer[..got], at)?;
-        at += got as u64;
+        to.write_all_at(&buffer[..read_bytes], offset)?;
+        offset += read_bytes as u64;
     }
     Ok(())
 }

@@ -29,15 +29,16 @@ pub fn read(file: impl AsFd) -> io::Result<Flags> {
     Ok(read_all(file)?.map_or(Flags::empty(), |flags| flags & PRESERVED))
 }
 
-/// Replaces the [preserved](PRESERVED) flags of an open file or directory, as far as its file system has them. Returns
-/// whether it has the wanted [protection](PROTECTION): the other flags are only hints.
+/// Replaces the [preserved](PRESERVED) flags of an open file or directory, as far as its file system supports them.
+/// Returns whether the file has the requested [protection](PROTECTION) flags afterwards; the other flags are only
+/// hints.
 pub fn write(file: impl AsFd, new_flags: Flags) -> io::Result<bool> {
     let needs_no_protection = !new_flags.intersects(PROTECTION);
-    let Some(current) = read_all(&file)? else { return Ok(needs_no_protection) };
+    let Some(current_flags) = read_all(&file)? else { return Ok(needs_no_protection) };
     // ZFS refuses all flags of a call if it lacks one of them.
-    for attempt in [PRESERVED, PROTECTION | Flags::NODUMP, PROTECTION] {
-        let flags = current.difference(PRESERVED) | (new_flags & attempt);
-        if flags == current {
+    for flag_mask in [PRESERVED, PROTECTION | Flags::NODUMP, PROTECTION] {
+        let flags = current_flags.difference(PRESERVED) | (new_flags & flag_mask);
+        if flags == current_flags {
             return Ok(true);
         }
         match fs::ioctl_setflags(&file, flags) {
@@ -83,21 +84,21 @@ impl Node {
     pub fn with_protection_cleared<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match change() {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => self.unprotect().and_then(|()| change()),
-            other => other,
+            result => result,
         }
     }
 
-    /// Like [`with_protection_cleared`](Self::force), but the entry gets its protection back.
+    /// Like `with_protection_cleared`, but the entry gets its protection back.
     pub fn with_protection_suspended<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match change() {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
                 let flags = self.flags()?;
                 self.unprotect()?;
-                let changed = change();
+                let change_result = change();
                 self.set_flags(flags)?;
-                changed
+                change_result
             }
-            other => other,
+            result => result,
         }
     }
 }

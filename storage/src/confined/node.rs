@@ -1,4 +1,4 @@
-//! One entry of a tree, held by an `O_PATH` descriptor: it cannot be replaced while it is in use.
+//! One entry of a file tree, held by an `O_PATH` descriptor, so that it cannot be replaced while it is in use.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -35,13 +35,13 @@ pub struct Attributes {
     pub size: u64,
     /// Bytes on disk.
     pub allocated: u64,
-    /// Hard links.
+    /// Number of hard links.
     pub links: u64,
     /// Device and inode: equal for two names of one file.
     pub identity: (u64, u64),
     /// Last modification of the content, in seconds and nanoseconds since 1970.
     pub modified: (i64, u32),
-    /// Time of the last status change (ctime), which no user can set.
+    /// Time of the last status change (ctime), which no user can set, in seconds and nanoseconds since 1970.
     pub status_changed: (i64, u32),
     /// Device number of a device node.
     pub device: u64,
@@ -103,8 +103,9 @@ impl Node {
         Ok(fs::chmod(self.proc_path().as_str(), Mode::from_raw_mode(mode & 0o7777))?)
     }
 
-    /// Sets the times of last access and modification.
-    pub fn set_modified(&self, (seconds, nanos): (i64, u32)) -> io::Result<()> {
+    /// Sets the times of last access and modification to `modified_at`, in seconds and nanoseconds since 1970.
+    pub fn set_modified(&self, modified_at: (i64, u32)) -> io::Result<()> {
+        let (seconds, nanos) = modified_at;
         let time = Timespec { tv_sec: seconds, tv_nsec: nanos.into() };
         let times = Timestamps { last_access: time, last_modification: time };
         Ok(fs::utimensat(fs::CWD, self.proc_path().as_str(), &times, AtFlags::empty())?)

@@ -52,38 +52,38 @@ impl Tree {
         self.walk_below(Path::new(""), visit)
     }
 
-    /// Walks the directory `top`, with paths relative to it. Depth counts from the root, so this accepts the same trees
-    /// as a walk of the whole.
+    /// Walks `directory`, with paths relative to it. Depth counts from the root, so this accepts the same trees as a
+    /// walk of the whole.
     pub fn walk_below<E: From<io::Error>>(
         &self,
-        top: &Path,
+        directory: &Path,
         visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
     ) -> Result<(), E> {
-        let root = Node::open(self.resolve(top, OFlags::PATH | OFlags::DIRECTORY)?)?;
+        let root = Node::open(self.resolve(directory, OFlags::PATH | OFlags::DIRECTORY)?)?;
         let mut path = PathBuf::new();
         visit(&path, &root, Visit::Enter)?;
-        descend(&root, &mut path, top.components().count(), visit)?;
+        descend(&root, &mut path, directory.components().count(), visit)?;
         visit(&path, &root, Visit::Leave)
     }
 
     /// Removes everything in the tree but the root directory, at any depth: directories that are too deep are moved up
     /// first. An entry that cannot be removed does not stop the removal of the others.
     pub fn clear(&self) -> io::Result<()> {
-        let mut moved = 0;
+        let mut moved_count = 0;
         loop {
             let entries = list_entries(self.resolve(Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
             if entries.is_empty() {
                 return Ok(());
             }
-            self.remove_each(self.root.as_fd(), &entries, 0, &mut moved)?;
+            self.remove_each(self.root.as_fd(), &entries, 0, &mut moved_count)?;
         }
     }
 
-    /// Removes an entry and everything below it; a missing entry is a success.
+    /// Removes an entry and everything below it. Succeeds if the entry does not exist.
     pub fn remove_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         match self.stat(path) {
-            Ok(found) if found.kind == NodeKind::Dir => {
+            Ok(attributes) if attributes.kind == NodeKind::Dir => {
                 self.subtree(path)?.clear()?;
                 self.remove(path)
             }
@@ -93,30 +93,43 @@ impl Tree {
         }
     }
 
-    /// Tries all entries, and returns the first error.
-    fn remove_each(&self, parent: BorrowedFd<'_>, entries: &[Entry], depth: usize, moved: &mut u64) -> io::Result<()> {
+    /// Tries to remove all entries, and returns the first error. `moved_count` counts the directories that were moved
+    /// to the root.
+    fn remove_each(
+        &self,
+        parent: BorrowedFd<'_>,
+        entries: &[Entry],
+        depth: usize,
+        moved_count: &mut u64,
+    ) -> io::Result<()> {
         let mut result = Ok(());
         for entry in entries {
-            result = result.and(self.remove_below(parent, &entry.name, depth, moved));
+            result = result.and(self.remove_below(parent, &entry.name, depth, moved_count));
         }
         result
     }
 
-    fn remove_below(&self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize, moved: &mut u64) -> io::Result<()> {
+    fn remove_below(
+        &self,
+        parent: BorrowedFd<'_>,
+        name: &OsStr,
+        depth: usize,
+        moved_count: &mut u64,
+    ) -> io::Result<()> {
         match ignore_missing(self.unlink(parent, name)) {
             Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
-            other => return other,
+            result => return result,
         }
         if depth >= MAX_OPEN_DIRECTORIES {
-            *moved += 1;
+            *moved_count += 1;
             // Move the directory to the root, where the next pass of `clear` removes it.
-            return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved}"))?);
+            return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved_count}"))?);
         }
         let dir = resolve_at(parent, Path::new(name), OFlags::DIRECTORY)?;
-        self.remove_each(dir.as_fd(), &list_entries(dir.as_fd())?, depth + 1, moved)?;
+        self.remove_each(dir.as_fd(), &list_entries(dir.as_fd())?, depth + 1, moved_count)?;
         match fs::unlinkat(parent, name, AtFlags::REMOVEDIR) {
             Err(rustix::io::Errno::NOENT) => Ok(()),
-            other => Ok(other?),
+            result => Ok(result?),
         }
     }
 }
@@ -126,9 +139,11 @@ pub fn check_depth(path: &Path, depth: usize) -> io::Result<()> {
     if depth <= MAX_DEPTH {
         return Ok(());
     }
-    let top: PathBuf = path.components().take(5).collect();
+    let leading_components: PathBuf = path.components().take(5).collect();
     let limit = MAX_DEPTH - 1;
-    Err(io::Error::other(format!("the tree below {top:?} is deeper than {limit} directories: remove or flatten it")))
+    Err(io::Error::other(format!(
+        "the tree below {leading_components:?} is deeper than {limit} directories: remove or flatten it"
+    )))
 }
 
 fn descend<E: From<io::Error>>(
@@ -143,7 +158,7 @@ fn descend<E: From<io::Error>>(
         let node = match resolve_at(dir.fd(), Path::new(&entry.name), OFlags::PATH) {
             // The tree of a running guest changes meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            other => Node::open(other?)?,
+            result => Node::open(result?)?,
         };
         path.push(&entry.name);
         visit(path, &node, Visit::Enter)?;
@@ -168,7 +183,7 @@ fn list_entries(dir: BorrowedFd<'_>) -> io::Result<Vec<Entry>> {
             FileType::Unknown => {
                 FileType::from_raw_mode(fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)?.st_mode)
             }
-            known => known,
+            file_type => file_type,
         };
         entries.push(Entry { name: OsString::from_vec(name.to_vec()), is_dir: kind == FileType::Directory });
     }

@@ -1,5 +1,5 @@
-//! A copy of a tree that is brought up to date in passes, each of which copies only what has changed since the one
-//! before.
+//! A copy of a file tree that is brought up to date in passes. Each pass copies only what has changed since the
+//! previous one.
 //!
 //! An entry is unchanged if it has the same inode and the same ctime, which no user can set. A pass over a tree that
 //! nobody writes to makes the copy exact, whatever happened during earlier passes. A pass costs one `lstat` for each
@@ -32,9 +32,9 @@ const MAX_THREADS: usize = 8;
 pub(crate) struct Mirror {
     /// The directories by path. Parents sort before their children.
     directories: BTreeMap<PathBuf, Directory>,
-    /// When the source was last synced, by the clock of its file system. A later ctime does not prove that an entry is
-    /// unchanged: another change can get the same ctime, and a write to an already dirty mapped page does not update
-    /// it.
+    /// When the source was last synced, by the clock of its file system, in seconds and nanoseconds. An unchanged ctime
+    /// that is later than this does not prove that an entry is unchanged: another change can get the same ctime, and a
+    /// write to an already dirty mapped page does not update it.
     synced_at: (i64, u32),
 }
 
@@ -71,6 +71,7 @@ struct Directory {
 struct Entry {
     name: OsString,
     state: CopyState,
+    /// Whether the file has several hard links.
     has_other_names: bool,
 }
 
@@ -85,15 +86,17 @@ enum CopyState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
+    /// Device and inode.
     identity: (u64, u64),
-    changed: (i64, u32),
+    /// The ctime, in seconds and nanoseconds.
+    changed_at: (i64, u32),
 }
 
 impl CopyState {
     /// The state of a copy that was just made of an entry with these attributes.
-    fn of_copy(original: &Attributes, synced: (i64, u32)) -> Self {
-        let version = Version { identity: original.identity, changed: original.status_changed };
-        if original.status_changed < synced { CopyState::Current(version) } else { CopyState::Outdated }
+    fn of_copy(original: &Attributes, synced_at: (i64, u32)) -> Self {
+        let version = Version { identity: original.identity, changed_at: original.status_changed };
+        if original.status_changed < synced_at { CopyState::Current(version) } else { CopyState::Outdated }
     }
 
     fn is_current(self) -> bool {
@@ -103,11 +106,11 @@ impl CopyState {
     /// Marks a current copy as outdated, unless `stat` finds the same version.
     fn invalidate_if_changed(&mut self, stat: impl FnOnce() -> Option<Stat>) {
         let CopyState::Current(version) = *self else { return };
-        let found = stat().map(|stat| Version {
+        let current_version = stat().map(|stat| Version {
             identity: (stat.st_dev, stat.st_ino),
-            changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+            changed_at: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
         });
-        if found != Some(version) {
+        if current_version != Some(version) {
             *self = CopyState::Outdated;
         }
     }
@@ -156,8 +159,8 @@ impl Mirror {
         }
         self.directories.entry(PathBuf::new()).or_default();
         self.find_changes(&source);
-        let changed = self.directories.iter().rev().filter(|(_, directory)| !directory.is_current());
-        let mut pending: Vec<PathBuf> = changed.map(|(path, _)| path.clone()).collect();
+        let changed_directories = self.directories.iter().rev().filter(|(_, directory)| !directory.is_current());
+        let mut pending_paths: Vec<PathBuf> = changed_directories.map(|(path, _)| path.clone()).collect();
         let mut copy = TreeCopy {
             source: &source,
             target: &target,
@@ -165,21 +168,27 @@ impl Mirror {
             can_reflink: true,
             exclude: &[],
         };
-        while let Some(path) = pending.pop() {
+        while let Some(path) = pending_paths.pop() {
             // The directory may have been removed with its parent.
             let Some(mut directory) = self.directories.remove(&path) else { continue };
             match source.subtree(&path) {
-                Ok(original) => {
-                    let node = original.node("")?;
+                Ok(source_directory) => {
+                    let node = source_directory.node("")?;
                     let is_root = path.as_os_str().is_empty();
                     if !is_root {
                         clear_attributes(&target.node(&path)?)?;
                     }
                     if !directory.state.is_current() {
-                        pending.extend(self.update_listing(pass, &original, &target, &path, &mut directory)?);
+                        pending_paths.extend(self.update_listing(
+                            pass,
+                            &source_directory,
+                            &target,
+                            &path,
+                            &mut directory,
+                        )?);
                         directory.state = CopyState::of_copy(node.attributes(), self.synced_at);
                     }
-                    self.copy_entries(pass, &original, &mut copy, &path, &mut directory)?;
+                    self.copy_entries(pass, &source_directory, &mut copy, &path, &mut directory)?;
                     if !is_root {
                         copy_attributes(&node, &target.node(&path)?)?;
                     }
@@ -203,35 +212,35 @@ impl Mirror {
             chunks.extend(parts.map(|entries| Chunk { path, state: None, entries }));
         }
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let threads = chunks.len().div_ceil(CHUNKS_PER_THREAD).min(cpus).min(MAX_THREADS);
+        let thread_count = chunks.len().div_ceil(CHUNKS_PER_THREAD).min(cpus).min(MAX_THREADS);
         let queue = Mutex::new(chunks.into_iter());
-        let next = || queue.lock().next();
-        let work = || {
-            while let Some(chunk) = next() {
+        let next_chunk = || queue.lock().next();
+        let check_chunks = || {
+            while let Some(chunk) = next_chunk() {
                 chunk.mark_changed(source);
             }
         };
         std::thread::scope(|scope| {
-            for _ in 1..threads {
+            for _ in 1..thread_count {
                 // If a thread cannot be started, the others do its work.
-                let _ = std::thread::Builder::new().spawn_scoped(scope, work);
+                let _ = std::thread::Builder::new().spawn_scoped(scope, check_chunks);
             }
-            work();
+            check_chunks();
         });
     }
 
-    /// Returns the path of an up-to-date copy of each file with several hard links. Renaming a directory creates new
-    /// paths to such a file without changing the file.
+    /// Returns the path of an up-to-date copy of each file with several hard links, by device and inode. Renaming a
+    /// directory creates new paths to such a file without changing the file.
     fn current_hard_links(&self) -> HashMap<(u64, u64), PathBuf> {
-        let mut linked = HashMap::new();
+        let mut paths_by_inode = HashMap::new();
         for (path, directory) in &self.directories {
             for entry in directory.entries.iter().filter(|entry| entry.has_other_names) {
                 if let CopyState::Current(version) = entry.state {
-                    linked.entry(version.identity).or_insert_with(|| path.join(&entry.name));
+                    paths_by_inode.entry(version.identity).or_insert_with(|| path.join(&entry.name));
                 }
             }
         }
-        linked
+        paths_by_inode
     }
 
     /// Updates a directory's listing from its original, and removes deleted entries from the copy. Returns the new
@@ -239,54 +248,56 @@ impl Mirror {
     fn update_listing(
         &mut self,
         pass: &Pass<'_>,
-        original: &Tree,
+        source_directory: &Tree,
         target: &Tree,
         path: &Path,
         directory: &mut Directory,
     ) -> io::Result<Vec<PathBuf>> {
         check_depth(path, path.components().count())?;
-        let listed = match original.read_dir("") {
+        let listing = match source_directory.read_dir("") {
             Err(error) if has_vanished(&error) => Vec::new(),
-            listed => listed?,
+            listing => listing?,
         };
         let exclude = if path.as_os_str().is_empty() { pass.exclude } else { &[] };
         let mut old_entries = std::mem::take(&mut directory.entries).into_iter().peekable();
         let mut subdirectories = BTreeSet::new();
-        for found in listed.into_iter().filter(|found| !exclude.iter().any(|name| found.name == *name)) {
-            if found.is_dir {
-                subdirectories.insert(found.name);
+        for listed_entry in
+            listing.into_iter().filter(|listed_entry| !exclude.iter().any(|name| listed_entry.name == *name))
+        {
+            if listed_entry.is_dir {
+                subdirectories.insert(listed_entry.name);
                 continue;
             }
-            while let Some(removed) = old_entries.next_if(|entry| entry.name < found.name) {
-                target.remove_all(path.join(removed.name))?;
+            while let Some(removed_entry) = old_entries.next_if(|entry| entry.name < listed_entry.name) {
+                target.remove_all(path.join(removed_entry.name))?;
             }
-            let old_entry = old_entries.next_if(|entry| entry.name == found.name);
-            let new = Entry { name: found.name, state: CopyState::Missing, has_other_names: false };
-            directory.entries.push(old_entry.unwrap_or(new));
+            let old_entry = old_entries.next_if(|entry| entry.name == listed_entry.name);
+            let new_entry = Entry { name: listed_entry.name, state: CopyState::Missing, has_other_names: false };
+            directory.entries.push(old_entry.unwrap_or(new_entry));
         }
-        for removed in old_entries {
-            target.remove_all(path.join(removed.name))?;
+        for removed_entry in old_entries {
+            target.remove_all(path.join(removed_entry.name))?;
         }
-        for removed in directory.subdirectories.difference(&subdirectories) {
-            target.remove_all(path.join(removed))?;
-            self.forget(path.join(removed));
+        for removed_name in directory.subdirectories.difference(&subdirectories) {
+            target.remove_all(path.join(removed_name))?;
+            self.forget(path.join(removed_name));
         }
-        let added: Vec<PathBuf> =
+        let added_paths: Vec<PathBuf> =
             subdirectories.difference(&directory.subdirectories).map(|name| path.join(name)).collect();
-        for new in &added {
-            target.mkdir(new, 0o700)?;
-            self.directories.insert(new.clone(), Directory::default());
+        for new_path in &added_paths {
+            target.mkdir(new_path, 0o700)?;
+            self.directories.insert(new_path.clone(), Directory::default());
         }
         directory.subdirectories = subdirectories;
-        Ok(added)
+        Ok(added_paths)
     }
 
     /// Forgets a directory and all below it.
-    fn forget(&mut self, top: PathBuf) {
-        let mut pending = vec![top];
-        while let Some(path) = pending.pop() {
+    fn forget(&mut self, directory_path: PathBuf) {
+        let mut pending_paths = vec![directory_path];
+        while let Some(path) = pending_paths.pop() {
             if let Some(directory) = self.directories.remove(&path) {
-                pending.extend(directory.subdirectories.iter().map(|name| path.join(name)));
+                pending_paths.extend(directory.subdirectories.iter().map(|name| path.join(name)));
             }
         }
     }
@@ -295,7 +306,7 @@ impl Mirror {
     fn copy_entries(
         &self,
         pass: &Pass<'_>,
-        original: &Tree,
+        source_directory: &Tree,
         copy: &mut TreeCopy<'_>,
         path: &Path,
         directory: &mut Directory,
@@ -307,7 +318,7 @@ impl Mirror {
                 copy.target.remove_all(&path)?;
             }
             entry.state = CopyState::Outdated;
-            let node = match original.node(&entry.name) {
+            let node = match source_directory.node(&entry.name) {
                 Ok(node) if node.attributes().kind != NodeKind::Dir => node,
                 Ok(_) => continue,
                 Err(error) if has_vanished(&error) => continue,
@@ -319,8 +330,8 @@ impl Mirror {
                     entry.has_other_names = node.attributes().links > 1;
                     pass.progress.add(node.attributes().size);
                 }
-                // Left for a later pass: another hard link was removed, or the guest holds a lease that it must now
-                // release.
+                // The entry is left for a later pass: another hard link was removed, or the guest holds a file lease
+                // that it must first release.
                 Err(error)
                     if pass.writers == Writers::Running
                         && (has_vanished(&error) || error.kind() == io::ErrorKind::WouldBlock) => {}
@@ -336,14 +347,14 @@ fn has_vanished(error: &io::Error) -> bool {
 }
 
 /// Clears the flags and extended attributes of a copied directory: they may forbid changes, be inherited by new
-/// entries, or no longer exist on the original. The caller copies the attributes again afterwards.
+/// entries, or have been removed from the original. The caller copies the attributes again afterwards.
 fn clear_attributes(directory: &Node) -> io::Result<()> {
     directory.set_flags(Flags::empty())?;
     for name in directory.xattrs()?.into_iter().filter(|name| name != SELINUX_LABEL) {
         match directory.remove_xattr(name) {
             // XFS lists each ACL under two names.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NODATA) => {}
-            removed => removed?,
+            result => result?,
         }
     }
     Ok(())
