@@ -175,7 +175,7 @@ pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
 }
 
 fn read_process_record(record: &Path) -> Option<Process> {
-    serde_json::from_slice(&fs::read_process_record(record).ok()?).ok()
+    serde_json::from_slice(&fs::read(record).ok()?).ok()
 }
 
 /// Main function of the guard process: executes the orders on stdin until there is nothing left to guard.

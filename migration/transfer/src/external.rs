@@ -123,7 +123,7 @@ impl IncomingVolumes {
     /// Creates or refreshes a volume from the content that is offered for it, or is about to be.
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let offer = tokio::time::timeout(OFFER_TIMEOUT, self.wait_for_offer(to.id)).await;
-        let Ok(Offer { content, result_sender: mut result_sender }) = offer else {
+        let Ok(Offer { content, mut result_sender }) = offer else {
             return Err(Problem::new(Cause::NeverArrived, NEVER_ARRIVED).into());
         };
         let fill = async {
