@@ -238,7 +238,8 @@ impl Core {
     ) -> Result<T, String> {
         let mut raft_metrics = self.raft.server_metrics();
         let leader_replaced = async {
-            while raft_metrics.borrow_and_update().current_leader.is_none_or(|current| current == leader) {
+            while raft_metrics.borrow_and_update().current_leader.is_none_or(|current_leader| current_leader == leader)
+            {
                 if raft_metrics.changed().await.is_err() {
                     return;
                 }

@@ -172,8 +172,8 @@ impl Planner<'_> {
     /// back.
     fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
         let must_start = evacuation.is_in_progress() && evacuation.starts && instance.run.intent == Intent::Stopped;
-        let failed = Some(offline_reason(self.view, node));
-        let idle_evacuation = Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() };
+        let failure = Some(offline_reason(self.view, node));
+        let idle_evacuation = Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() };
         evacuate_command(
             instance,
             Some(idle_evacuation),
@@ -205,7 +205,7 @@ impl Planner<'_> {
             Intent::Stopped | Intent::Deleted => false,
         };
         // A guest that had shut down by itself before the move is not expected to run.
-        let failed = if evacuation.starts && is_down {
+        let failure = if evacuation.starts && is_down {
             Some(report.and_then(Report::reason_text).unwrap_or_else(|| "it did not start".into()))
         } else {
             evacuation.failed.clone()
@@ -214,11 +214,10 @@ impl Planner<'_> {
         // The instance came back, and its user has moved it since: it now belongs where it is.
         let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
         let was_moved_by_user = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
-        match (&failed, (is_on_origin || was_moved_by_user) && is_origin_open) {
+        match (&failure, (is_on_origin || was_moved_by_user) && is_origin_open) {
             (None, true) => self.step_command(instance, None),
-            (_, _) => {
-                self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
-            }
+            (_, _) => self
+                .step_command(instance, Some(Evacuation { stage: Stage::Idle, failed: failure, ..evacuation.clone() })),
         }
     }
 
@@ -228,8 +227,14 @@ impl Planner<'_> {
             StopProgress::NeedsStop(stop_mode) => {
                 let id = instance.id;
                 let intent = Intent::Stopped;
-                let at = self.now;
-                Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop: stop_mode, at }))
+                let now = self.now;
+                Some(Command::Instance(InstanceCommand::SetRun {
+                    id,
+                    intent,
+                    restart: false,
+                    stop: stop_mode,
+                    at: now,
+                }))
             }
             StopProgress::CannotStop(reason) => Some(self.set_idle(instance, evacuation, Some(reason))),
         }

@@ -320,10 +320,14 @@ fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), 
         return Ok(());
     }
     let Some(offer) = candidate.member.announced.offer else { return Ok(()) };
-    let total = offer.huge_pages;
-    let needed = candidate.memory_of(request.memory);
-    let free = total.saturating_sub(candidate.huge_pages);
-    if needed > free { Err(Reason::HugePages { free, total, needed }) } else { Ok(()) }
+    let total_bytes = offer.huge_pages;
+    let needed_bytes = candidate.memory_of(request.memory);
+    let free_bytes = total_bytes.saturating_sub(candidate.huge_pages);
+    if needed_bytes > free_bytes {
+        Err(Reason::HugePages { free: free_bytes, total: total_bytes, needed: needed_bytes })
+    } else {
+        Ok(())
+    }
 }
 
 fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {

@@ -261,7 +261,7 @@ pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request>
     let request = Request { preferred_member: standby_member, excluded_member, ..Request::of(view, &planned_instance) }
         .with_volumes(&view.volumes_moving_with(instance.id));
     Some(match migration.live {
-        Some(live) => request.for_live_migration(view, instance, live.may_restart),
+        Some(live_migration) => request.for_live_migration(view, instance, live_migration.may_restart),
         None => request,
     })
 }

@@ -110,9 +110,9 @@ impl Request {
             return Request { memory, ..self };
         }
         let owner = instance.placement.moving().map(|instance_move| instance_move.from).or(self.owner);
-        let emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
+        let is_emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
         let cpu_model = CpuModel::from_volatile_key(&instance.spec.config);
-        Request { emulated, cpu_model, may_restart, memory, ..self }
+        Request { emulated: is_emulated, cpu_model, may_restart, memory, ..self }
     }
 
     /// Adds the storage volumes that the instance takes along.

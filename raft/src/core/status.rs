@@ -89,13 +89,13 @@ impl Core {
             term: raft_metrics.current_term,
             is_mine: is_leader && has_applied_own_term && has_quorum,
         };
-        let has_changed = self.published.leadership.send_if_modified(|published| {
-            let has_changed = *published != leadership;
-            if has_changed && published.leader != leadership.leader {
+        let has_changed = self.published.leadership.send_if_modified(|old_value| {
+            let has_changed = *old_value != leadership;
+            if has_changed && old_value.leader != leadership.leader {
                 self.metrics.leader_changes.inc();
                 info!(leader = ?leadership.leader.map(|id| id.0), term = leadership.term, "leader changed");
             }
-            *published = leadership;
+            *old_value = leadership;
             has_changed
         });
         if has_changed {
@@ -108,7 +108,7 @@ impl Core {
             None
         };
         self.relay_position
-            .send_if_modified(|published| std::mem::replace(published, relay_position) != relay_position);
+            .send_if_modified(|old_value| std::mem::replace(old_value, relay_position) != relay_position);
         self.metrics.term.set(gauge_value(raft_metrics.current_term));
         self.metrics.last_log_index.set(gauge_value(raft_metrics.last_log_index.unwrap_or(0)));
     }

@@ -201,7 +201,7 @@ impl RaftCluster {
         use propose_reply::Outcome as Answer;
         let leader = core.leader_id();
         let attempt = match (check_feature_level(&self.current_view(), proposal.feature_level), leader) {
-            (Err(rejected), _) => AttemptOutcome::Answered(0, Err(rejected)),
+            (Err(rejection), _) => AttemptOutcome::Answered(0, Err(rejection)),
             (Ok(()), Some(leader)) if leader.node_id == core.identity.node_id.0 => {
                 let addressed_leader = LeaderId { term: proposal.term.unwrap_or(leader.term), ..leader };
                 self.write(core, Request::from_wire(proposal.command), addressed_leader).await
@@ -213,9 +213,9 @@ impl RaftCluster {
         let leader = leader.map(|leader| leader.node_id);
         let (index, outcome) = match attempt {
             AttemptOutcome::Answered(index, Ok(())) => (index, Answer::Applied(true)),
-            AttemptOutcome::Answered(index, Err(rejected)) => {
-                let rejected = rmp_serde::to_vec_named(&rejected).map_err(|e| Status::internal(e.to_string()))?;
-                (index, Answer::Rejected(rejected.into()))
+            AttemptOutcome::Answered(index, Err(rejection)) => {
+                let rejection = rmp_serde::to_vec_named(&rejection).map_err(|e| Status::internal(e.to_string()))?;
+                (index, Answer::Rejected(rejection.into()))
             }
             AttemptOutcome::NotExecuted(reason) => {
                 (0, Answer::NotLeader(NotLeader { leader: leader.unwrap_or(0), reason }))
@@ -243,11 +243,11 @@ impl RaftCluster {
 }
 
 fn too_large_error(size: usize) -> Rejected {
-    let why = format!(
+    let reason = format!(
         "the object would be {size} bytes; the limit is {} MiB ({MAX_COMMAND_BYTES} bytes)",
         MAX_COMMAND_BYTES >> 20
     );
-    Rejected::Invalid { field: "body".into(), why }
+    Rejected::Invalid { field: "body".into(), why: reason }
 }
 
 /// Refuses a command that some member would not understand, before it enters the log.
@@ -263,8 +263,8 @@ fn outcome_of_reply(reply: ProposeReply) -> AttemptOutcome {
     use propose_reply::Outcome as Answer;
     match reply.outcome {
         Some(Answer::Applied(_)) => AttemptOutcome::Answered(reply.index, Ok(())),
-        Some(Answer::Rejected(rejected)) => match codec::decode(&rejected) {
-            Ok(rejected) => AttemptOutcome::Answered(reply.index, Err(rejected)),
+        Some(Answer::Rejected(rejection)) => match codec::decode(&rejection) {
+            Ok(rejection) => AttemptOutcome::Answered(reply.index, Err(rejection)),
             Err(error) => AttemptOutcome::Unknown(format!("cannot decode the rejection: {error}")),
         },
         Some(Answer::NotLeader(not_leader)) => AttemptOutcome::NotExecuted(not_leader.reason),

@@ -118,7 +118,7 @@ impl Log {
         self.0.spare.write_failure()
     }
 
-    /// Whether the log can no longer be written because the disk is full.
+    /// Whether a write has failed because the disk is full.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.0.spare.is_out_of_space()
     }

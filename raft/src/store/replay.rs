@@ -71,7 +71,7 @@ fn read(dir: &Path) -> Result<Segments, Error> {
     let numbers = segment_numbers(dir)?;
     let mut content = Content::default();
     let mut segments: Vec<ReplayedSegment> = Vec::new();
-    let mut unused = None;
+    let mut unused_path = None;
     for (position, number) in numbers.iter().enumerate() {
         let path = segment_path(dir, *number);
         let is_last = position + 1 == numbers.len();
@@ -81,7 +81,7 @@ fn read(dir: &Path) -> Result<Segments, Error> {
             && segment::is_unused(&bytes, expected_sequence)
         {
             // A crash happened after a preallocated segment was renamed, and before the first write to it ended.
-            unused = Some(path);
+            unused_path = Some(path);
             break;
         }
         let scanned_segment = segment::scan(&path, &bytes, is_last)?;
@@ -109,7 +109,7 @@ fn read(dir: &Path) -> Result<Segments, Error> {
     if first_index.is_some_and(|first_index| first_index != expected_index) {
         return Err(Error::damaged(dir, format!("the log begins at {first_index:?} instead of {expected_index}")));
     }
-    Ok(Segments { content, full: segments, active, unused })
+    Ok(Segments { content, full: segments, active, unused: unused_path })
 }
 
 /// One segment, as found by replay.

@@ -149,7 +149,7 @@ impl SpareSegment {
         self.write_failure.lock().as_ref().map(|(_, reason)| reason.clone())
     }
 
-    /// Whether the log can no longer be written because the disk is full.
+    /// Whether a write has failed because the disk is full.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.write_failure.lock().as_ref().is_some_and(|(is_disk_full, _)| *is_disk_full)
     }

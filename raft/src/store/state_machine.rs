@@ -167,10 +167,10 @@ impl StateMachine {
             state: Arc::clone(&state),
             level_raised_at: self.level_raised_at,
         };
-        let previous = std::mem::replace(&mut *self.shared.latest.lock(), latest);
+        let previous_state = std::mem::replace(&mut *self.shared.latest.lock(), latest);
         debug_assert!(
             *self.watchers.channels.settings.borrow() != self.settings_version
-                || has_same_settings(&previous.state, &state),
+                || has_same_settings(&previous_state.state, &state),
             "a command for an instance changed a setting at {index} without notifying watchers"
         );
         self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
@@ -294,8 +294,8 @@ impl Snapshots {
 
     /// Number of entries applied since the snapshot on disk.
     pub(crate) fn unsaved_entries(&self) -> u64 {
-        let applied = self.latest().applied.as_ref().map_or(0, |id| id.index());
-        applied.saturating_sub(self.saved_index())
+        let applied_index = self.latest().applied.as_ref().map_or(0, |id| id.index());
+        applied_index.saturating_sub(self.saved_index())
     }
 
     /// Whether the snapshot on disk is older than the last increase of the feature level, so that a restart would

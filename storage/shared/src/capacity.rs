@@ -32,8 +32,8 @@ impl SharedPool {
                 self.capacity.measure_lock.lock().await
             }
         };
-        let cached = self.capacity.cached.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
-        if let Some((space, _)) = cached
+        let cached_space = self.capacity.cached.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
+        if let Some((space, _)) = cached_space
             && self.backend.link().fault().is_none()
         {
             return Ok(space);

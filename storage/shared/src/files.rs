@@ -57,9 +57,9 @@ pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
     for (path, metadata) in list_entries(directory)? {
         path.hash(&mut hasher);
         if !metadata.is_dir() {
-            let modified = metadata.modified()?;
-            let is_recent = now.duration_since(modified).is_ok_and(|age| age < TIMESTAMP_GRANULARITY);
-            (metadata.ino(), metadata.len(), if is_recent { now } else { modified }).hash(&mut hasher);
+            let modified_at = metadata.modified()?;
+            let is_recent = now.duration_since(modified_at).is_ok_and(|age| age < TIMESTAMP_GRANULARITY);
+            (metadata.ino(), metadata.len(), if is_recent { now } else { modified_at }).hash(&mut hasher);
         }
     }
     Ok(hasher.finish())

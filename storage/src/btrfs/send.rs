@@ -212,9 +212,9 @@ fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, director
         Ok(())
     };
     add_part(source, Frame { path: PathBuf::new(), read_only: false })?;
-    for nested in pool.list_nested(top_id)? {
-        let source = File::from(pool.open_subvolume(nested.id)?);
-        let path = path_in_volume(view.volume(), &pool.open_parent_directory(&nested)?, &nested)?;
+    for nested_subvolume in pool.list_nested(top_id)? {
+        let source = File::from(pool.open_subvolume(nested_subvolume.id)?);
+        let path = path_in_volume(view.volume(), &pool.open_parent_directory(&nested_subvolume)?, &nested_subvolume)?;
         let read_only = call::subvolume_info(&source)?.read_only;
         add_part(source, Frame { path, read_only })?;
     }

@@ -141,18 +141,18 @@ impl FileSystem {
     fn remove(&self, path: &Path) -> io::Result<()> {
         let top_id = call::subvolume_info(File::open(path)?)?.id;
         let nested_subvolumes = self.list_nested(top_id)?;
-        for nested in nested_subvolumes.iter().rev() {
+        for subvolume in nested_subvolumes.iter().rev() {
             // A subvolume cannot be removed from a parent that has reached its limit.
-            self.set_limit(nested.parent, Limit::default())?;
-            self.make_writable(nested.parent)?;
-            let parent_directory = File::from(self.open_parent_directory(nested)?);
-            match self.destroy(&parent_directory, &nested.name, nested.id) {
+            self.set_limit(subvolume.parent, Limit::default())?;
+            self.make_writable(subvolume.parent)?;
+            let parent_directory = File::from(self.open_parent_directory(subvolume)?);
+            match self.destroy(&parent_directory, &subvolume.name, subvolume.id) {
                 // The guest has made the subvolume or its directory immutable or append-only.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
-                    self.make_writable(nested.id)?;
-                    Node::of_file(&self.open_subvolume(nested.id)?.into())?.unprotect()?;
+                    self.make_writable(subvolume.id)?;
+                    Node::of_file(&self.open_subvolume(subvolume.id)?.into())?.unprotect()?;
                     Node::of_file(&parent_directory)?.unprotect()?;
-                    self.destroy(&parent_directory, &nested.name, nested.id)?;
+                    self.destroy(&parent_directory, &subvolume.name, subvolume.id)?;
                 }
                 result => result?,
             }
@@ -211,12 +211,12 @@ impl Trees for Subvolumes {
         file_system.set_limit(copy_id, Limit::default())?;
         let mut copies = HashMap::from([(top_id, copy_id)]);
         let mut read_only_ids = Vec::new();
-        for nested in nested_subvolumes {
+        for subvolume in nested_subvolumes {
             // The parent was removed concurrently, together with its nested subvolumes.
-            let Some(parent) = copies.get(&nested.parent) else { continue };
-            if let Some((copy_id, was_read_only)) = file_system.copy_nested(&nested, *parent)? {
+            let Some(parent) = copies.get(&subvolume.parent) else { continue };
+            if let Some((copy_id, was_read_only)) = file_system.copy_nested(&subvolume, *parent)? {
                 file_system.set_limit(copy_id, Limit::default())?;
-                copies.insert(nested.id, copy_id);
+                copies.insert(subvolume.id, copy_id);
                 read_only_ids.extend(was_read_only.then_some(copy_id));
             }
         }
