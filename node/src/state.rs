@@ -84,7 +84,7 @@ pub(crate) fn restore(
          keep the rest",
         state_dir.display()
     );
-    let backup = Backup::read_replica(path).with_context(|| format!("cannot restore {}", path.display()))?;
+    let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
     let Backup { mut replica, storage } = backup;
     let reachable_voters = running_voters(&replica);
     ensure!(
@@ -115,7 +115,7 @@ pub(crate) fn restore(
 }
 
 fn read_replica(options: &Options) -> anyhow::Result<Replica> {
-    Replica::read_replica(options)?.context("this host is not a member of a cluster")
+    Replica::read(options)?.context("this host is not a member of a cluster")
 }
 
 fn local_member_record(replica: &Replica) -> anyhow::Result<&Member> {
