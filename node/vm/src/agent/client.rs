@@ -31,7 +31,7 @@ use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::{self, protocol::WebSocketConfig};
+use tokio_tungstenite::tungstenite::{self, error::ProtocolError, protocol::WebSocketConfig};
 
 use super::error::Error;
 use super::keys::{HOST_NAME, Identity, Keys};
@@ -161,6 +161,9 @@ impl Client {
                 Err(tungstenite::Error::Http(response)) if EXPIRED_STATUSES.contains(&response.status()) => {
                     Err(Error::Expired)
                 }
+                // The agent closed TLS properly, without a response. It has abandoned the upgrade, so it cannot have
+                // started the process. A broken connection proves nothing, and is reported as an I/O error instead.
+                Err(tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete)) => Err(Error::Expired),
                 Err(error) => Err(Error::failed("attach to a process", error)),
             }
         };

@@ -168,3 +168,28 @@ async fn a_command_is_repeated_only_if_the_agent_has_not_started_it() {
     let both = Box::pin(async { tokio::join!(run, agent).0 });
     assert_eq!(tokio::time::timeout(4 * DEADLINE, both).await.unwrap(), 3);
 }
+
+#[tokio::test]
+async fn an_upgrade_may_be_repeated_if_the_agent_abandons_it_but_not_if_the_connection_breaks() {
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
+    let path = directory.path().join("guest");
+    let listener = UnixListener::bind(&path).unwrap();
+    let client = Client::new(Transport::Socket(path), &keys).unwrap();
+    let receive_request = async || {
+        let mut stream = accept(&listener, &keys).await;
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+        stream
+    };
+
+    let abandon = async { receive_request().await.shutdown().await.unwrap() };
+    let (result, ()) = tokio::join!(client.websocket("/socket", DEADLINE), abandon);
+    assert!(matches!(result, Err(Error::Expired)), "{result:?}");
+
+    let disconnect = async { drop(receive_request().await) };
+    let (result, ()) = tokio::join!(client.websocket("/socket", DEADLINE), disconnect);
+    assert!(matches!(result, Err(Error::Failed { .. })), "{result:?}");
+}
