@@ -7,20 +7,21 @@ use basalt_model::{ClusterState, VolumeId};
 
 use crate::context::TaskContext;
 
-/// Time to wait for a new pool status. Members check a failed pool every second, and a check takes another second.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the members to report the end of an outage. They check a failed pool every second, but a member that
+/// started during the outage must first open the pool, which takes several calls to the storage.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gives the members time for another check if they have reported the shared pool of a volume as failed, so that a request
 /// is not refused for an outage that is over.
 pub(crate) async fn await_recovery(tasks: &TaskContext, volume: VolumeId) {
-    let recovery = async {
+    let recovered = async {
         let mut view = tasks.view();
         while has_failed_shared_pool(&view, volume) {
             view = tasks.cluster.changed_since(view.version).await;
         }
     };
     // If the outage lasts, the request is refused with its reason.
-    let _ = tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await;
+    let _ = tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await;
 }
 
 fn has_failed_shared_pool(view: &ClusterState, volume: VolumeId) -> bool {
