@@ -147,6 +147,7 @@ pub(crate) const EXTENSIONS: &[&str] = &[
     "disk_io_bus_usb",
     "disk_io_cache",
     "doctor",
+    "error_cause",
     "etag",
     "event_lifecycle",
     "event_lifecycle_name_and_project",

@@ -11,16 +11,20 @@ pub(crate) trait HttpError {
 impl HttpError for Error {
     fn status_code(&self) -> StatusCode {
         match self {
-            Error::Invalid { .. } | Error::Refused(_) => StatusCode::BAD_REQUEST,
+            Error::Invalid { .. } | Error::Refused(_) | Error::LimitReached { .. } | Error::ConsoleInUse => {
+                StatusCode::BAD_REQUEST
+            }
             Error::NotTrusted | Error::Forbidden(_) => StatusCode::FORBIDDEN,
             Error::Unauthenticated(_) => StatusCode::UNAUTHORIZED,
             Error::TooManyRequests(_) => StatusCode::TOO_MANY_REQUESTS,
             Error::NotFound(_) => StatusCode::NOT_FOUND,
-            Error::Conflict(_) => StatusCode::CONFLICT,
+            Error::AlreadyExists(_) | Error::Conflict(_) => StatusCode::CONFLICT,
             Error::Changed(_) => StatusCode::PRECONDITION_FAILED,
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Error::NotInitialised | Error::Unavailable(_) | Error::Elsewhere(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::NotInitialised | Error::NoQuorum(_) | Error::Unavailable(_) | Error::Elsewhere(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Error::NoSpace(_) => StatusCode::INSUFFICIENT_STORAGE,
             Error::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }

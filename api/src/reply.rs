@@ -110,7 +110,8 @@ pub(crate) fn error(error: Error) -> Response {
     if code.is_server_error() {
         tracing::warn!(code = code.as_u16(), %error, "request failed");
     }
-    json(code, &Envelope::<()>::error(code.as_u16(), error.to_string()))
+    let envelope = Envelope::<()>::error(code.as_u16(), error.to_string());
+    json(code, &Envelope { error_cause: error.typed_cause(), ..envelope })
 }
 
 pub(crate) fn into_response(reply: Reply) -> Response {

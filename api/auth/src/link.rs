@@ -78,7 +78,7 @@ pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Err
     if call.tasks.cluster.raft_status().leader.is_some() {
         match tokio::time::timeout(QUORUM_TIMEOUT, propose_login_command(call, new_link.add_command())).await {
             Ok(Ok(())) => return Ok(new_link.into_wire(call, LoginStore::Cluster)),
-            Ok(Err(Error::Unavailable(_))) | Err(_) => {}
+            Ok(Err(Error::NoQuorum(_) | Error::Unavailable(_))) | Err(_) => {}
             Ok(Err(error)) => return Err(error),
         }
         // The proposal may still be committed, so the link in memory needs a different secret.

@@ -1,5 +1,6 @@
 //! Decodes the envelope of the API's JSON responses.
 
+use basalt_types::envelope::ErrorCause;
 use http::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +20,7 @@ struct Envelope<'a> {
     error_code: u16,
     #[serde(default)]
     error: String,
+    error_cause: Option<ErrorCause>,
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
 }
@@ -82,9 +84,9 @@ pub(crate) fn response_error(action: &str, status: StatusCode, body: &[u8]) -> E
     match serde_json::from_slice::<Envelope<'_>>(body) {
         Ok(envelope) if !envelope.error.is_empty() => {
             let code = if envelope.error_code == 0 { status.as_u16() } else { envelope.error_code };
-            Error::Api { code, text: envelope.error }
+            Error::Api { code, text: envelope.error, cause: envelope.error_cause }
         }
-        _ => Error::Api { code: status.as_u16(), text: format!("{action}: {status}") },
+        _ => Error::Api { code: status.as_u16(), text: format!("{action}: {status}"), cause: None },
     }
 }
 

@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use basalt_types::envelope::ErrorCause;
 use basalt_types::operation::Operation;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -16,7 +17,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// The member returned an error.
     #[error("{text}")]
-    Api { code: u16, text: String },
+    Api { code: u16, text: String, cause: Option<ErrorCause> },
     /// An operation failed or was cancelled.
     #[error("{}", operation_text(.0))]
     Operation(Box<Operation>),
@@ -91,7 +92,7 @@ impl Error {
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::Connect { target, source } => Some(connect_hint(target, source)),
-            Self::Api { code: 403, text } if text.contains("not authorized") => Some(
+            Self::Api { cause: Some(ErrorCause::NotTrusted), .. } => Some(
                 "the server does not trust this client's certificate: run `basalt trust token NAME` on a member, then \
                  `basalt remote add NAME TOKEN` here"
                     .to_owned(),
@@ -102,8 +103,7 @@ impl Error {
             Self::Api { code: 412, .. } => {
                 Some("it was changed by somebody else in the meantime: check it and try again".to_owned())
             }
-            // Other 503 errors concern one member, such as a pool with a missing disk, and need no hint.
-            Self::Api { code: 503, text } if ["leader", "quorum"].iter().any(|word| text.contains(word)) => {
+            Self::Api { cause: Some(ErrorCause::NoQuorum), .. } => {
                 Some("the cluster may be electing a leader: try again, or check `basalt cluster list`".to_owned())
             }
             Self::Forgotten | Self::Transport { .. } | Self::Deadline { .. } => Some(
@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn only_a_missing_leader_is_a_matter_of_elections() {
-        let hint = |text: &str| Error::Api { code: 503, text: text.to_owned() }.hint();
-        assert!(hint("the cluster has no leader that can be reached from here").unwrap().contains("electing"));
-        assert_eq!(hint("storage pool fast is not available: fast.btrfs is missing"), None);
+        let hint = |cause| Error::Api { code: 503, text: "storage pool leader is not available".into(), cause }.hint();
+        assert!(hint(Some(ErrorCause::NoQuorum)).unwrap().contains("electing"));
+        assert_eq!(hint(None), None);
     }
 
     #[test]

@@ -207,7 +207,7 @@ async fn propose_with_generated_name(
         let name = name.map_err(|why| Error::invalid("name", why))?;
         match call.propose(create_command(name.clone())).await {
             Ok(_) => return Ok(name),
-            Err(Error::Conflict(_)) => {}
+            Err(Error::AlreadyExists(_)) => {}
             Err(error) => return Err(error),
         }
     }

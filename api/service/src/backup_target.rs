@@ -116,7 +116,10 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
             Expect::Present(Some(old_target.generation))
         }
         Some(_) => {
-            return Err(Error::Conflict(format!("Backup target {:?} already exists", backup_target.name.as_str())));
+            return Err(Error::AlreadyExists(format!(
+                "Backup target {:?} already exists",
+                backup_target.name.as_str()
+            )));
         }
     };
     validate_target(&call, &backup_target)?;

@@ -3,6 +3,7 @@
 use basalt_model::keys::InvalidKey;
 use basalt_model::{NodeId, ProposeError, ReadError, Rejected, restriction};
 use basalt_port::PortError;
+use basalt_types::envelope::ErrorCause;
 
 /// Reason why a request or its work failed. Users see the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,6 +14,11 @@ pub enum Error {
     /// The request makes no sense, or the object's state does not allow it.
     #[error("{0}")]
     Refused(String),
+    /// The request would exceed the project limit with this configuration key.
+    #[error("{key}: {why}")]
+    LimitReached { key: String, why: String },
+    #[error("This console is already connected. Force is required to take it over.")]
+    ConsoleInUse,
     #[error("not authorized")]
     NotTrusted,
     /// The login or the token of the request is not valid.
@@ -22,6 +28,10 @@ pub enum Error {
     Forbidden(String),
     #[error("{0} not found")]
     NotFound(String),
+    /// Another object has the name or the fingerprint.
+    #[error("{0}")]
+    AlreadyExists(String),
+    /// The request conflicts with another object or with work in progress.
     #[error("{0}")]
     Conflict(String),
     /// The object has changed since the version that the request is based on.
@@ -38,7 +48,10 @@ pub enum Error {
     /// Only this other member can serve the request. Nothing was changed.
     #[error("the request must be sent to member {0}")]
     Elsewhere(NodeId),
-    /// The quorum or another member is currently unreachable.
+    /// This member cannot reach a leader that has a quorum.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// Another member, a storage pool or a service is currently unavailable.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0}")]
@@ -51,6 +64,18 @@ impl Error {
     /// Creates an error for an unacceptable field.
     pub fn invalid(field: impl Into<String>, why: impl ToString) -> Self {
         Error::Invalid { field: field.into(), why: why.to_string() }
+    }
+
+    /// Returns the cause that clients can act on, if the status code is not enough for that.
+    pub fn typed_cause(&self) -> Option<ErrorCause> {
+        match self {
+            Error::NotTrusted => Some(ErrorCause::NotTrusted),
+            Error::NoQuorum(_) => Some(ErrorCause::NoQuorum),
+            Error::AlreadyExists(_) => Some(ErrorCause::AlreadyExists),
+            Error::ConsoleInUse => Some(ErrorCause::ConsoleInUse),
+            Error::LimitReached { key, .. } => Some(ErrorCause::LimitReached { key: key.clone() }),
+            _ => None,
+        }
     }
 
     /// Creates the error for a request that the project restriction `key` forbids. The message says who can lift the
@@ -77,10 +102,10 @@ impl From<Rejected> for Error {
             Rejected::NotFound { what: kind, name } => Error::NotFound(format!("{} {name:?}", capitalize(&kind))),
             // An Ansible module compares this exact text.
             Rejected::AlreadyExists { what: kind, .. } if kind == "certificate" => {
-                Error::Conflict("Certificate already in trust store".into())
+                Error::AlreadyExists("Certificate already in trust store".into())
             }
             Rejected::AlreadyExists { what: kind, name } => {
-                Error::Conflict(format!("{} {name:?} already exists", capitalize(&kind)))
+                Error::AlreadyExists(format!("{} {name:?} already exists", capitalize(&kind)))
             }
             Rejected::Changed { what: kind, generation } => {
                 Error::Changed(format!("the {kind} was changed by another request (now at generation {generation})"))
@@ -91,6 +116,7 @@ impl From<Rejected> for Error {
                 Some(remedy) => Error::Invalid { field, why: format!("{why}; {remedy}") },
                 None => Error::Invalid { field, why },
             },
+            Rejected::LimitReached { key, why } => Error::LimitReached { key, why },
             Rejected::Stale(_) | Rejected::FeatureLevel { .. } => Error::Unavailable(rejected.to_string()),
             Rejected::Token(_) => Error::Forbidden(rejected.to_string()),
         }
@@ -102,10 +128,10 @@ impl From<ProposeError> for Error {
         match error {
             ProposeError::Rejected(rejected) => rejected.into(),
             ProposeError::NoLeader(_) => {
-                Error::Unavailable(format!("{error}; nothing was changed, and lists are still available"))
+                Error::NoQuorum(format!("{error}; nothing was changed, and lists are still available"))
             }
             ProposeError::Unknown(_) => {
-                Error::Unavailable(format!("{error}; the change may have been applied: check before trying again"))
+                Error::NoQuorum(format!("{error}; the change may have been applied: check before trying again"))
             }
             ProposeError::Storage(_) => Error::Unavailable(error.to_string()),
         }
@@ -114,7 +140,7 @@ impl From<ProposeError> for Error {
 
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
-        Error::Unavailable(format!("{error}; nothing was changed, and lists are still available"))
+        Error::NoQuorum(format!("{error}; nothing was changed, and lists are still available"))
     }
 }
 
@@ -154,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_quorum_it_is_unavailable() {
+    fn a_missing_leader_has_the_cause_no_quorum() {
         for error in [ProposeError::NoLeader("x".into()), ProposeError::Unknown("x".into())] {
-            assert!(matches!(Error::from(error), Error::Unavailable(_)));
+            assert_eq!(Error::from(error).typed_cause(), Some(ErrorCause::NoQuorum));
         }
     }
 }

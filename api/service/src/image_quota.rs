@@ -39,6 +39,6 @@ impl ImageQuota {
             "the image is larger than the {remaining_bytes} bytes that project {project:?} has left: delete unused images, or \
              raise the limit"
         );
-        Err(Error::invalid(resource.key(), why))
+        Err(Error::LimitReached { key: resource.key(), why })
     }
 }

@@ -225,7 +225,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         let object =
             pending_object(&id).ok_or_else(|| Error::invalid("target", "must be omitted for networks in projects"))?;
         if call.view.networks.contains_key(&id) {
-            return Err(Error::Conflict("The network already exists".into()));
+            return Err(Error::AlreadyExists("The network already exists".into()));
         }
         if let Some(key) = body.config.keys().find(|key| (kind, key.as_str()) != (NetworkKind::Physical, PARENT_KEY)) {
             return Err(Error::invalid(

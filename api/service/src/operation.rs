@@ -9,7 +9,6 @@
 mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +27,7 @@ use uuid::Uuid;
 
 use crate::error::Error;
 use crate::event::{EventHub, SerializedEvent};
+use crate::outcome::OperationResult;
 use crate::spawner::Spawner;
 pub use sockets::SocketSender;
 use sockets::Sockets;
@@ -114,11 +114,10 @@ impl Operations {
     }
 
     /// Starts an operation that runs `run`. Adds the result of `run` to the metadata, and shows its error to users.
-    pub fn start<F, Fut, E>(&self, spec: OperationSpec, run: F) -> Operation
+    pub fn start<F, Fut>(&self, spec: OperationSpec, run: F) -> Operation
     where
         F: FnOnce(OperationHandle) -> Fut,
-        Fut: Future<Output = Result<Map<String, Value>, E>> + Send + 'static,
-        E: Display,
+        Fut: Future<Output = OperationResult> + Send + 'static,
     {
         let handle = self.register(spec);
         // The future is boxed so that its memory is freed when it completes, and not when the task ends after
@@ -138,10 +137,9 @@ impl Operations {
             let unwind_safe_work = std::panic::AssertUnwindSafe(work).catch_unwind();
             let outcome = tokio::select! {
                 () = cancel_token.cancelled() => None,
-                outcome = unwind_safe_work => Some(match outcome {
-                    Ok(result) => result.map_err(|error| error.to_string()),
-                    Err(_) => Err("the operation crashed".to_owned()),
-                }),
+                outcome = unwind_safe_work => {
+                    Some(outcome.unwrap_or_else(|_| Err(Error::Internal("the operation crashed".into()))))
+                }
             };
             {
                 // The list stays locked while the event is published, so a listener that subscribes too late for the
@@ -329,7 +327,7 @@ impl OperationHandle {
     }
 
     /// Sets the final status from the result of the operation's task. `None` means that it was cancelled.
-    fn finish(&self, outcome: Option<Result<Map<String, Value>, String>>) {
+    fn finish(&self, outcome: Option<OperationResult>) {
         self.update_state(|op| {
             op.may_cancel = false;
             match outcome {
@@ -340,7 +338,8 @@ impl OperationHandle {
                     set_status(op, Status::Success);
                 }
                 Some(Err(error)) => {
-                    op.err = error;
+                    op.err = error.to_string();
+                    op.err_cause = error.typed_cause();
                     set_status(op, Status::Failure);
                 }
                 None => {

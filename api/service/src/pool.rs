@@ -156,7 +156,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     }
     if let Some(member) = call.target() {
         if call.view.pools.contains_key(&name) {
-            return Err(Error::Conflict("The storage pool already exists".into()));
+            return Err(Error::AlreadyExists("The storage pool already exists".into()));
         }
         if let Some(key) = config.keys().find(|k| !is_member_specific(k)) {
             return Err(Error::invalid(

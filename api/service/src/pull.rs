@@ -111,7 +111,7 @@ pub async fn pull(
     handle.remove_metadata(PROGRESS_KEY);
     match add_image_record(tasks, facts, &offer, options).await {
         // Another request that shared the download, or another member, added the image first.
-        Ok(()) | Err(Error::Conflict(_)) => Ok(fingerprint),
+        Ok(()) | Err(Error::AlreadyExists(_)) => Ok(fingerprint),
         Err(error) => Err(error),
     }
 }
@@ -135,7 +135,7 @@ pub async fn add_from_other_project(tasks: &TaskContext, image: &Image, options:
     let offer = Offer { filename: image.filename.clone(), ..Offer::default() };
     match add_image_record(tasks, facts, &offer, options).await {
         // The project has it already.
-        Ok(()) | Err(Error::Conflict(_)) => Ok(()),
+        Ok(()) | Err(Error::AlreadyExists(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }
@@ -183,11 +183,11 @@ pub async fn add_image_record(
     };
     let result = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
     // If the outcome is unknown, the image may have been added, so its files are kept.
-    if result.as_ref().is_err_and(|error| !matches!(error, Error::Unavailable(_))) {
+    if result.as_ref().is_err_and(|error| !matches!(error, Error::NoQuorum(_) | Error::Unavailable(_))) {
         tasks.images.release(&fingerprint);
     }
     match result {
-        Err(Error::Conflict(_)) => Err(Error::Conflict("Image with same fingerprint already exists".into())),
+        Err(Error::AlreadyExists(_)) => Err(Error::AlreadyExists("Image with same fingerprint already exists".into())),
         other => other.map(drop),
     }
 }

@@ -128,7 +128,7 @@ async fn propose_snapshot(
         };
         let new_snapshot = NewSnapshot { id, name: chosen_name, created_at, expires_at };
         match call.propose(build_command(new_snapshot.clone())).await {
-            Err(Error::Conflict(_)) if name.is_empty() => {}
+            Err(Error::AlreadyExists(_)) if name.is_empty() => {}
             result => return result.map(|_| new_snapshot),
         }
     }

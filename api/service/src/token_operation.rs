@@ -46,6 +46,7 @@ pub fn token_operation(call: &Call, record: &Token, secret: Option<&str>) -> Ope
         metadata: Some(metadata),
         may_cancel: true,
         err: String::new(),
+        err_cause: None,
         location: call.tasks.events.location(),
     }
 }

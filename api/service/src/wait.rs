@@ -58,7 +58,7 @@ pub(crate) async fn until<T>(
                 match is_stale {
                     false => stale_since = None,
                     true if stale_start.elapsed() > QUORUM_TIMEOUT => {
-                        return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
+                        return Err(Error::NoQuorum("quorum lost: check whether the change was applied".into()));
                     }
                     true => {}
                 }

@@ -8,7 +8,7 @@ use basalt_model::{ProjectName, StateView};
 use basalt_service::Call;
 use basalt_service::call::Parameters;
 use basalt_types::audit::{Kind, Record};
-use basalt_types::envelope::Envelope;
+use basalt_types::envelope::{Envelope, ErrorCause};
 use basalt_types::operation::Operation;
 use basalt_types::percent_decode;
 use http::Method;
@@ -29,6 +29,7 @@ const DISCONNECTED_MESSAGE: &str = "the connection ended before the response: th
 pub(super) struct Outcome {
     status: u16,
     error: String,
+    error_cause: Option<ErrorCause>,
     /// URL of the object that was created.
     created_url: Option<String>,
     operation: Option<Operation>,
@@ -42,11 +43,12 @@ impl Outcome {
         login: Option<LoginOutcome>,
     ) -> Self {
         let status = response.status().as_u16();
+        let error_cause = envelope.as_ref().and_then(|envelope| envelope.error_cause.clone());
         let (error, operation) = envelope.map(|envelope| (envelope.error, envelope.metadata)).unwrap_or_default();
         let error = login.as_ref().and_then(|login| login.failure.clone()).unwrap_or(error);
         let location = if status == 201 { response.headers().get(LOCATION) } else { None };
         let created_url = location.map(|url| String::from_utf8_lossy(url.as_bytes()).into_owned());
-        Outcome { status, error, created_url, operation, login }
+        Outcome { status, error, error_cause, created_url, operation, login }
     }
 }
 
@@ -66,6 +68,7 @@ pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, state_before: St
         object: truncate(&object, MAX_TEXT_BYTES),
         program: exec_program(attempt, &body).unwrap_or_default(),
         status: outcome.status,
+        limit: outcome.error_cause.as_ref().and_then(ErrorCause::reached_limit).unwrap_or_default().to_owned(),
         ..record_with_caller(attempt, &state_before, outcome)
     };
     if let Some(identity) = attempt.caller.get().filter(|identity| identity.is_trusted()) {

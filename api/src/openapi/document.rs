@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use basalt_types::envelope::ErrorCause;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -95,7 +96,7 @@ pub(super) fn document() -> Value {
         paths.entry(route.path.clone()).or_default().insert(verb_name(route.description.verb).into(), operation);
     }
     let mut paths = json!(paths);
-    let mut named_schemas = envelope_schemas();
+    let mut named_schemas = envelope_schemas(&mut schemas.responses);
     refine::add_websocket_messages(&mut schemas.responses);
     named_schemas.extend(schemas.into_named_schemas(&mut paths));
     refine::refine_schemas(&mut named_schemas);
@@ -133,7 +134,7 @@ fn verb_name(verb: Verb) -> &'static str {
 }
 
 /// Returns the schemas of the envelopes that all responses share.
-fn envelope_schemas() -> Map<String, Value> {
+fn envelope_schemas(generator: &mut SchemaGenerator) -> Map<String, Value> {
     let envelope_schema = |kind: &str, metadata: Value| {
         json!({
             "type": "object",
@@ -153,7 +154,9 @@ fn envelope_schemas() -> Map<String, Value> {
     named_schemas.insert("Sync".into(), envelope_schema("sync", json!({})));
     named_schemas
         .insert("Async".into(), envelope_schema("async", json!({"$ref": format!("{SCHEMA_PREFIX}Operation")})));
-    named_schemas.insert("Refusal".into(), envelope_schema("error", json!({"type": "null"})));
+    let mut refusal = envelope_schema("error", json!({"type": "null"}));
+    refusal["properties"]["error_cause"] = generator.subschema_for::<ErrorCause>().into();
+    named_schemas.insert("Refusal".into(), refusal);
     named_schemas
 }
 

@@ -53,9 +53,7 @@ impl Consoles {
         let mut sessions = self.0.lock();
         if let Some(current_session) = sessions.get(&(id, kind)).filter(|s| !s.is_cancelled()) {
             if !force {
-                return Err(Error::Refused(
-                    "This console is already connected. Force is required to take it over.".into(),
-                ));
+                return Err(Error::ConsoleInUse);
             }
             current_session.cancel();
         }

@@ -367,7 +367,7 @@ fn file_error(path: &Path, error: FileError) -> Error {
     match error {
         FileError::NotFound => Error::NotFound(format!("File {:?}", path.to_string())),
         FileError::Permission => Error::Forbidden(text),
-        FileError::Exists => Error::Conflict(text),
+        FileError::Exists => Error::AlreadyExists(text),
         FileError::NoSpace(_) | FileError::VolumeFull => Error::NoSpace(text),
         FileError::NotEmpty
         | FileError::IsDir

@@ -282,7 +282,9 @@ async fn consoles() {
     world.create("c1", true).await;
     let client = world.client();
     let first = Running::of(client, "console", json!({})).await;
-    let refused = client.post("/1.0/instances/c1/console", json!({"force": false})).await.error(400);
+    let answer = client.post("/1.0/instances/c1/console", json!({"force": false})).await;
+    assert_eq!(answer.json()["error_cause"], json!({"type": "console-in-use"}));
+    let refused = answer.error(400);
     assert!(refused.contains("already connected"), "{refused}");
     let mut terminal = first.socket("0").await;
     terminal.send(Message::Binary(b"ping\n".to_vec().into())).await.unwrap();

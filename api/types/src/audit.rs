@@ -95,6 +95,9 @@ pub struct Record {
     pub status: u16,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// The key of the project limit that caused the error, such as `limits.instances`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub limit: String,
     /// Id of the operation.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub operation: String,

@@ -11,7 +11,38 @@ pub enum Kind {
     Error,
 }
 
-/// The envelope. All keys are always present: some clients read them without a check.
+/// The cause of an error, for programs: the text of an error is for users, and may change. Most errors have no cause, as
+/// their status code is enough.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub enum ErrorCause {
+    /// The server does not trust the caller.
+    NotTrusted,
+    /// The member cannot reach a leader that has a quorum.
+    NoQuorum,
+    /// Another object has the name or the fingerprint.
+    AlreadyExists,
+    /// Another session is attached to the console. A request with `force` takes it over.
+    ConsoleInUse,
+    /// The request would exceed a limit of the project.
+    LimitReached {
+        /// The configuration key of the limit, such as `limits.snapshots`.
+        key: String,
+    },
+    /// A cause that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
+impl ErrorCause {
+    /// Returns the key of the project limit that caused the error, if one did.
+    pub fn reached_limit(&self) -> Option<&str> {
+        if let ErrorCause::LimitReached { key } = self { Some(key) } else { None }
+    }
+}
+
+/// The envelope. The keys of LXD are always present: some clients read them without a check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope<T> {
     #[serde(rename = "type")]
@@ -27,6 +58,8 @@ pub struct Envelope<T> {
     pub error_code: u16,
     #[serde(default)]
     pub error: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_cause: Option<ErrorCause>,
     #[serde(default = "none")]
     pub metadata: Option<T>,
 }
@@ -45,6 +78,7 @@ impl<T> Envelope<T> {
             operation: String::new(),
             error_code: 0,
             error: String::new(),
+            error_cause: None,
             metadata,
         }
     }
@@ -58,6 +92,7 @@ impl<T> Envelope<T> {
             operation: url,
             error_code: 0,
             error: String::new(),
+            error_cause: None,
             metadata: Some(metadata),
         }
     }
@@ -71,6 +106,7 @@ impl<T> Envelope<T> {
             operation: String::new(),
             error_code: code,
             error: text,
+            error_cause: None,
             metadata: None,
         }
     }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::envelope::ErrorCause;
+
 /// Kind of operation: background work, a session over websockets, or a token that waits to be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "OperationClass"))]
@@ -103,6 +105,9 @@ pub struct Operation {
     pub metadata: Option<serde_json::Map<String, Value>>,
     pub may_cancel: bool,
     pub err: String,
+    /// The cause of `err`, for programs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub err_cause: Option<ErrorCause>,
     /// The member that runs it, or `none`.
     pub location: String,
 }

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use crate::device::Root;
 use crate::instance::{Instance, Kind};
 use crate::keys::{instance, project};
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::limit::{self, Cpu, Memory};
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
@@ -414,7 +414,12 @@ pub(crate) fn check(old_state: &ClusterState, state: &ClusterState, project: &Pr
             let name = project.name.as_str();
             let advice = retained::advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
-            return Err(invalid(&resource.key(), why));
+            let key = resource.key();
+            // The refusal is sent to the proposer, which must know its type.
+            if state.feature_level < LEVEL_11 {
+                return Err(invalid(&key, why));
+            }
+            return Err(Rejected::LimitReached { key, why });
         }
     }
     processes::check(old_state, state, project)?;

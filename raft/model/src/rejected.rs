@@ -32,6 +32,9 @@ pub enum Rejected {
     /// Another object has the address, or uses the object to be removed. The text names it.
     #[error("{0}")]
     Taken(String),
+    /// Level 11: the project would exceed the limit with this configuration key.
+    #[error("{key}: {why}")]
+    LimitReached { key: String, why: String },
 }
 
 pub type Outcome = Result<(), Rejected>;

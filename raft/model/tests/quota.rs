@@ -76,7 +76,7 @@ fn bound(config: &[(&str, &str)]) -> Command {
 fn refused(state: &mut ClusterState, command: &Command, field: &str, words: &[&str]) {
     let before = state.clone();
     match state.apply(command) {
-        Err(Rejected::Invalid { field: found, why }) => {
+        Err(Rejected::Invalid { field: found, why } | Rejected::LimitReached { key: found, why }) => {
             assert_eq!(found, field, "{why}");
             for word in words {
                 assert!(why.contains(word), "{why:?} does not say {word:?}");

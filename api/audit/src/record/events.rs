@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use basalt_model::{ProjectName, StateView};
 use basalt_service::event::{AuditTrace, SerializedEvent};
 use basalt_types::audit::{Kind, Record};
+use basalt_types::envelope::ErrorCause;
 use basalt_types::event::{Event, Lifecycle};
 use basalt_types::operation::Operation;
 use serde::de::DeserializeOwned;
@@ -32,6 +33,7 @@ pub(crate) fn operation_end_record(event: &SerializedEvent) -> Option<Record> {
         object: urls.map(|url| object_path(url)).next().unwrap_or_default(),
         action: operation.description,
         status: operation.status_code,
+        limit: operation.err_cause.as_ref().and_then(ErrorCause::reached_limit).unwrap_or_default().to_owned(),
         operation: operation.id,
         ..Record::default()
     };

@@ -62,8 +62,8 @@ impl Operations {
 }
 
 fn operation_record(request: Record, end_record: Record) -> Record {
-    let Record { time, status, error, .. } = end_record;
-    Record { kind: Kind::Operation, time, status, error, keys: Vec::new(), ..request }
+    let Record { time, status, error, limit, .. } = end_record;
+    Record { kind: Kind::Operation, time, status, error, limit, keys: Vec::new(), ..request }
 }
 
 fn unfinished_record(request: Record, why: &str) -> Record {

@@ -16,15 +16,12 @@ fn quota_reached_record(project: &str, key: &str) -> Record {
     }
 }
 
-/// Returns a `quota-reached` record if a project limit caused the failure. The case is recognised by the error text:
-/// the state machine has no error type for it, and its texts cannot change within a feature level.
+/// Returns a `quota-reached` record if a project limit caused the failure.
 pub(crate) fn record_for_refusal(failed_request: &Record) -> Option<Record> {
-    let (error_prefix, why) =
-        failed_request.error.split_once(": project ").or_else(|| failed_request.error.split_once(": the image "))?;
-    let key = error_prefix.rsplit(' ').next().filter(|key| key.starts_with("limits."))?;
-    let is_reached = why.contains(" is limited to ") || why.contains(" has left");
-    (is_reached && failed_request.role != Some(Role::Outsider))
-        .then(|| quota_reached_record(&failed_request.project, key))
+    if failed_request.limit.is_empty() || failed_request.role == Some(Role::Outsider) {
+        return None;
+    }
+    Some(quota_reached_record(&failed_request.project, &failed_request.limit))
 }
 
 /// Remembers the projects that exceeded their traffic limit at the last check, identified by their creation times;

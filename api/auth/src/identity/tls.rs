@@ -102,7 +102,7 @@ fn check_request(call: &Call, body: &TlsPost) -> Result<(), Error> {
         .iter()
         .any(|id| id.method == Method::Tls && display_name(&call.view, id) == body.name)
     {
-        return Err(Error::Conflict(format!("Identity \"tls/{}\" already exists", body.name)));
+        return Err(Error::AlreadyExists(format!("Identity \"tls/{}\" already exists", body.name)));
     }
     Ok(())
 }

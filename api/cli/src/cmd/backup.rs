@@ -317,7 +317,7 @@ mod tests {
         for part in ["member node2", "nothing was created", "try again"] {
             assert!(text.contains(part), "{text}");
         }
-        let refused = Error::Api { code: 409, text: "it exists".into() };
+        let refused = Error::Api { code: 409, text: "it exists".into(), cause: None };
         assert_eq!(explain_lost_contact(refused.into(), "node2").to_string(), "it exists");
     }
 

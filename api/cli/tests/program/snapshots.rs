@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::Output;
 
-use axum::response::Response;
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::server::{Running, failed, started, sync, text};
@@ -22,6 +24,12 @@ pub(crate) struct Snapshots {
     has_saved_memory: bool,
     /// Requests with this method fail; "RENAME" stands for the `POST` to a snapshot.
     failing: Option<&'static str>,
+}
+
+fn limit_reached(key: &str) -> Response {
+    let cause = json!({"type": "limit-reached", "key": key});
+    let body = json!({"type": "error", "error_code": 400, "error": "over the limit", "error_cause": cause});
+    (StatusCode::BAD_REQUEST, Json(body)).into_response()
 }
 
 impl Snapshots {
@@ -47,7 +55,7 @@ impl Snapshots {
         }
         match (method, self.limit) {
             ("GET", _) => return sync(json!({"stateful": self.has_saved_memory})),
-            ("POST", Some(key)) if !self.contents.is_empty() => return failed(400, &format!("{key}: is reached")),
+            ("POST", Some(key)) if !self.contents.is_empty() => return limit_reached(key),
             ("POST", _) => self.contents.insert(new_name, "new"),
             ("RENAME", _) => self.contents.remove(name).and_then(|content| self.contents.insert(new_name, content)),
             _ => self.contents.remove(name),

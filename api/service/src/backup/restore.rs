@@ -187,10 +187,10 @@ impl PendingContent {
 
 /// Adds the advice to retry to the error of a restore that was rolled back, if the cause may be temporary.
 fn with_retry_advice(error: Error) -> Error {
+    let add_advice = |why: String| format!("{why}. Nothing was created: try again");
     match error {
-        Error::Unavailable(why) | Error::Internal(why) => {
-            Error::Unavailable(format!("{why}. Nothing was created: try again"))
-        }
+        Error::NoQuorum(why) => Error::NoQuorum(add_advice(why)),
+        Error::Unavailable(why) | Error::Internal(why) => Error::Unavailable(add_advice(why)),
         other => other,
     }
 }

@@ -90,7 +90,7 @@ fn compute_steps(call: &Call, live_states: &LiveStates) -> Result<Vec<Step>, Err
     if raft_status.leader != Some(raft_status.me) {
         // Without the load of the members, there would seem to be nothing to move.
         let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
-        return Err(Error::Unavailable(why.into()));
+        return Err(Error::NoQuorum(why.into()));
     }
     let usage: BTreeMap<_, _> = live_states.iter().map(|(id, state)| (*id, guest_usage(state))).collect();
     Ok(basalt_scheduler::rebalance(&call.view, &call.member_loads(), &usage))

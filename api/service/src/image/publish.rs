@@ -72,7 +72,7 @@ async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(
     }
     call.refresh_with_quorum().await?;
     match find_taken_alias(&call.view) {
-        Some(name) => Err(Error::Conflict(format!("image alias already exists: {name}"))),
+        Some(name) => Err(Error::AlreadyExists(format!("image alias already exists: {name}"))),
         None => Ok(()),
     }
 }

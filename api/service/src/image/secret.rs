@@ -77,7 +77,7 @@ pub(crate) fn announce_upload(call: &Call, post: &Post, source: &PostSource) -> 
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
     let options = register::parse_options(call, post, None)?;
     if call.view.images.contains_key(&options.image_key(&fingerprint)) {
-        return Err(Error::Conflict("Image with same fingerprint already exists".into()));
+        return Err(Error::AlreadyExists("Image with same fingerprint already exists".into()));
     }
     start_token_operation(call, &fingerprint, SecretPurpose::Upload(fingerprint.clone(), Box::new(options)))
 }

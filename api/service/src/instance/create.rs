@@ -119,7 +119,7 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
     let name = trial_instance.name;
     let project = trial_instance.project;
     if call.view.instance(&project, &name).is_some() {
-        return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
+        return Err(Error::AlreadyExists(format!("Instance {:?} already exists", name.as_str())));
     }
     body.name = name.to_string();
     let operation_spec = OperationSpec { may_cancel: true, ..creation_operation_spec(&name, &project) };

@@ -57,7 +57,7 @@ fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error>
         return Ok(());
     };
     let member = view.members.get(&existing_volume.owner).map_or("another member", |member| member.name.as_str());
-    Err(Error::Conflict(format!(
+    Err(Error::AlreadyExists(format!(
         "Storage volume {:?} already exists on {member}: specify a new name, or rename or delete that volume \
          first",
         volume.name.as_str()

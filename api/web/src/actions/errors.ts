@@ -1,4 +1,4 @@
-import { hasStatus } from "../api";
+import { hasCause } from "../api";
 import { messageOf } from "../ui";
 
 /** Finds the field that an error is about. The server writes `field: reason`, with a prefix for nested fields. */
@@ -13,5 +13,5 @@ export function fieldOf(error: unknown, names: readonly string[]): string | unde
   const named = (name: string) =>
     heads.some((head) => head === name || head.endsWith(`.${name}`) || head.endsWith(` ${name}`));
   const found = names.filter(named).sort((a, b) => b.length - a.length)[0];
-  return found ?? (hasStatus(error, 409) && /exists/.test(message) && names.includes("name") ? "name" : undefined);
+  return found ?? (hasCause(error, "already-exists") && names.includes("name") ? "name" : undefined);
 }

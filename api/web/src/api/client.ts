@@ -1,16 +1,22 @@
 import { createStore } from "../store";
 import { connection, observe } from "./connection";
 import type { ApiRequest, Editable } from "./request";
-import type { Operation } from "./types";
+import type { ErrorCause, Operation } from "./types";
 
 /** A refusal or a failure, in the server's words. The status is 0 if no HTTP status applies. */
 export class ApiError extends Error {
   readonly status: number;
+  override readonly cause: ErrorCause | undefined;
 
-  constructor(message: string, status = 0) {
+  constructor(message: string, status = 0, cause?: ErrorCause) {
     super(message);
     this.status = status;
+    this.cause = cause;
   }
+}
+
+export function hasCause(error: unknown, type: ErrorCause["type"]): boolean {
+  return error instanceof ApiError && error.cause?.type === type;
 }
 
 export function hasStatus(error: unknown, ...statuses: number[]): boolean {
@@ -31,6 +37,7 @@ export function decode<T>(text: string): T {
 interface Envelope<T> {
   type: string;
   error?: string;
+  error_cause?: ErrorCause;
   metadata: T & Operation;
 }
 
@@ -59,7 +66,7 @@ export function unwrap<T>(status: number, text: string, etag = ""): Answer<T> {
     throw new ApiError(`The answer (HTTP ${status}) is not from the API: check any proxy in front of it`, status);
   }
   if (status === 401 || status === 403) doubts.set(doubts.get() + 1);
-  if (status >= 400) throw new ApiError(envelope.error || `HTTP ${status}`, status);
+  if (status >= 400) throw new ApiError(envelope.error || `HTTP ${status}`, status, envelope.error_cause);
   return { data: envelope.metadata, etag, operation: envelope.type === "async" ? envelope.metadata : undefined };
 }
 

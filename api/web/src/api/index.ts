@@ -1,4 +1,4 @@
-export { ApiError, decode, fetchRaw, hasStatus, send } from "./client";
+export { ApiError, decode, fetchRaw, hasCause, hasStatus, send } from "./client";
 export { useConnection, useReadOnly } from "./connection";
 export { followEvents } from "./events";
 export { finished, type Observer, perform, progressOf, useOperations } from "./operations";

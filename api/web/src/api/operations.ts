@@ -86,7 +86,7 @@ export function finished(started: Operation, onProgress?: (text: string) => void
       if (!hasEnded(operation)) return onProgress?.(progressOf(operation));
       waiters.delete(operation.id);
       if (operation.status_code === 200) resolve(operation);
-      else reject(new ApiError(operation.err || operation.status));
+      else reject(new ApiError(operation.err || operation.status, 0, operation.err_cause ?? undefined));
     };
     waiters.set(started.id, update);
     update(known.get(started.id) ?? started);

@@ -4,6 +4,7 @@ import type { components } from "./openapi";
 export type Schema<Name extends keyof components["schemas"]> = components["schemas"][Name];
 
 export type Operation = Schema<"Operation">;
+export type ErrorCause = Schema<"ErrorCause">;
 
 /** What a route requires of its caller: `x-need` in the OpenAPI document. */
 export type Need =

@@ -103,7 +103,7 @@ async fn pull_tree(
         let remote_file = match top_file.take() {
             Some(remote_file) => remote_file,
             None => match client.read_file(&from.tree, &from.path, Links::Keep).await {
-                Err(Error::Api { code: 400 | 403 | 404, text }) => {
+                Err(Error::Api { code: 400 | 403 | 404, text, .. }) => {
                     output::eprint_line(format!("Skipped: {text}"));
                     skipped_count += 1;
                     continue;

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use basalt_client::{Client, Error, Method, Path};
+use basalt_types::envelope::ErrorCause;
 use serde::Deserialize;
 
 use crate::cmd::object;
@@ -107,11 +108,11 @@ fn temporary_name(name: &str) -> String {
     prefix + TEMPORARY_SUFFIX
 }
 
-/// Whether the error is the refusal by a project limit that the `old_snapshot` snapshot counts against. Such a refusal begins
-/// with the key of the limit.
+/// Whether the error is the refusal by a project limit that `old_snapshot` counts against.
 fn is_limit_used_by(old_snapshot: &ExistingSnapshot, error: &anyhow::Error) -> bool {
-    let Some(Error::Api { code: 400, text }) = error.downcast_ref() else { return false };
-    let Some((key, _)) = text.split_once(": ") else { return false };
+    let Some(Error::Api { cause: Some(ErrorCause::LimitReached { key }), .. }) = error.downcast_ref() else {
+        return false;
+    };
     // Saved memory counts as disk space; the disk data of a snapshot does not.
     key == "limits.snapshots" || old_snapshot.stateful && key.starts_with("limits.disk")
 }

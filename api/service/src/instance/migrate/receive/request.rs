@@ -63,7 +63,7 @@ impl ReceiveRequest {
         let project = call.project()?;
         let name = new_instance::choose_name(call, &project, &body.name)?;
         if existing_copy.is_none() && call.view.instance(&project, &name).is_some() {
-            return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
+            return Err(Error::AlreadyExists(format!("Instance {:?} already exists", name.as_str())));
         }
         let kind = match (&existing_copy, body.kind.as_str()) {
             (Some(existing_copy), _) => existing_copy.spec.kind,

@@ -1,7 +1,7 @@
 import { ExternalLink, RefreshCw } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, type Ref, useRef } from "react";
 import { shell } from "../../../actions";
-import type { InstanceRow } from "../../../api";
+import { hasCause, type InstanceRow } from "../../../api";
 import {
   Button,
   Command,
@@ -9,7 +9,6 @@ import {
   currentPath,
   ErrorNotice,
   href,
-  messageOf,
   resolveHref,
   Status,
 } from "../../../ui";
@@ -37,7 +36,7 @@ export function Viewer({ instance: { name, project }, view, session, ref, comman
   const { state, reconnect } = session;
   const bar = useRef<HTMLDivElement>(null);
   const error = state.phase === "ended" ? state.error : undefined;
-  const taken = Boolean(error) && messageOf(error).includes("already connected");
+  const taken = hasCause(error, "console-in-use");
   const own = href(["instances", name, view], { project });
   const leave = (event: KeyboardEvent) => {
     if (!(event.ctrlKey && event.shiftKey && event.code === "Space")) return;
