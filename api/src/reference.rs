@@ -37,6 +37,8 @@ fn key_reference() -> wire::Configuration {
                 shortdesc: key.help.into(),
                 longdesc: format!("Takes {}.", key.check.describe()),
                 kind: key.check.type_name().into(),
+                choices: key.check.choices().iter().map(ToString::to_string).collect(),
+                freeform: key.check.is_freeform(),
                 defaultdesc: key.default.into(),
                 liveupdate: if key.live { "yes" } else { "no" }.into(),
                 scope: if key.local { "local" } else { "global" }.into(),

@@ -143,7 +143,7 @@ pub async fn add_from_other_project(tasks: &TaskContext, image: &Image, options:
 /// Adds a received image to the project.
 ///
 /// # Errors
-/// [`Error::Conflict`] if the project already has the image.
+/// [`Error::AlreadyExists`] if the project already has the image.
 pub async fn add_image_record(
     tasks: &TaskContext,
     facts: ImageFacts,

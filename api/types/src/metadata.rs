@@ -31,6 +31,11 @@ pub struct Key {
     /// `bool`, `integer` or `string`.
     #[serde(rename = "type")]
     pub kind: String,
+    /// The allowed values, if there are only a few.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<String>,
+    /// Whether the value is text without a syntax of its own.
+    pub freeform: bool,
     /// The default, or a description of it.
     pub defaultdesc: String,
     /// `yes` when a change applies to a running guest at once, else `no`.

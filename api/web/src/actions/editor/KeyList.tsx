@@ -2,7 +2,7 @@ import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { Badge, Button, Select, Text, TextField } from "../../ui";
 import { fieldOf } from "../errors";
-import { type Config, choicesOf, type Inherited, type Key, useKeys, without } from "./keys";
+import { type Config, type Inherited, type Key, useKeys, without } from "./keys";
 import "./editor.css";
 
 interface KeyRowProps {
@@ -18,13 +18,11 @@ interface KeyRowProps {
 const MULTILINE = /^(raw\.|(cloud-init|user)\.(user-data|vendor-data|network-config|meta-data))/;
 
 export function KeyRow({ entry, config, onChange, inherited, error, changed, disabled }: KeyRowProps) {
-  const { name, shortdesc, longdesc = "", defaultdesc } = entry;
+  const { name, shortdesc, longdesc = "", defaultdesc, choices, freeform } = entry;
   const value = config[name] ?? "";
-  const choices = choicesOf(entry);
   const placeholder = inherited ? inherited.value : defaultdesc ? `Default: ${defaultdesc}` : "Not set";
   // A short description with an example says all that the long one does.
-  const takes =
-    choices || /any text|line of text/.test(longdesc) || shortdesc?.includes("(") ? "" : longdesc.replaceAll("`", "");
+  const takes = choices || freeform || shortdesc?.includes("(") ? "" : longdesc.replaceAll("`", "");
   const origin =
     inherited && (value ? `Overrides ${inherited.value} from ${inherited.from}.` : `From ${inherited.from}.`);
   const control = {

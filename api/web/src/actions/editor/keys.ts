@@ -24,14 +24,6 @@ export function useKeys(entity: string | undefined) {
   return { keys, describe, loading: !data && !error };
 }
 
-/** The allowed values, if the key takes one of a few words. */
-export function choicesOf({ type, longdesc = "" }: Key): string[] | undefined {
-  if (type === "bool") return ["true", "false"];
-  return /^Takes (`[^`]+`(, )?)+\.$/.test(longdesc)
-    ? longdesc.split("`").filter((_, index) => index % 2 === 1)
-    : undefined;
-}
-
 export function without(config: Config, name: string): Config {
   return Object.fromEntries(Object.entries(config).filter(([key]) => key !== name));
 }

@@ -61,6 +61,20 @@ impl Check {
         }
     }
 
+    /// Returns the allowed values, if there are only a few; otherwise an empty list.
+    pub fn choices(self) -> &'static [&'static str] {
+        match self {
+            Check::Bool => &["true", "false"],
+            Check::OneOf(words) => words,
+            _ => &[],
+        }
+    }
+
+    /// Whether the value is text without a syntax of its own.
+    pub fn is_freeform(self) -> bool {
+        matches!(self, Check::Text | Check::Line | Check::Variable | Check::Sysctl)
+    }
+
     /// Returns the type of the value, as named in the option tables of LXD and Incus.
     pub fn type_name(self) -> &'static str {
         match self {
