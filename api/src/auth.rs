@@ -19,7 +19,7 @@ use basalt_auth::{login, token as api_token};
 use basalt_model::StateView;
 use basalt_runtime::block_in_place;
 use basalt_service::identity::{
-    Identity, PeerCertificate, Protocol, Trust, certificate_trust, check_certificate, new_forwarded_identity,
+    Identity, PeerCertificate, Protocol, Trust, certificate_trust, check_certificate, new_principal,
 };
 use basalt_service::members::FORWARDED_IDENTITY_HEADER;
 use basalt_service::token;
@@ -62,7 +62,7 @@ fn identify_by_certificate(
     let username = certificate.map(|c| c.fingerprint.to_string()).unwrap_or_default();
     Identity {
         certificate: certificate.cloned(),
-        ..Identity::new(new_forwarded_identity(trust, Protocol::Tls, username, client_address.to_string()))
+        ..Identity::new(new_principal(trust, Protocol::Tls, username, client_address.to_string()))
     }
 }
 
@@ -132,7 +132,7 @@ fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &S
     match origin {
         None => Err(Error::NotTrusted),
         Some(Origin::Unix { user }) => {
-            Ok(Identity::new(new_forwarded_identity(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
+            Ok(Identity::new(new_principal(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
         }
         Some(Origin::Tls { certificate, remote: client_address }) => {
             Ok(identify_by_certificate(certificate.as_ref(), *client_address, view))
@@ -142,7 +142,7 @@ fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &S
                 return Err(Error::NotTrusted);
             }
             let principal = match headers.get(FORWARDED_IDENTITY_HEADER) {
-                None => new_forwarded_identity(
+                None => new_principal(
                     Trust::Full,
                     Protocol::Cluster,
                     certificate.fingerprint.to_string(),

@@ -114,7 +114,7 @@ impl Render for Response {
 
 impl Render for AcceptedChange {
     fn render(self, _: u8) -> Reply {
-        reply::from_done(self)
+        reply::from_accepted_change(self)
     }
 }
 
@@ -170,14 +170,14 @@ handlers!(() (a A) (a A, b B) (a A, b B, d D));
 
 /// A type-erased handler. Axum generates several kilobytes of code for each type of handler that it is given.
 #[derive(Clone)]
-pub(crate) struct Erased {
+pub(crate) struct ErasedHandler {
     run_handler: Arc<dyn Fn(Input) -> StartedHandler + Send + Sync>,
     reads_body: bool,
 }
 
-impl Erased {
+impl ErasedHandler {
     pub(crate) fn new<H: Handler<T>, T>(handler: H) -> Self {
-        Erased { run_handler: Arc::new(move |input| handler.run(input)), reads_body: H::READS_BODY }
+        ErasedHandler { run_handler: Arc::new(move |input| handler.run(input)), reads_body: H::READS_BODY }
     }
 
     async fn respond(&self, api: &Arc<Api>, request: Request) -> Reply {
@@ -195,7 +195,7 @@ impl Erased {
     }
 }
 
-impl axum::handler::Handler<Erased, Arc<Api>> for Erased {
+impl axum::handler::Handler<ErasedHandler, Arc<Api>> for ErasedHandler {
     type Future = BoxFuture<'static, Response>;
 
     fn call(self, request: Request, api: Arc<Api>) -> Self::Future {

@@ -119,7 +119,7 @@ pub(crate) fn into_response(reply: Reply) -> Response {
 }
 
 /// Returns the response for a change.
-pub(crate) fn from_done(change: AcceptedChange) -> Reply {
+pub(crate) fn from_accepted_change(change: AcceptedChange) -> Reply {
     let reply = match &change.effect {
         Effect::Completed => empty(),
         Effect::Created(location) => created(location),

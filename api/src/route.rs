@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::routing::{self, MethodRouter};
 
 use crate::api::Api;
-use crate::handler::{Erased, Handler};
+use crate::handler::{ErasedHandler, Handler};
 use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 
 pub(crate) use crate::rules::{Access, Need, ProjectFeature};
@@ -53,7 +53,7 @@ macro_rules! verbs {
                 {
                     Route {
                         path: path.to_owned(),
-                        handler: routing::$name(Erased::new(handler)),
+                        handler: routing::$name(ErasedHandler::new(handler)),
                         rules: Rules {
                             access,
                             need,

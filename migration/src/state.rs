@@ -39,11 +39,11 @@ pub struct GuardedGuests {
 }
 
 /// The connections that the target has opened for one live migration, by their purpose.
-pub(super) type ConnectedLines = BTreeMap<Line, Box<dyn ByteStream>>;
+pub(super) type MigrationConnections = BTreeMap<Line, Box<dyn ByteStream>>;
 
 /// Outgoing live migrations for which the target has not opened all connections yet.
 #[derive(Default)]
-pub struct OutgoingMigrations(pub(super) Mutex<BTreeMap<OutgoingId, ConnectedLines>>);
+pub struct OutgoingMigrations(pub(super) Mutex<BTreeMap<OutgoingId, MigrationConnections>>);
 
 impl std::fmt::Debug for OutgoingMigrations {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

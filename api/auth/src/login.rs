@@ -12,7 +12,7 @@ use basalt_model::access::Rights;
 use basalt_model::access::login::{Login, LoginCommand, LoginId};
 use basalt_port::clock;
 use basalt_service::identity::local_login::LocalLogin;
-use basalt_service::identity::{self, Identity, Protocol, Trust, new_forwarded_identity};
+use basalt_service::identity::{self, Identity, Protocol, Trust, new_principal};
 use basalt_service::token::{hash_secret, pem_to_der};
 use basalt_service::{Call, Error, Service};
 use basalt_types::login as wire;
@@ -85,12 +85,7 @@ pub async fn identify(
                 end_signal: auth.watch_memory_login(credentials.id).ok_or_else(login_ended_error)?,
                 expires_at: login.expires_at,
             }),
-            ..Identity::new(new_forwarded_identity(
-                Trust::Full,
-                Protocol::Unix,
-                login.identity.id,
-                client_address.to_string(),
-            ))
+            ..Identity::new(new_principal(Trust::Full, Protocol::Unix, login.identity.id, client_address.to_string()))
         },
     })
 }

@@ -23,7 +23,7 @@ pub enum Error {
     Operation(Box<Operation>),
     /// The member does not know an operation that it started, as happens after a restart. The outcome is unknown.
     #[error("the server was restarted before this finished")]
-    Forgotten,
+    OperationLost,
     /// No connection to `target`.
     #[error("cannot connect to {target}")]
     Connect { target: String, source: io::Error },
@@ -73,7 +73,7 @@ impl Error {
         match self {
             Self::Api { code, .. } => Some(*code),
             Self::Operation(_)
-            | Self::Forgotten
+            | Self::OperationLost
             | Self::Connect { .. }
             | Self::Transport { .. }
             | Self::Deadline { .. }
@@ -106,7 +106,7 @@ impl Error {
             Self::Api { cause: Some(ErrorCause::NoQuorum), .. } => {
                 Some("the cluster may be electing a leader: try again, or check `basalt cluster list`".to_owned())
             }
-            Self::Forgotten | Self::Transport { .. } | Self::Deadline { .. } => Some(
+            Self::OperationLost | Self::Transport { .. } | Self::Deadline { .. } => Some(
                 "the change may have been made, or may still be in progress: check `basalt operation list` and \
                  the instance, volume or copy itself before trying again"
                     .to_owned(),

@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// Waits until the operation has finished. If it failed or was cancelled, returns [`Error::Operation`], and if its
-    /// member was restarted meanwhile, [`Error::Forgotten`].
+    /// member was restarted meanwhile, [`Error::OperationLost`].
     pub async fn wait(&self, operation: &Operation) -> Result<Operation> {
         let mut failures = 0;
         loop {
@@ -72,7 +72,7 @@ impl Client {
                     }
                     tokio::time::sleep(Duration::from_millis(300) * failures).await;
                 }
-                Err(error) if error.is_not_found() => return Err(Error::Forgotten),
+                Err(error) if error.is_not_found() => return Err(Error::OperationLost),
                 Err(error) => return Err(error),
             }
         }

@@ -421,7 +421,7 @@ async fn the_outcome_is_unknown_after_a_restart_of_the_member() {
     let (client, _directory) = Server::new().serve();
     let begun: Operation = serde_json::from_value(operation(LOST, 103, json!({}))).unwrap();
     let error = client.wait(&begun).await.unwrap_err();
-    assert!(matches!(error, Error::Forgotten), "{error:?}");
+    assert!(matches!(error, Error::OperationLost), "{error:?}");
     assert!(error.hint().unwrap().contains("may have been made"));
 }
 

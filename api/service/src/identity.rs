@@ -124,7 +124,7 @@ impl Identity {
 
     /// Returns a caller with these rights and no other details.
     pub fn with_trust(trust: Trust) -> Self {
-        Identity::new(new_forwarded_identity(trust, Protocol::Tls, String::new(), String::new()))
+        Identity::new(new_principal(trust, Protocol::Tls, String::new(), String::new()))
     }
 
     /// Returns a caller that has authenticated as `id`. It has no rights until [`Identity::with_rights_for`] is called.
@@ -136,12 +136,8 @@ impl Identity {
             Method::Bearer => Protocol::Bearer,
             Method::Unix => Protocol::Unix,
         };
-        let principal = new_forwarded_identity(
-            Trust::Projects(std::collections::BTreeSet::new()),
-            protocol,
-            id.id.clone(),
-            address,
-        );
+        let principal =
+            new_principal(Trust::Projects(std::collections::BTreeSet::new()), protocol, id.id.clone(), address);
         Identity { rights: Arc::default(), ..Identity::new(Principal { login, ..principal }) }
     }
 
@@ -260,7 +256,7 @@ impl Identity {
     }
 }
 
-pub fn new_forwarded_identity(access: Trust, protocol: Protocol, username: String, address: String) -> Principal {
+pub fn new_principal(access: Trust, protocol: Protocol, username: String, address: String) -> Principal {
     Principal { access, protocol, username, address, login: None, checked_at: None }
 }
 

@@ -177,7 +177,7 @@ async fn abort_transfer_on_error<T>(
 
 /// Whether a snapshot that the other server offers is the local snapshot with this name and creation time. Other
 /// programs send the time in whole seconds, or not at all.
-pub(crate) fn is_same(offered_snapshot: &OfferedSnapshot, name: &str, created_at: Timestamp) -> bool {
+pub(crate) fn is_same_as_local_snapshot(offered_snapshot: &OfferedSnapshot, name: &str, created_at: Timestamp) -> bool {
     const MICROS_PER_SECOND: u64 = 1_000_000;
     let has_same_time = match offered_snapshot.created_at {
         Timestamp::NEVER => true,
@@ -198,13 +198,17 @@ pub(crate) fn compare_snapshots<'a>(
 ) -> (Vec<OfferedSnapshot>, Vec<basalt_model::SnapshotId>) {
     let (common_snapshots, obsolete_snapshots): (Vec<_>, Vec<_>) =
         local_snapshots.filter(|snapshot| snapshot.is_ready()).partition(|snapshot| {
-            offered_snapshots.iter().any(|offer| is_same(offer, snapshot.name.as_str(), snapshot.created_at))
+            offered_snapshots
+                .iter()
+                .any(|offer| is_same_as_local_snapshot(offer, snapshot.name.as_str(), snapshot.created_at))
         });
     let newest_common_time =
         if exclude_older { common_snapshots.iter().map(|snapshot| snapshot.created_at).max() } else { None };
     let is_missing = |offer: &OfferedSnapshot| {
         let is_newer_than = |time| offer.created_at == Timestamp::NEVER || offer.created_at > time;
-        !common_snapshots.iter().any(|snapshot| is_same(offer, snapshot.name.as_str(), snapshot.created_at))
+        !common_snapshots
+            .iter()
+            .any(|snapshot| is_same_as_local_snapshot(offer, snapshot.name.as_str(), snapshot.created_at))
             && newest_common_time.is_none_or(is_newer_than)
     };
     (
@@ -226,17 +230,22 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_retaken_within_a_second_is_another_one() {
-        let same =
-            |at| is_same(&OfferedSnapshot { name: "s".into(), created_at: Timestamp(at) }, "s", Timestamp(7_000_100));
+        let same = |at| {
+            is_same_as_local_snapshot(
+                &OfferedSnapshot { name: "s".into(), created_at: Timestamp(at) },
+                "s",
+                Timestamp(7_000_100),
+            )
+        };
         assert_eq!([7_000_100, 7_000_200, 7_000_000, 8_000_000].map(same), [true, false, true, false]);
     }
 
     #[test]
     fn a_snapshot_is_known_by_its_name_and_second() {
         let offered = |at| OfferedSnapshot { name: "before upgrade".into(), created_at: Timestamp(at) };
-        assert!(is_same(&offered(5_000_000), "before-upgrade", Timestamp(5_700_000)));
-        assert!(!is_same(&offered(5_000_000), "before-upgrade", Timestamp(6_000_000)));
-        assert!(!is_same(&offered(5_000_000), "other", Timestamp(5_000_000)));
-        assert!(is_same(&offered(Timestamp::NEVER.0), "before-upgrade", Timestamp(9)));
+        assert!(is_same_as_local_snapshot(&offered(5_000_000), "before-upgrade", Timestamp(5_700_000)));
+        assert!(!is_same_as_local_snapshot(&offered(5_000_000), "before-upgrade", Timestamp(6_000_000)));
+        assert!(!is_same_as_local_snapshot(&offered(5_000_000), "other", Timestamp(5_000_000)));
+        assert!(is_same_as_local_snapshot(&offered(Timestamp::NEVER.0), "before-upgrade", Timestamp(9)));
     }
 }

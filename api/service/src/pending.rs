@@ -25,7 +25,7 @@ impl Call {
     }
 
     /// Returns the driver and the per-member settings of a pending object.
-    pub(crate) fn pending_parts(&self, object: &Object) -> Option<PendingSettings> {
+    pub(crate) fn pending_settings_of(&self, object: &Object) -> Option<PendingSettings> {
         self.pending_objects().remove(object)
     }
 
@@ -46,7 +46,7 @@ impl Call {
 
     /// Removes the per-member settings of an object. Returns whether the object was only pending.
     pub(crate) async fn remove_pending(&self, object: Object) -> Result<bool, Error> {
-        let is_pending = self.pending_parts(&object).is_some();
+        let is_pending = self.pending_settings_of(&object).is_some();
         if self.latest_view().pending_objects.contains_key(&object) {
             self.propose(Command::Pending(PendingCommand::Remove(object))).await?;
         }
@@ -60,7 +60,9 @@ impl Call {
         object: Option<Object>,
         creation: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let Some(object) = object.filter(|object| self.pending_parts(object).is_some()) else { return creation.await };
+        let Some(object) = object.filter(|object| self.pending_settings_of(object).is_some()) else {
+            return creation.await;
+        };
         let call = self.clone();
         run_to_completion(&self.service, async move {
             let result = creation.await;

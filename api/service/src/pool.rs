@@ -53,11 +53,11 @@ fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
     }
 }
 
-fn pending_to_wire(call: &Call, name: &str, pending_parts: &PendingSettings) -> wire::Pool {
-    let members = pending_parts.members.keys().filter_map(|id| call.view.members.get(id));
+fn pending_to_wire(call: &Call, name: &str, pending_settings_of: &PendingSettings) -> wire::Pool {
+    let members = pending_settings_of.members.keys().filter_map(|id| call.view.members.get(id));
     wire::Pool {
         name: name.to_owned(),
-        driver: pending_parts.driver.clone(),
+        driver: pending_settings_of.driver.clone(),
         status: "Pending".into(),
         locations: members.map(|m| m.name.to_string()).collect(),
         ..wire::Pool::default()
@@ -82,7 +82,7 @@ impl Call {
 
     /// Returns the member whose settings of a pool the request is about: the one in `target=`, or the only member of
     /// the cluster.
-    fn pool_view_member(&self) -> Result<Option<NodeId>, Error> {
+    fn pool_request_member(&self) -> Result<Option<NodeId>, Error> {
         let has_target = self.target().is_some();
         let is_only_member = self.view.members.len() == 1;
         Ok(self.remote_target_member()?.or_else(|| (has_target || is_only_member).then(|| self.local_member_id())))
@@ -94,26 +94,26 @@ fn compute_etag(pool: &Pool, node: Option<NodeId>) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Pool> {
-    let member = call.pool_view_member()?;
+    let member = call.pool_request_member()?;
     let mut pools: Vec<wire::Pool> = {
         let visible_pools = call.view.pools.values().filter(|p| call.may_see_pool(p));
         visible_pools.map(|p| to_wire(&call, p, member)).collect()
     };
-    pools.extend(call.pending_objects().iter().filter_map(|(object, pending_parts)| match object {
-        Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_parts)),
+    pools.extend(call.pending_objects().iter().filter_map(|(object, pending_settings_of)| match object {
+        Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_settings_of)),
         Object::Network(_) => None,
     }));
     filter.select(pools.into_iter().map(|pool| (format!("/1.0/storage-pools/{}", pool.name), pool)))
 }
 
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Pool> {
-    if let Some(pending_parts) =
-        PoolName::new(name.as_str()).ok().and_then(|name| call.pending_parts(&Object::Pool(name)))
+    if let Some(pending_settings_of) =
+        PoolName::new(name.as_str()).ok().and_then(|name| call.pending_settings_of(&Object::Pool(name)))
     {
-        return outcome::without_etag(pending_to_wire(&call, &name, &pending_parts));
+        return outcome::without_etag(pending_to_wire(&call, &name, &pending_settings_of));
     }
     let pool = call.find_pool(&name)?;
-    let member = call.pool_view_member()?;
+    let member = call.pool_request_member()?;
     outcome::with_etag(to_wire(&call, &pool, member), &compute_etag(&pool, member))
 }
 
@@ -150,9 +150,12 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let location = format!("/1.0/storage-pools/{name}");
     let fuse_warning = spec::root_disk::zfs_fuse_warning(&call.view, &name, kind);
     let object = Object::Pool(name.clone());
-    let pending_parts = call.pending_parts(&object).unwrap_or_default();
-    if !pending_parts.driver.is_empty() && pending_parts.driver != kind.as_str() {
-        return Err(Error::invalid("driver", format!("must be {}, as set for the members", pending_parts.driver)));
+    let pending_settings_of = call.pending_settings_of(&object).unwrap_or_default();
+    if !pending_settings_of.driver.is_empty() && pending_settings_of.driver != kind.as_str() {
+        return Err(Error::invalid(
+            "driver",
+            format!("must be {}, as set for the members", pending_settings_of.driver),
+        ));
     }
     if let Some(member) = call.target() {
         if call.view.pools.contains_key(&name) {
@@ -175,7 +178,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         ));
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
-        pending_parts.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
+        pending_settings_of.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
     let (config, member_config) = if kind.is_shared() {
         (merge_member_config(config, member_config)?, BTreeMap::new())
     } else {

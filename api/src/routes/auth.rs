@@ -170,7 +170,7 @@ fn provider_group_routes() -> Vec<Route> {
 
 async fn create_tls(call: Call, body: wire::TlsPost) -> Reply {
     match tls::create(call, body).await? {
-        CreatedIdentity::Trusted(change) => reply::from_done(change),
+        CreatedIdentity::Trusted(change) => reply::from_accepted_change(change),
         CreatedIdentity::Pending(token) => reply::sync(token),
     }
 }

@@ -203,7 +203,7 @@ async fn delete(call: HttpCall, id: String) -> Reply {
             call.publish_event("operation-cancelled", format!("/1.0/operations/{id}"), handle.project());
             reply::empty()
         }
-        OperationLocation::Token(token) => reply::from_done(revoke(&call, &token).await?),
+        OperationLocation::Token(token) => reply::from_accepted_change(revoke(&call, &token).await?),
         OperationLocation::OnMember(node) => Err(Error::Elsewhere(node)),
     }
 }

@@ -192,7 +192,7 @@ async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
     request.extensions_mut().insert(Identity { is_from_member: false, ..call.caller.clone() });
     let patch_locally = |request| async {
         let call = HttpCall::from_request(&call.api, request).await?;
-        reply::from_done(member::patch(call.into(), name, change).await?)
+        reply::from_accepted_change(member::patch(call.into(), name, change).await?)
     };
     merge::run_serialized_on_leader(&call.api, MEMBERS_LOCK, request, patch_locally).await
 }
@@ -211,5 +211,5 @@ async fn update(mut call: HttpCall, replace: bool) -> Reply {
             return Ok(response);
         }
     }
-    reply::from_done(finish_config_update(&call, new_address).await?)
+    reply::from_accepted_change(finish_config_update(&call, new_address).await?)
 }

@@ -30,7 +30,7 @@ use tokio::time::timeout;
 
 use crate::context::{Agent, Context, until_move_ends};
 use crate::precopy::Precopy;
-use crate::state::ConnectedLines;
+use crate::state::MigrationConnections;
 use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 
 /// Delay between attempts to reach the cluster.
@@ -45,14 +45,14 @@ const DISK_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const RESUME_ATTEMPTS: usize = 5;
 
 /// Returns the multifd settings that the target has chosen, once it has opened the memory connection.
-fn chosen_channels(connections: &ConnectedLines) -> Option<Channels> {
+fn chosen_channels(connections: &MigrationConnections) -> Option<Channels> {
     connections.keys().find_map(|line| if let Line::Memory(channels) = line { Some(*channels) } else { None })
 }
 
 /// Sorts the connections by their purpose. `volumes` holds the device names of the storage volumes that the VM writes
 /// to. Returns `None` if the target has opened other connections than expected.
 fn assemble_streams(
-    mut connections: ConnectedLines,
+    mut connections: MigrationConnections,
     copies_root: bool,
     volumes: Vec<String>,
 ) -> Option<MigrationStreams> {

@@ -208,7 +208,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 fn explain_lost_contact(error: anyhow::Error, member: &str) -> anyhow::Error {
     let is_contact_lost = matches!(
         error.downcast_ref::<Error>(),
-        Some(Error::Forgotten | Error::Connect { .. } | Error::Transport { .. } | Error::Api { code: 503, .. })
+        Some(Error::OperationLost | Error::Connect { .. } | Error::Transport { .. } | Error::Api { code: 503, .. })
     );
     if !is_contact_lost {
         return error;
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_restore_names_its_member_and_the_next_step() {
-        let text = explain_lost_contact(Error::Forgotten.into(), "node2").to_string();
+        let text = explain_lost_contact(Error::OperationLost.into(), "node2").to_string();
         for part in ["member node2", "nothing was created", "try again"] {
             assert!(text.contains(part), "{text}");
         }

@@ -21,7 +21,7 @@ fn the_state_decides_about_the_rights_of_a_stream() {
     for (certificate, expired) in [(&good.cert, false), (&old, true)] {
         let fingerprint = sha256(certificate.der());
         let mut state = basalt_model::ClusterState::default();
-        let caller = new_forwarded_identity(Trust::Full, Protocol::Tls, fingerprint.to_string(), String::new());
+        let caller = new_principal(Trust::Full, Protocol::Tls, fingerprint.to_string(), String::new());
         assert_eq!(caller.rights(&view(&state)), None);
         let trusted = Certificate {
             fingerprint: fingerprint.clone(),

@@ -28,7 +28,7 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     call.forward_to_target()?;
 
     let pool = call.find_pool(name)?;
-    let member = call.pool_view_member()?;
+    let member = call.pool_request_member()?;
     call.check_etag(|| compute_etag(&pool, member))?;
     let body_config = body.config.unwrap_or_default();
     let current_config = effective_config(&pool, member);

@@ -98,7 +98,7 @@ async fn post(call: HttpCall) -> Reply {
             ));
         }
     }
-    reply::from_done(register_upload(&call, upload, options, project, authorization)?)
+    reply::from_accepted_change(register_upload(&call, upload, options, project, authorization)?)
 }
 
 fn content_type(headers: &HeaderMap) -> String {
@@ -117,7 +117,7 @@ async fn add_from_source(call: HttpCall, body: Body) -> Reply {
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
         Err(Error::Elsewhere(node)) => forward_to_owner(&call, node, &post).await,
-        outcome => reply::from_done(outcome?),
+        outcome => reply::from_accepted_change(outcome?),
     }
 }
 

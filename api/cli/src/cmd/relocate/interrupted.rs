@@ -38,7 +38,7 @@ pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, r
 fn is_lost_contact(error: &Error) -> bool {
     matches!(
         error,
-        Error::Forgotten
+        Error::OperationLost
             | Error::Connect { .. }
             | Error::Transport { .. }
             | Error::Deadline { .. }

@@ -22,7 +22,7 @@ use crate::instance::{
     address, delete, import, new_instance, refresh, refresh_config, shared_volumes, size, stopped, volatile,
 };
 use crate::migration::receive::{self, Delivery, PendingRecords};
-use crate::migration::{compare_snapshots, is_same, payload};
+use crate::migration::{compare_snapshots, is_same_as_local_snapshot, payload};
 use crate::operation::{OperationHandle, OperationSpec};
 use crate::{instance_resource, spec, wait};
 
@@ -323,7 +323,7 @@ fn requested_root_pool(view: &StateView, project: &ProjectName, body: &wire::Pos
 }
 
 fn is_same_snapshot(offered_snapshot: &OfferedSnapshot, local_snapshot: &Snapshot) -> bool {
-    is_same(offered_snapshot, local_snapshot.name.as_str(), local_snapshot.created_at)
+    is_same_as_local_snapshot(offered_snapshot, local_snapshot.name.as_str(), local_snapshot.created_at)
 }
 
 #[cfg(test)]
