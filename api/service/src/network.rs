@@ -185,10 +185,10 @@ pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Network> {
 
     let mut networks: Vec<wire::Network> =
         call.view.networks.values().filter(is_usable).map(|n| to_wire(&call, n)).collect();
-    for (object, pending_settings_of) in call.pending_objects() {
+    for (object, pending_settings) in call.pending_objects() {
         let Object::Network(name) = object else { continue };
         let network = Network::new(name, NetworkKind::Bridge);
-        networks.extend(is_usable(&&network).then(|| pending_to_wire(&call, &network.id(), &pending_settings_of)));
+        networks.extend(is_usable(&&network).then(|| pending_to_wire(&call, &network.id(), &pending_settings)));
     }
     networks.extend(call.unmanaged_interfaces().iter().map(|name| unmanaged_to_wire(name)));
     filter.select(networks.into_iter().map(|network| (wire_network_url(&network), network)))
@@ -199,10 +199,10 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::Network> {
     call.remote_target_member()?;
     // Host interfaces may have names that are not valid for networks.
     if let Ok(id) = call.network_id(&name)
-        && let Some(pending_settings_of) = pending_object(&id).and_then(|object| call.pending_settings_of(&object))
+        && let Some(pending_settings) = pending_object(&id).and_then(|object| call.pending_settings_of(&object))
         && call.view.may_use_network(&call.project()?, &Network::new(id.name.clone(), NetworkKind::Bridge))
     {
-        return outcome::without_etag(pending_to_wire(&call, &id, &pending_settings_of));
+        return outcome::without_etag(pending_to_wire(&call, &id, &pending_settings));
     }
     match call.find_network(&name) {
         Ok(network) => outcome::with_etag(to_wire(&call, &network), &compute_etag(&network)),
@@ -274,10 +274,9 @@ fn with_pending_parent(
     if kind != NetworkKind::Physical || config.contains_key(PARENT_KEY) {
         return Ok(config);
     }
-    let pending_settings_of =
-        pending_object(id).and_then(|object| call.pending_settings_of(&object)).unwrap_or_default();
+    let pending_settings = pending_object(id).and_then(|object| call.pending_settings_of(&object)).unwrap_or_default();
     let mut parents: Vec<&String> =
-        pending_settings_of.members.values().filter_map(|member_config| member_config.get(PARENT_KEY)).collect();
+        pending_settings.members.values().filter_map(|member_config| member_config.get(PARENT_KEY)).collect();
     parents.dedup();
     match parents.as_slice() {
         [] => {}

@@ -53,11 +53,11 @@ fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
     }
 }
 
-fn pending_to_wire(call: &Call, name: &str, pending_settings_of: &PendingSettings) -> wire::Pool {
-    let members = pending_settings_of.members.keys().filter_map(|id| call.view.members.get(id));
+fn pending_to_wire(call: &Call, name: &str, pending_settings: &PendingSettings) -> wire::Pool {
+    let members = pending_settings.members.keys().filter_map(|id| call.view.members.get(id));
     wire::Pool {
         name: name.to_owned(),
-        driver: pending_settings_of.driver.clone(),
+        driver: pending_settings.driver.clone(),
         status: "Pending".into(),
         locations: members.map(|m| m.name.to_string()).collect(),
         ..wire::Pool::default()
@@ -99,18 +99,18 @@ pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Pool> {
         let visible_pools = call.view.pools.values().filter(|p| call.may_see_pool(p));
         visible_pools.map(|p| to_wire(&call, p, member)).collect()
     };
-    pools.extend(call.pending_objects().iter().filter_map(|(object, pending_settings_of)| match object {
-        Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_settings_of)),
+    pools.extend(call.pending_objects().iter().filter_map(|(object, pending_settings)| match object {
+        Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_settings)),
         Object::Network(_) => None,
     }));
     filter.select(pools.into_iter().map(|pool| (format!("/1.0/storage-pools/{}", pool.name), pool)))
 }
 
 pub async fn get(call: Call, name: String) -> ObjectResult<wire::Pool> {
-    if let Some(pending_settings_of) =
+    if let Some(pending_settings) =
         PoolName::new(name.as_str()).ok().and_then(|name| call.pending_settings_of(&Object::Pool(name)))
     {
-        return outcome::without_etag(pending_to_wire(&call, &name, &pending_settings_of));
+        return outcome::without_etag(pending_to_wire(&call, &name, &pending_settings));
     }
     let pool = call.find_pool(&name)?;
     let member = call.pool_request_member()?;
@@ -150,12 +150,9 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let location = format!("/1.0/storage-pools/{name}");
     let fuse_warning = spec::root_disk::zfs_fuse_warning(&call.view, &name, kind);
     let object = Object::Pool(name.clone());
-    let pending_settings_of = call.pending_settings_of(&object).unwrap_or_default();
-    if !pending_settings_of.driver.is_empty() && pending_settings_of.driver != kind.as_str() {
-        return Err(Error::invalid(
-            "driver",
-            format!("must be {}, as set for the members", pending_settings_of.driver),
-        ));
+    let pending_settings = call.pending_settings_of(&object).unwrap_or_default();
+    if !pending_settings.driver.is_empty() && pending_settings.driver != kind.as_str() {
+        return Err(Error::invalid("driver", format!("must be {}, as set for the members", pending_settings.driver)));
     }
     if let Some(member) = call.target() {
         if call.view.pools.contains_key(&name) {
@@ -178,7 +175,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         ));
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
-        pending_settings_of.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
+        pending_settings.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
     let (config, member_config) = if kind.is_shared() {
         (merge_member_config(config, member_config)?, BTreeMap::new())
     } else {

@@ -107,7 +107,7 @@ impl Hardware {
         })
     }
 
-    /// Returns the `saved_hardware` hardware of a guest, backed by the files and taps of `self`. A copy gets its own MAC
+    /// Returns `saved_hardware`, backed by the files and taps of `self`. A copy gets its own MAC
     /// addresses. The error names a missing device.
     pub(crate) fn adapt_to_saved(&self, saved_hardware: &Hardware, is_copy: bool) -> Result<Hardware, String> {
         let missing_message = |name: &str| format!("it had the device {name}, which was removed or changed");

@@ -98,7 +98,7 @@ async fn try_addresses(
     }
 }
 
-/// Cancels the `waiting_operation` operation if the operation on the other cluster could not be started.
+/// Cancels the `waiting_operation` if the operation on the other cluster could not be started.
 async fn cancel_on_error(
     client: &Client,
     waiting_operation: &Operation,

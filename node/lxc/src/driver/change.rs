@@ -176,8 +176,8 @@ async fn recover_and_read_config(
     if !has_pending_change(directory) {
         return Ok(old_parts);
     }
-    let pending_settings_of = read_parts(PENDING_CONFIG_FILE)?;
-    let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &pending_settings_of.devices);
+    let pending_parts = read_parts(PENDING_CONFIG_FILE)?;
+    let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &pending_parts.devices);
     let log_failure = |entry: &DeviceEntry, error: &io::Error| {
         // Only log: the new change may be the one that removes this device.
         tracing::error!(instance = %running_guest.id, device = %entry.id(), error = chain(error), "cannot restore a device");
