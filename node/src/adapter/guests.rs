@@ -89,7 +89,7 @@ impl GuestProcess for Process {
 
 type ProcessWithIo = (GuestIo, Box<dyn GuestProcess>);
 
-fn wrap_process((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> ProcessWithIo {
+fn wrap_process(io: GuestIo, process: Box<dyn basalt_driver::GuestProcess>) -> ProcessWithIo {
     (io, Box::new(Process(process)))
 }
 
@@ -97,15 +97,14 @@ fn wrap_process((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) 
 impl Guests for NodeGuests {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<ProcessWithIo, PortError> {
         let guest_access = self.access(id)?;
-        self.paused
-            .retry_after_pause(id, || guest_access.exec(id, request.clone()))
-            .await
-            .map(wrap_process)
-            .map_err(to_port_error)
+        let start_process = || guest_access.exec(id, request.clone());
+        let (io, process) = self.paused.retry_after_pause(id, start_process).await.map_err(to_port_error)?;
+        Ok(wrap_process(io, process))
     }
 
     async fn console(&self, id: InstanceId) -> Result<ProcessWithIo, PortError> {
-        self.access(id)?.console(id).await.map(wrap_process).map_err(to_port_error)
+        let (io, process) = self.access(id)?.console(id).await.map_err(to_port_error)?;
+        Ok(wrap_process(io, process))
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {

@@ -245,7 +245,10 @@ impl Node {
     pub(crate) async fn settled(&self, id: InstanceId) -> (Phase, Option<String>) {
         self.until(|view| {
             let instance = view.instances.get(&id)?;
-            let report = instance.current_report().filter(|_| instance.is_settled())?;
+            if !instance.is_settled() {
+                return None;
+            }
+            let report = instance.current_report()?;
             Some((report.phase, report.reason_text()))
         })
         .await

@@ -244,7 +244,10 @@ impl Bed {
     async fn settled(&self) -> (Phase, Option<String>) {
         self.until(|view| {
             let instance = view.instances.get(&self.id)?;
-            let report = instance.current_report().filter(|_| instance.is_settled())?;
+            if !instance.is_settled() {
+                return None;
+            }
+            let report = instance.current_report()?;
             Some((report.phase, report.reason_text()))
         })
         .await

@@ -31,7 +31,7 @@ impl ProjectQuotas {
             let directory = File::open(base)?;
             let device = std::fs::metadata(base)?.dev();
             let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-            if !has_project_quotas(&mounts, (major(device), minor(device))) || call::project_id(&directory)? != 0 {
+            if !has_project_quotas(&mounts, major(device), minor(device)) || call::project_id(&directory)? != 0 {
                 return Ok(None);
             }
             match call::quota(&directory, 1) {
@@ -93,7 +93,7 @@ impl ProjectQuotas {
 
 /// Whether the file system on this device is mounted with project quotas. `mounts` is the text of
 /// `/proc/self/mountinfo`.
-fn has_project_quotas(mounts: &str, (major, minor): (u32, u32)) -> bool {
+fn has_project_quotas(mounts: &str, major: u32, minor: u32) -> bool {
     let device = format!("{major}:{minor}");
     mounts.lines().any(|mount| {
         // The options of the file system come last.
@@ -140,7 +140,8 @@ mod tests {
 32 25 8:18 / /data/prjquota rw,relatime - ext4 /dev/sdb2 rw,usrquota
 33 25 8:19 / /ext rw,relatime - ext4 /dev/sdb3 rw,prjquota
 ";
-        let found = [(8, 1), (8, 17), (8, 18), (8, 19), (7, 0)].map(|device| has_project_quotas(mounts, device));
+        let found =
+            [(8, 1), (8, 17), (8, 18), (8, 19), (7, 0)].map(|(major, minor)| has_project_quotas(mounts, major, minor));
         assert_eq!(found, [false, true, false, true, false]);
     }
 }

@@ -208,7 +208,8 @@ impl<'a> Unpacker<'a> {
         match action {
             Action::Skip => Ok(()),
             Action::Device(path) => {
-                match member.device.filter(|device| self.fidelity.devices && is_harmless_device(*device)) {
+                match member.device.filter(|(kind, number)| self.fidelity.devices && is_harmless_device(*kind, *number))
+                {
                     Some((kind, number)) => {
                         self.create_entry(path, |tree| tree.mknod(path, kind, 0o600, number))?;
                         self.set_special_attributes(path, member)
@@ -431,7 +432,7 @@ impl<'a> Unpacker<'a> {
 }
 
 /// Whether a device node gives a guest no access: an overlayfs whiteout, or a device that every `/dev` has.
-pub fn is_harmless_device((kind, number): (NodeKind, u64)) -> bool {
+pub fn is_harmless_device(kind: NodeKind, number: u64) -> bool {
     let major = fs::major(number);
     let minor = fs::minor(number);
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))

@@ -37,7 +37,7 @@ impl Agent {
         match tokio::time::timeout(TIMEOUT, query).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
                 processes: u64::try_from(state.processes).unwrap_or(0),
-                links: state.network.into_iter().map(to_link).collect(),
+                links: state.network.into_iter().map(|(name, interface)| to_link(name, interface)).collect(),
                 measured: metrics.map(to_measurements),
             })),
             Ok(Err(Error::Absent)) | Err(_) => Ok(None),
@@ -46,7 +46,7 @@ impl Agent {
     }
 }
 
-fn to_link((name, interface): (String, Interface)) -> Link {
+fn to_link(name: String, interface: Interface) -> Link {
     let to_count = |count: i64| u64::try_from(count).unwrap_or(0);
     let counters = interface.counters;
     let parse_address = |address: &Address| Some((address.address.parse().ok()?, address.netmask.parse().ok()?));

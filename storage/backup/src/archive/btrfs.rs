@@ -205,7 +205,7 @@ impl<'a> StreamApplier<'a> {
                 let character_device = if is_character { Some(device) } else { None };
                 // Any other device becomes a whiteout (character device 0:0), which cannot be opened.
                 let device =
-                    character_device.filter(|device| is_harmless_device((NodeKind::CharDevice, *device))).unwrap_or(0);
+                    character_device.filter(|device| is_harmless_device(NodeKind::CharDevice, *device)).unwrap_or(0);
                 tree.mknod(self.track_changed_entry(path)?, NodeKind::CharDevice, 0o600, device)
             }
             K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.track_changed_entry(path)?),

@@ -38,7 +38,8 @@ fn check_instance(world: &World, instance: &Instance) -> Result<(), String> {
     let Placement::On { node, epoch } = instance.placement else {
         return Err(format!("instance {name} has no owner in the end"));
     };
-    let Some(report) = instance.current_report().filter(|_| instance.is_settled()) else {
+    let final_report = if instance.is_settled() { instance.current_report() } else { None };
+    let Some(report) = final_report else {
         return Err(format!("instance {name} is not settled in the end"));
     };
     let guest = world.nodes[&node].host.guests.get(&instance.id);
