@@ -310,6 +310,19 @@ fn between_servers() {
     one.basalt(&["image", "import", text(&material.parts.metadata), text(&material.parts.rootxz), "--alias", "split"])
         .unwrap();
     one.basalt(&["image", "import", text(&material.unified), "--alias", "uni"]).unwrap();
+
+    // The description shows that the alias was changed in place, so it never ceased to exist.
+    let split = one.api().get("/1.0/images/aliases/split").unwrap();
+    let alias = serde_json::json!({"name": "current", "description": "kept", "target": split["target"]});
+    one.api().run("POST", "/1.0/images/aliases", &alias).unwrap();
+    one.basalt(&["image", "import", text(&material.unified), "--alias", "current", "--alias", "new", "--reuse"])
+        .unwrap();
+    assert_eq!(one.api().get("/1.0/images/aliases/current").unwrap()["description"], "kept");
+    for name in ["current", "new"] {
+        assert_eq!(one.api().get(&format!("/1.0/images/aliases/{name}")).unwrap()["target"], sum(&material.unified));
+        one.basalt(&["image", "alias", "delete", name]).unwrap();
+    }
+
     for client in [Client::Lxc, Client::Incus] {
         if basalt_tests::host::which(client.program()).is_none() {
             basalt_tests::facility::skip(&format!("images between servers with {client}"), "not installed");

@@ -185,6 +185,11 @@ impl Client {
         self.apply(Method::POST, aliases_path(), Some(alias)).await
     }
 
+    /// Points an alias at another image. The alias exists at all times, also if the request fails.
+    pub async fn reassign_image_alias(&self, name: &str, fingerprint: &str) -> Result<()> {
+        self.apply(Method::PATCH, aliases_path().segment(name), Some(&serde_json::json!({"target": fingerprint}))).await
+    }
+
     /// Renames an alias.
     pub async fn rename_image_alias(&self, name: &str, new_name: &str) -> Result<()> {
         self.apply(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": new_name}))).await

@@ -263,9 +263,10 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
 pub(super) async fn set_aliases(client: &Client, fingerprint: &str, names: &[String], reuse: bool) -> Result<()> {
     for name in names {
         if reuse {
-            match client.delete_image_alias(name).await {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                Ok(()) | Err(_) => {}
+            match client.reassign_image_alias(name, fingerprint).await {
+                Ok(()) => continue,
+                Err(error) if error.is_not_found() => {}
+                Err(error) => return Err(error).with_context(|| format!("alias {name}")),
             }
         }
         let alias = Alias { name: name.clone(), target: fingerprint.to_owned(), ..Alias::default() };
