@@ -1,3 +1,4 @@
+// The entry point of the web console.
 import "./ui";
 import { QueryClientProvider } from "@tanstack/react-query";
 import { RouterProvider } from "@tanstack/react-router";

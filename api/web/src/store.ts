@@ -1,6 +1,6 @@
 import { useSyncExternalStore } from "react";
 
-/** A value outside React that components can follow. */
+/** Creates a value outside React that components can subscribe to. */
 export function createStore<T>(initial: T) {
   let value = initial;
   const listeners = new Set<() => void>();
@@ -9,8 +9,8 @@ export function createStore<T>(initial: T) {
     listeners.add(listener);
     return () => void listeners.delete(listener);
   };
-  const set = (next: T) => {
-    value = next;
+  const set = (newValue: T) => {
+    value = newValue;
     for (const listener of listeners) listener();
   };
   /** `select` must return a primitive or a part of the value, not a new object. */

@@ -1,18 +1,20 @@
+// The dialog that collects the input of an action and runs it, and the dialog that shows a new secret.
 import { useState } from "react";
-import { Button, Command, Copyable, Dialog, Notice, Progress, present, Text, TextField } from "../ui";
+import { Button, Command, Copyable, Dialog, Notice, Progress, Text, TextField, withoutFalsy } from "../ui";
 import { cancelOperation } from "./catalog/operation";
 import { type Confirmation, commandOf, inputOf, type Target } from "./define";
 import { Fields } from "./Fields";
-import { type Offer, type ShownPlan, startAction, titleOf, useAvailability, useRun } from "./run";
+import { type OfferedAction, type ShownPlan, startAction, titleOf, useAvailability, useRun } from "./run";
 
+/** Shows the warning text of an action, and the data that the action destroys. */
 export function Consequences({ confirmation }: { confirmation: Confirmation | undefined }) {
-  const lost = present(confirmation?.lost ?? []);
+  const lostItems = withoutFalsy(confirmation?.lost ?? []);
   return (
     <>
-      {lost.length > 0 && (
+      {lostItems.length > 0 && (
         <Notice tone="warning" title="This will be lost">
           <ul>
-            {lost.map((item) => (
+            {lostItems.map((item) => (
               <li key={item}>
                 <Text>{item}</Text>
               </li>
@@ -29,13 +31,16 @@ export function Consequences({ confirmation }: { confirmation: Confirmation | un
   );
 }
 
-/** Asks for `word` to be typed, if there is one. Returns the field, and the reason to wait. */
+/**
+ * Asks the user to type `word`, if it is set. Returns the text field and, until the text matches, the reason why the
+ * submit button is disabled.
+ */
 export function useTypedConfirmation(word: string | false | undefined) {
-  const [typed, setTyped] = useState("");
+  const [typedText, setTypedText] = useState("");
   const label = `Type “${word}” to confirm`;
   return {
-    field: word && <TextField label={label} value={typed} onChange={setTyped} autoFocus />,
-    missing: word && typed.trim() !== word ? label : undefined,
+    field: word && <TextField label={label} value={typedText} onChange={setTypedText} autoFocus />,
+    disabledReason: word && typedText.trim() !== word ? label : undefined,
   };
 }
 
@@ -44,30 +49,32 @@ export function ActionDialog<T extends Target>({
   target,
   onClose,
 }: {
-  action: Offer<T>;
+  action: OfferedAction<T>;
   target: T;
   onClose: () => void;
 }) {
   const [input, setInput] = useState(() => inputOf(action, target, action.preset));
-  const [obstacle, setObstacle] = useState<string>();
+  const [previewObstacle, setPreviewObstacle] = useState<string>();
   const [plan, setPlan] = useState<ShownPlan>();
-  const planned = { ...input, ...plan?.input };
+  const plannedInput = { ...input, ...plan?.input };
   const { run, busy, progress, operation, error, abortUpload } = useRun(action);
   const confirmation = action.confirm?.(target, input);
-  const typed = useTypedConfirmation(confirmation?.typed && target.name);
+  const typedConfirmation = useTypedConfirmation(confirmation?.typed && target.name);
   const { blocked } = useAvailability()(action, target);
-  const disabled = busy || (blocked ?? obstacle ?? typed.missing ?? action.incomplete?.(target, input));
-  const uploads = Object.values(input).some((value) => value instanceof File);
+  const disabled =
+    busy || (blocked ?? previewObstacle ?? typedConfirmation.disabledReason ?? action.incomplete?.(target, input));
+  const isUpload = Object.values(input).some((value) => value instanceof File);
   const cancel = operation
     ? operation.may_cancel && (() => startAction(cancelOperation, operation))
-    : uploads && abortUpload;
-  const fields = present(action.fields?.(target, input) ?? []);
-  const missing = fields
+    : isUpload && abortUpload;
+  const fields = withoutFalsy(action.fields?.(target, input) ?? []);
+  // The displayed command has a placeholder, such as NAME, for each required field that is still empty.
+  const placeholders = fields
     .filter(({ name, required }) => required && input[name] === "")
     .map(({ name }) => [name, name.toUpperCase()]);
   const submit = async () => {
     if (disabled) return;
-    if (await run(target, planned)) onClose();
+    if (await run(target, plannedInput)) onClose();
     else plan?.renew?.();
   };
   const buttons = (
@@ -78,7 +85,7 @@ export function ActionDialog<T extends Target>({
         submit
         variant={action.danger ? "danger" : "primary"}
         disabled={disabled}
-        autoFocus={fields.length === 0 && !typed.field && !action.danger}
+        autoFocus={fields.length === 0 && !typedConfirmation.field && !action.danger}
       >
         {action.submit ?? action.label}
       </Button>
@@ -91,18 +98,19 @@ export function ActionDialog<T extends Target>({
       onClose={onClose}
       buttons={buttons}
       onSubmit={submit}
-      foot={<Command text={commandOf(action, target, { ...planned, ...Object.fromEntries(missing) })} />}
+      foot={<Command text={commandOf(action, target, { ...plannedInput, ...Object.fromEntries(placeholders) })} />}
     >
       <Consequences confirmation={confirmation} />
       <Fields fields={fields} input={input} onChange={setInput} error={error} />
-      {action.Preview && <action.Preview target={target} input={input} onBlock={setObstacle} onPlan={setPlan} />}
-      {typed.field}
+      {action.Preview && <action.Preview target={target} input={input} onBlock={setPreviewObstacle} onPlan={setPlan} />}
+      {typedConfirmation.field}
       {blocked && !busy && <Notice tone="warning">{blocked}</Notice>}
       {busy && <Progress text={progress || operation?.description || "Working…"} />}
     </Dialog>
   );
 }
 
+/** Shows a value that the server returns only once, such as a token. */
 export function SecretDialog({
   title,
   label,

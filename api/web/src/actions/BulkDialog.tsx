@@ -1,14 +1,18 @@
+// The dialog that applies one action to all selected rows of a table.
 import { useEffect, useRef, useState } from "react";
-import { hasStatus, refresh } from "../api";
-import { Button, Command, count, Dialog, messageOf, notify, present, Status, Table, type Tone } from "../ui";
+import { hasStatus, refreshQueries } from "../api";
+import { Button, Command, count, Dialog, messageOf, notify, Status, Table, type Tone, withoutFalsy } from "../ui";
 import { Consequences, useTypedConfirmation } from "./ActionDialog";
 import { type Action, commandOf, type Input, inputOf, type Target } from "./define";
 import { Fields } from "./Fields";
-import { execute, type Offer, useAvailability } from "./run";
+import { execute, type OfferedAction, useAvailability } from "./run";
 
-/** Requests in flight at once. A browser has six connections to a server, and the page needs some. */
-const PARALLEL = 4;
+/**
+ * Maximum number of concurrent requests. A browser opens six connections per server, and the page needs some of them.
+ */
+const MAX_PARALLEL_REQUESTS = 4;
 
+/** One target and the progress of the action on it. */
 interface Row<T> {
   id: string;
   target: T;
@@ -16,50 +20,54 @@ interface Row<T> {
   result: string;
 }
 
-/** Sends a few requests at a time, but does not hold back the next while an operation runs. */
-async function runAll<T>(action: Action<T>, rows: Row<T>[], input: Input, stopped: () => boolean) {
+/**
+ * Runs the action for each row, a few requests at a time. The next request is sent as soon as the server has accepted
+ * an earlier one, without waiting for its operation.
+ */
+async function runAll<T>(action: Action<T>, rows: Row<T>[], input: Input, isStopped: () => boolean) {
   const queue = [...rows];
-  const attempt = async (row: Row<T>, accepted: () => void): Promise<void> => {
-    if (stopped()) return void Object.assign(row, { result: "Not started" });
+  const runRow = async (row: Row<T>, onAccepted: () => void): Promise<void> => {
+    if (isStopped()) return void Object.assign(row, { result: "Not started" });
     Object.assign(row, { tone: "busy", result: "Running" });
     try {
-      await execute(action, row.target, inputOf(action, row.target, input), { onOperation: accepted });
+      await execute(action, row.target, inputOf(action, row.target, input), { onOperation: onAccepted });
       Object.assign(row, { tone: "good", result: "Done" });
     } catch (error) {
       if (!hasStatus(error, 429)) return void Object.assign(row, { tone: "bad", result: messageOf(error) });
       Object.assign(row, { tone: "neutral", result: "Waiting" });
       await new Promise((resolve) => setTimeout(resolve, 1000));
-      return attempt(row, accepted);
+      return runRow(row, onAccepted);
     }
   };
-  const running: Promise<void>[] = [];
-  const work = async () => {
+  const attempts: Promise<void>[] = [];
+  const processQueue = async () => {
     for (let row = queue.shift(); row; row = queue.shift()) {
-      const next = row;
-      await new Promise<void>((accepted) => running.push(attempt(next, accepted).finally(accepted)));
+      const currentRow = row;
+      await new Promise<void>((onAccepted) => attempts.push(runRow(currentRow, onAccepted).finally(onAccepted)));
     }
   };
-  await Promise.all(Array.from({ length: PARALLEL }, work));
-  await Promise.all(running);
+  await Promise.all(Array.from({ length: MAX_PARALLEL_REQUESTS }, processQueue));
+  await Promise.all(attempts);
 }
 
-function useBulk<T extends Target>(action: Offer<T>, targets: T[]) {
+/** The state of a bulk run. `eligibleRows` are the rows that are not skipped. */
+function useBulk<T extends Target>(action: OfferedAction<T>, targets: T[]) {
   const availability = useAvailability();
-  const [[all, chosen]] = useState(() => {
-    const all = targets.map((target, index): Row<T> => {
+  const [[allRows, eligibleRows]] = useState(() => {
+    const allRows = targets.map((target, index): Row<T> => {
       const { permitted, shown, blocked } = availability(action, target);
-      const skipped = !permitted ? "No permission" : !shown ? "Does not apply in this state" : blocked;
+      const skipReason = !permitted ? "No permission" : !shown ? "Does not apply in this state" : blocked;
       return {
         id: String(index),
         target,
-        tone: skipped ? "warning" : "neutral",
-        result: skipped ? `Skipped: ${skipped}` : "Waiting",
+        tone: skipReason ? "warning" : "neutral",
+        result: skipReason ? `Skipped: ${skipReason}` : "Waiting",
       };
     });
-    const chosen = all.filter((row) => row.tone === "neutral");
-    return [[...chosen, ...all.filter((row) => row.tone !== "neutral")], chosen] as const;
+    const eligibleRows = allRows.filter((row) => row.tone === "neutral");
+    return [[...eligibleRows, ...allRows.filter((row) => row.tone !== "neutral")], eligibleRows] as const;
   });
-  const [rows, setRows] = useState(all);
+  const [rows, setRows] = useState(allRows);
   const [phase, setPhase] = useState<"ready" | "running" | "ended">("ready");
   const flags = useRef({ stopped: false, closed: false }).current;
   useEffect(
@@ -70,19 +78,19 @@ function useBulk<T extends Target>(action: Offer<T>, targets: T[]) {
   );
   const run = async (input: Input) => {
     setPhase("running");
-    // Rows change in place, and are shown at a fixed rate, however many there are.
-    const timer = setInterval(() => setRows([...all]), 150);
-    await runAll(action, chosen, input, () => flags.stopped);
+    // `runAll` mutates the rows. Rendering at a fixed interval keeps the cost independent of the number of updates.
+    const timer = setInterval(() => setRows([...allRows]), 150);
+    await runAll(action, eligibleRows, input, () => flags.stopped);
     clearInterval(timer);
-    setRows([...all].sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad")));
+    setRows([...allRows].sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad")));
     setPhase("ended");
-    refresh();
-    const failures = chosen.filter((row) => row.tone === "bad").map((row) => `${row.target.name}: ${row.result}`);
-    if (flags.closed) notify(`${action.label}: ${summary(chosen)}`, failures.slice(0, 10).join("\n"));
+    refreshQueries();
+    const failures = eligibleRows.filter((row) => row.tone === "bad").map((row) => `${row.target.name}: ${row.result}`);
+    if (flags.closed) notify(`${action.label}: ${summarize(eligibleRows)}`, failures.slice(0, 10).join("\n"));
   };
   return {
     rows,
-    chosen,
+    eligibleRows,
     phase,
     run,
     stop: () => {
@@ -91,9 +99,9 @@ function useBulk<T extends Target>(action: Offer<T>, targets: T[]) {
   };
 }
 
-function summary<T>(rows: Row<T>[]): string {
-  const [done = 0, failed] = ["good", "bad"].map((tone) => rows.filter((row) => row.tone === tone).length);
-  return `${count(done)} of ${count(rows.length)} done${failed ? `, ${count(failed)} failed` : ""}`;
+function summarize<T>(rows: Row<T>[]): string {
+  const [doneCount = 0, failedCount] = ["good", "bad"].map((tone) => rows.filter((row) => row.tone === tone).length);
+  return `${count(doneCount)} of ${count(rows.length)} done${failedCount ? `, ${count(failedCount)} failed` : ""}`;
 }
 
 /** Applies one action to many targets, with a result for each. */
@@ -102,34 +110,36 @@ export function BulkDialog<T extends Target>({
   targets,
   onClose,
 }: {
-  action: Offer<T>;
+  action: OfferedAction<T>;
   targets: T[];
   onClose: () => void;
 }) {
-  const { rows, chosen, phase, run, stop } = useBulk(action, targets);
-  // Only what the user changes is shared; each target keeps its own initial values.
+  const { rows, eligibleRows, phase, run, stop } = useBulk(action, targets);
+  // Only the fields that the user changes apply to all targets. The others keep each target's initial value.
   const [changes, setChanges] = useState<Input>({});
   const inputFor = (target: T) => inputOf(action, target, changes);
-  const first = chosen[0]?.target;
-  const confirmations = present(chosen.map(({ target }) => action.confirm?.(target, inputFor(target))));
+  const firstTarget = eligibleRows[0]?.target;
+  const confirmations = withoutFalsy(eligibleRows.map(({ target }) => action.confirm?.(target, inputFor(target))));
   const confirmation = confirmations[0] && {
     ...confirmations[0],
     lost: [...new Set(confirmations.flatMap(({ lost }) => lost ?? []))],
   };
-  const typed = useTypedConfirmation(
-    confirmations.some((one) => one.typed) && `${action.label.toLowerCase()} ${chosen.length}`,
+  const typedConfirmation = useTypedConfirmation(
+    confirmations.some((confirmation) => confirmation.typed) && `${action.label.toLowerCase()} ${eligibleRows.length}`,
   );
   const availability = useAvailability();
-  const disabled = first ? (availability(action, first).blocked ?? typed.missing) : "It applies to none of these";
-  const change = (input: Input) => {
-    const initial = first && inputOf(action, first);
-    setChanges(Object.fromEntries(Object.entries(input).filter(([name, value]) => value !== initial?.[name])));
+  const disabled = firstTarget
+    ? (availability(action, firstTarget).blocked ?? typedConfirmation.disabledReason)
+    : "It applies to none of these";
+  const changeInput = (input: Input) => {
+    const initialInput = firstTarget && inputOf(action, firstTarget);
+    setChanges(Object.fromEntries(Object.entries(input).filter(([name, value]) => value !== initialInput?.[name])));
   };
   const buttons = (
     <>
       {phase !== "ready" && (
         <span className="grow" role="status">
-          {summary(chosen)}
+          {summarize(eligibleRows)}
         </span>
       )}
       {phase === "running" && <Button onPress={stop}>Skip the rest</Button>}
@@ -142,21 +152,25 @@ export function BulkDialog<T extends Target>({
     </>
   );
   const commands =
-    phase === "ready" && chosen.map(({ target }) => commandOf(action, target, inputFor(target))).join("\n");
+    phase === "ready" && eligibleRows.map(({ target }) => commandOf(action, target, inputFor(target))).join("\n");
   return (
     <Dialog
-      title={`${action.label}: ${count(chosen.length)} of ${count(targets.length)} selected`}
+      title={`${action.label}: ${count(eligibleRows.length)} of ${count(targets.length)} selected`}
       wide
       onClose={onClose}
       buttons={buttons}
       onSubmit={() => phase === "ready" && !disabled && run(changes)}
       foot={commands && <Command text={commands} />}
     >
-      {phase === "ready" && first && (
+      {phase === "ready" && firstTarget && (
         <>
           <Consequences confirmation={confirmation} />
-          <Fields fields={action.fields?.(first, inputFor(first)) ?? []} input={inputFor(first)} onChange={change} />
-          {typed.field}
+          <Fields
+            fields={action.fields?.(firstTarget, inputFor(firstTarget)) ?? []}
+            input={inputFor(firstTarget)}
+            onChange={changeInput}
+          />
+          {typedConfirmation.field}
         </>
       )}
       <Table

@@ -1,3 +1,4 @@
+// Renders the input fields that an action declares.
 import { lazy, Suspense } from "react";
 import { useAccess, useRequest } from "../api";
 import {
@@ -7,12 +8,12 @@ import {
   FileField,
   messageOf,
   type Option,
-  present,
   Select,
   Skeleton,
   TextField,
+  withoutFalsy,
 } from "../ui";
-import type { Field, Input, Source, Value } from "./define";
+import type { Field, Input, OptionSource, Value } from "./define";
 import { fieldOf } from "./errors";
 
 const KeyList = lazy(async () => ({ default: (await import("./editor/KeyList")).KeyList }));
@@ -21,7 +22,7 @@ interface FieldsProps<I> {
   fields: readonly (Field | false)[];
   input: I;
   onChange: (input: I) => void;
-  /** Shown at the field that it names, or else below the fields. */
+  /** Shown at the field that the error message names, or else below all fields. */
   error?: unknown;
   /** Whether the first field takes the focus; default true. */
   focus?: boolean;
@@ -30,33 +31,33 @@ interface FieldsProps<I> {
 /** The controls for the fields of an action. */
 export function Fields<I extends Input>({ input, onChange, error, focus = true, ...props }: FieldsProps<I>) {
   const { can } = useAccess();
-  const fields = present(props.fields).filter(({ need }) => !need || can(need));
-  const keysOf = ({ name, key }: Field) => [key ?? name, ...(isMap(input[name]) ? Object.keys(input[name]) : [])];
-  const failed = fieldOf(error, fields.flatMap(keysOf));
+  const fields = withoutFalsy(props.fields).filter(({ need }) => !need || can(need));
+  const errorKeysOf = ({ name, key }: Field) => [key ?? name, ...(isMap(input[name]) ? Object.keys(input[name]) : [])];
+  const failedKey = fieldOf(error, fields.flatMap(errorKeysOf));
   return (
     <>
       <div className="fields">
         {fields.map((field, index) => {
-          const control = {
+          const controlProps = {
             field,
-            first: focus && index === 0,
+            autoFocus: focus && index === 0,
             value: input[field.name] ?? null,
-            error: failed && keysOf(field).includes(failed) ? messageOf(error) : undefined,
+            error: failedKey && errorKeysOf(field).includes(failedKey) ? messageOf(error) : undefined,
             onChange: (value: Value) => onChange({ ...input, [field.name]: value }),
           };
           const options = field.optionsNeed && !can(field.optionsNeed) ? undefined : field.options;
           return (
             <div key={field.name} className={field.half ? "half" : undefined}>
               {options && "request" in options ? (
-                <Sourced {...control} source={options} />
+                <ControlWithApiOptions {...controlProps} source={options} />
               ) : (
-                <Control {...control} options={options} />
+                <Control {...controlProps} options={options} />
               )}
             </div>
           );
         })}
       </div>
-      {!failed && <ErrorNotice error={error} />}
+      {!failedKey && <ErrorNotice error={error} />}
     </>
   );
 }
@@ -67,29 +68,36 @@ function isMap(value: Value | undefined): value is Record<string, string> {
 
 interface ControlProps {
   field: Field;
-  first: boolean;
+  autoFocus: boolean;
   value: Value;
   error: string | undefined;
   onChange: (value: Value) => void;
 }
 
-function Sourced({ source, ...props }: ControlProps & { source: Source }) {
+function ControlWithApiOptions({ source, ...props }: ControlProps & { source: OptionSource }) {
   const { data, error } = useRequest(source.request);
   return <Control {...props} options={data ? source.options(data) : []} error={props.error ?? error?.message} />;
 }
 
-function Control({ field, first, value, options, ...rest }: ControlProps & { options: readonly Option[] | undefined }) {
+function Control({
+  field,
+  autoFocus,
+  value,
+  options,
+  ...rest
+}: ControlProps & { options: readonly Option[] | undefined }) {
   const { label, help, required, placeholder, type, rows, mono } = field;
-  const shared = { ...rest, label, help, required, autoFocus: first };
-  if (typeof value === "boolean") return <Checkbox {...shared} value={value} />;
-  if (Array.isArray(value)) return <CheckboxGroup {...shared} value={value} options={options ?? []} />;
+  const commonProps = { ...rest, label, help, required, autoFocus };
+  if (typeof value === "boolean") return <Checkbox {...commonProps} value={value} />;
+  if (Array.isArray(value)) return <CheckboxGroup {...commonProps} value={value} options={options ?? []} />;
   if (isMap(value))
     return (
       <Suspense fallback={<Skeleton />}>
         <KeyList {...rest} label={label} entity={field.entity} value={value} />
       </Suspense>
     );
-  if (typeof value !== "string") return <FileField {...shared} value={value} />;
-  if (options && !field.free) return <Select {...shared} value={value} options={options} placeholder={placeholder} />;
-  return <TextField {...shared} {...{ value, placeholder, type, rows, mono }} suggestions={options} />;
+  if (typeof value !== "string") return <FileField {...commonProps} value={value} />;
+  if (options && !field.free)
+    return <Select {...commonProps} value={value} options={options} placeholder={placeholder} />;
+  return <TextField {...commonProps} {...{ value, placeholder, type, rows, mono }} suggestions={options} />;
 }

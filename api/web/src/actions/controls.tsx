@@ -1,3 +1,4 @@
+// The buttons and menus that start actions, and the component that renders their dialogs.
 import { Ellipsis, Terminal } from "lucide-react";
 import type { ReactNode } from "react";
 import {
@@ -10,25 +11,36 @@ import {
   MenuItem,
   MenuSeparator,
   notify,
-  present,
   Submenu,
+  withoutFalsy,
 } from "../ui";
 import { ActionDialog, SecretDialog } from "./ActionDialog";
 import { BulkDialog } from "./BulkDialog";
 import { commandOf, inputOf, type Target } from "./define";
-import { asks, dialog, type Offer, openDialog, revealed, startAction, useAvailability } from "./run";
+import {
+  dialogStore,
+  needsDialog,
+  type OfferedAction,
+  openDialog,
+  pendingSecrets,
+  startAction,
+  useAvailability,
+} from "./run";
 
-type Offers<T> = readonly Maybe<Offer<NoInfer<T>>>[];
+type ActionList<T> = readonly Maybe<OfferedAction<NoInfer<T>>>[];
 
 interface ActionButtonProps<T> extends Pick<ButtonProps, "variant" | "compact" | "children"> {
-  action: Offer<NoInfer<T>>;
+  action: OfferedAction<NoInfer<T>>;
   target: T;
   iconOnly?: boolean;
-  /** Shows the command below it, as in an empty list. */
+  /** Also shows the equivalent `basalt` command below the button. Used in empty lists. */
   withCommand?: boolean;
 }
 
-/** Nothing without the permission; disabled, with the reason, while the action cannot run. */
+/**
+ * A button that starts an action. It is hidden without the permission, and disabled, with the reason as its tooltip,
+ * while the action is blocked.
+ */
 export function ActionButton<T extends Target>({
   action,
   target,
@@ -37,8 +49,8 @@ export function ActionButton<T extends Target>({
   children,
   ...rest
 }: ActionButtonProps<T>) {
-  const { shown, blocked } = useAvailability()(action, target);
-  if (!shown) return null;
+  const { shown: isShown, blocked } = useAvailability()(action, target);
+  if (!isShown) return null;
   return (
     <>
       <Button
@@ -56,17 +68,19 @@ export function ActionButton<T extends Target>({
 }
 
 interface ActionMenuProps<T> {
-  actions: Offers<T>;
+  actions: ActionList<T>;
   target: T;
-  /** What the menu is for, if not the target's name. */
+  /** The name in the menu's label. Default: the target's name. */
   name?: string;
-  /** For a row of a table. */
+  /** Uses a small button, for a table row. */
   compact?: boolean;
   /** `MenuItem`s before the actions. */
   children?: ReactNode;
 }
 
-/** The actions that apply to a target, the dangerous ones last, and their commands. */
+/**
+ * A menu of the actions that apply to a target, with the dangerous ones last and a submenu that copies their commands.
+ */
 export function ActionMenu<T extends Target>({
   actions,
   target,
@@ -75,39 +89,40 @@ export function ActionMenu<T extends Target>({
   children,
 }: ActionMenuProps<T>) {
   const availability = useAvailability();
-  const shown = present(actions).filter((action) => availability(action, target).shown);
-  if (shown.length === 0 && !children) return null;
+  const shownActions = withoutFalsy(actions).filter((action) => availability(action, target).shown);
+  if (shownActions.length === 0 && !children) return null;
   const label = name ? `Actions for ${name}` : "Actions";
   return (
     <Menu trigger={<Button icon={Ellipsis} label={label} compact={compact} variant={compact ? "quiet" : undefined} />}>
       {children}
-      {Boolean(children) && shown.length > 0 && <MenuSeparator />}
-      {shown.length > 0 && <ActionItems actions={shown} target={target} />}
+      {Boolean(children) && shownActions.length > 0 && <MenuSeparator />}
+      {shownActions.length > 0 && <ActionItems actions={shownActions} target={target} />}
     </Menu>
   );
 }
 
-function ActionItems<T extends Target>({ actions, target }: { actions: Offer<T>[]; target: T }) {
+function ActionItems<T extends Target>({ actions, target }: { actions: OfferedAction<T>[]; target: T }) {
   const availability = useAvailability();
-  const item = (action: Offer<T>) => (
+  const renderItem = (action: OfferedAction<T>) => (
     <MenuItem
       key={action.label}
-      label={action.label + (asks(action) ? "…" : "")}
+      label={action.label + (needsDialog(action) ? "…" : "")}
       icon={action.icon}
       danger={action.danger}
       disabled={availability(action, target).blocked}
       onAction={() => startAction(action, target)}
     />
   );
-  const [safe, dangerous] = [actions.filter(({ danger }) => !danger), actions.filter(({ danger }) => danger)];
+  const safeActions = actions.filter(({ danger }) => !danger);
+  const dangerousActions = actions.filter(({ danger }) => danger);
   return (
     <>
-      {safe.map(item)}
-      {safe.length > 0 && dangerous.length > 0 && <MenuSeparator />}
-      {dangerous.map(item)}
+      {safeActions.map(renderItem)}
+      {safeActions.length > 0 && dangerousActions.length > 0 && <MenuSeparator />}
+      {dangerousActions.map(renderItem)}
       <MenuSeparator />
       <Submenu label="Copy command" icon={Terminal}>
-        {[...safe, ...dangerous].map((action) => {
+        {[...safeActions, ...dangerousActions].map((action) => {
           const text = commandOf(action, target, inputOf(action, target, action.preset));
           return (
             <MenuItem
@@ -124,13 +139,13 @@ function ActionItems<T extends Target>({ actions, target }: { actions: Offer<T>[
 }
 
 /** Buttons for the selected rows of a table. */
-export function BulkActions<T extends Target>({ actions, targets }: { actions: Offers<T>; targets: T[] }) {
+export function BulkActions<T extends Target>({ actions, targets }: { actions: ActionList<T>; targets: T[] }) {
   const availability = useAvailability();
-  return present(actions).map((action) => {
-    const states = targets.map((target) => availability(action, target)).filter(({ shown }) => shown);
-    const disabled = states.every(({ blocked }) => blocked) && states[0]?.blocked;
+  return withoutFalsy(actions).map((action) => {
+    const availabilities = targets.map((target) => availability(action, target)).filter(({ shown }) => shown);
+    const disabled = availabilities.every(({ blocked }) => blocked) && availabilities[0]?.blocked;
     return (
-      states.length > 0 && (
+      availabilities.length > 0 && (
         <Button key={action.label} icon={action.icon} disabled={disabled} onPress={() => openDialog(action, targets)}>
           {action.label}
         </Button>
@@ -139,17 +154,24 @@ export function BulkActions<T extends Target>({ actions, targets }: { actions: O
   });
 }
 
-/** The open dialog. It is outside the pages, so that it outlives the row or the menu that opened it. */
+/**
+ * Renders the open action dialog. It is mounted outside the pages, so that the dialog outlives the row or menu that
+ * opened it.
+ */
 export function ActionHost() {
-  const open = dialog.useValue();
-  const [secret, ...later] = revealed.useValue();
-  const [target, second] = open?.targets ?? [];
-  const close = () => dialog.get() === open && dialog.set(undefined);
+  const openedDialog = dialogStore.useValue();
+  const [secret, ...remainingSecrets] = pendingSecrets.useValue();
+  const [target, secondTarget] = openedDialog?.targets ?? [];
+  const close = () => dialogStore.get() === openedDialog && dialogStore.set(undefined);
   return (
     <>
-      {open && target && !second && <ActionDialog key={open.id} action={open.action} target={target} onClose={close} />}
-      {open && second && <BulkDialog key={open.id} action={open.action} targets={open.targets} onClose={close} />}
-      {secret && !open && <SecretDialog {...secret} onClose={() => revealed.set(later)} />}
+      {openedDialog && target && !secondTarget && (
+        <ActionDialog key={openedDialog.id} action={openedDialog.action} target={target} onClose={close} />
+      )}
+      {openedDialog && secondTarget && (
+        <BulkDialog key={openedDialog.id} action={openedDialog.action} targets={openedDialog.targets} onClose={close} />
+      )}
+      {secret && !openedDialog && <SecretDialog {...secret} onClose={() => pendingSecrets.set(remainingSecrets)} />}
     </>
   );
 }

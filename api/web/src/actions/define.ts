@@ -1,4 +1,6 @@
-// Declares actions as data and pure functions. This file and those in catalog/ load without a DOM.
+// Types and helpers for declaring actions. An action is a change that the user can make, such as stopping an instance:
+// its form, its API requests, and the equivalent `basalt` command. Its "need" is the permission that it requires.
+// Declarations are data and pure functions, so this file and those in catalog/ load without a DOM.
 import type { LucideIcon } from "lucide-react";
 import type { ApiRequest } from "../api/request.ts";
 import type { Need, Schema } from "../api/types.ts";
@@ -8,46 +10,58 @@ export { Conflict, list, request } from "../api/request.ts";
 export { href } from "../ui/href.ts";
 export type { ApiRequest, Need, Schema };
 
-/** What an action is applied to. With a project, the need is checked there, and the command gets `--project`. */
+/**
+ * The object that an action is applied to. If it has a project, the permission is checked in that project, and the
+ * command gets `--project`.
+ */
 export type Target = object & {
   name?: string | undefined;
   project?: string | undefined;
 };
 
 export type Value = string | boolean | string[] | Record<string, string> | File | null;
+/** The values of an action's form, by field name. */
 export type Input = Record<string, Value>;
 
 /** Options that are read from the API. */
-export interface Source<Data = unknown> {
+export interface OptionSource<Data = unknown> {
   request: ApiRequest<Data>;
   options(data: Data): Option[];
 }
 
-export function optionsFrom<Item>(request: ApiRequest<Item[]>, option: (item: Item) => Option | false): Source<Item[]> {
-  return { request, options: (items) => items.map(option).filter((entry) => entry !== false) };
+export function optionsFrom<Item>(
+  request: ApiRequest<Item[]>,
+  toOption: (item: Item) => Option | false,
+): OptionSource<Item[]> {
+  return { request, options: (items) => items.map(toOption).filter((entry) => entry !== false) };
 }
 
-/** The control follows from the value: a checkbox, checkboxes for a list, keys for a map, a file for `null`, else text. */
+/**
+ * A field of an action's form. The type of its value selects the control: a checkbox for a boolean, checkboxes for a
+ * list, a key editor for a map, a file chooser for `null`, and otherwise a text field.
+ */
 export interface Field<Name = string> {
   name: Name;
   label: string;
   help?: string;
   placeholder?: string;
   required?: boolean;
-  /** Hidden from identities without this need on the server. */
+  /** Hides the field from identities that lack this permission on the whole server. */
   need?: Need;
-  /** Without this need on the server, the options are not read, and the value is typed. */
+  /** The server-wide permission for reading the options. Without it, the field is a plain text field. */
   optionsNeed?: Need;
-  /** Makes a text a choice. */
-  options?: readonly Option[] | Source;
-  /** The options are only offered, and any text is allowed. */
+  /** Turns a text field into a drop-down list. */
+  options?: readonly Option[] | OptionSource;
+  /** Treats the options as suggestions, and allows any text. */
   free?: boolean;
   type?: "password" | "number" | "datetime-local";
+  /** Makes the field a text area with this many lines. */
   rows?: number;
+  /** Uses a monospaced font. */
   mono?: boolean;
-  /** Shares its line with another such field. */
+  /** Makes the field half as wide, so that it shares a line with the next such field. */
   half?: boolean;
-  /** For a map: the kind of object in `/1.0/metadata/configuration`. */
+  /** For a map: the name under which `/1.0/metadata/configuration` lists the valid keys. */
   entity?: string;
   /** The server's name for the field in errors, if it is not `name`: a configuration key, for example. */
   key?: string;
@@ -55,65 +69,77 @@ export interface Field<Name = string> {
 
 export interface Confirmation {
   text: string;
-  /** What cannot be recovered afterwards. */
+  /** Descriptions of the data that the action destroys. */
   lost?: (string | false)[];
-  /** The name must be typed. */
+  /** Requires the user to type the target's name. */
   typed?: boolean;
 }
 
+/** An action on targets of type `T`, with the form values `I` and the result `R`. */
 export interface Action<T, I extends Input = Input, R = unknown> {
   /** The text in menus and on buttons: "Stop", "Create network". */
   label: string;
-  /** The text on the button of its dialog, if that is not the label. */
+  /** The text on the dialog's submit button. Default: the label. */
   submit?: string;
   icon?: LucideIcon;
+  /** The required permission. */
   need: Need | "nothing";
-  /** The entry of `api_extensions` that it requires. */
+  /** The entry of `api_extensions` that the action requires. */
   extension?: string;
   danger?: boolean;
   /** A wider dialog, with three `half` fields in a line. */
   wide?: boolean;
-  /** False hides it: it makes no sense for this target. */
+  /** Returns false to hide the action, because it makes no sense for this target. */
   applies?: (target: T) => boolean;
-  /** Why it cannot run now. */
+  /** Returns the reason why the action cannot run at the moment, if any. */
   blocked?: (target: T) => string | false | undefined;
   /** The dialog's title. Default: the label and the target's name. */
   title?: (target: T) => string;
+  /** The initial values of the form. */
   initial?: (target: T) => I;
   /** Without fields and confirmation, the action runs at once. */
   fields?(target: T, input: I): (Field<NoInfer<keyof I & string>> | false)[];
   confirm?(target: T, input: I): Confirmation | undefined;
-  /** Why the input cannot be sent yet, where the server cannot know. */
+  /** Returns the reason why the form cannot be submitted yet, for checks that the server cannot make. */
   incomplete?(target: T, input: I): string | false;
-  /** Several are sent in order, each after the operation of the one before. */
+  /** Several requests are sent in order, each after the operation of the previous one has finished. */
   request(target: T, input: I): ApiRequest<R> | [...ApiRequest[], ApiRequest<R>];
   /** The arguments of `basalt`. `false` entries are left out. */
   command(target: T, input: I): (string | false)[];
-  /** Complete commands that run before it, if the action has several steps. */
+  /** The commands that run before `command`, if the action has several steps. */
   before?(target: T, input: I): (string | false)[][];
   /** What the command reads from standard input. Never a secret. */
   stdin?(target: T, input: I): string | undefined;
-  /** The notification: "Stopped web1". */
+  /** The notification after success, such as "Stopped web1". */
   done(target: T, input: I): string;
-  /** A result that is shown once, such as a token. */
+  /** Extracts a secret from the result, such as a token, which a dialog then shows once. */
   reveal?(result: R, target: T, input: I): { label: string; value: string; note?: string };
   /** The page to open afterwards. */
   next?(target: T, input: I): string | undefined;
 }
 
-/** With the example, a test checks that the command sends the same requests. */
+/**
+ * An action with an example. A test runs the example's command, and checks that it sends the same requests as the
+ * action.
+ */
 export type Declared<T, I extends Input = Input, R = unknown> = Action<T, I, R> & {
   example: {
     target: T;
     input?: Partial<NoInfer<I>>;
-    /** By path, what the command reads first, if the target does not have it. `null` is "not found". */
+    /**
+     * The responses to the command's preliminary `GET` requests, by path, where the target does not supply them. `null`
+     * means "not found".
+     */
     reads?: Record<string, unknown>;
     /** The answers to the prompts of the command. */
     typed?: string;
   };
 };
 
-type Widened<I extends Input> = {
+/**
+ * Widens the types of initial values to those of their fields: `false` to `boolean`, `null` to a file, `[]` to a list.
+ */
+type WidenedInput<I extends Input> = {
   [Name in keyof I]: I[Name] extends boolean
     ? boolean
     : I[Name] extends null
@@ -125,29 +151,32 @@ type Widened<I extends Input> = {
 
 /** Returns a function that declares actions on targets of type `T`. */
 export function actionsOn<T extends Target>() {
-  // Without the cast, the initial value `false` would make that the only value of its field.
+  // Without the cast, a field with the initial value `false` would have the literal type `false`.
   return <I extends Input = Record<never, Value>, R = unknown>(
-    action: Omit<Declared<T, Widened<I>, R>, "initial"> & { initial?: (target: T) => I },
-  ) => action as Declared<T, Widened<I>, R>;
+    action: Omit<Declared<T, WidenedInput<I>, R>, "initial"> & { initial?: (target: T) => I },
+  ) => action as Declared<T, WidenedInput<I>, R>;
 }
 
-/** `--name=value`, or nothing for an empty value. The `=` keeps a value that starts with a hyphen from being an option. */
+/**
+ * Returns `--name=value`, `--name` for `true`, or `false` for an empty value. The `=` prevents a value with a leading
+ * hyphen from being parsed as an option.
+ */
 export function flag(name: string, value: string | boolean | undefined): string | false {
   return value === true ? `--${name}` : value ? `--${name}=${value}` : false;
 }
 
 /** `KEY=VALUE` arguments. */
-export function pairs(config: Record<string, string>): string[] {
+export function keyValueArgs(config: Record<string, string>): string[] {
   return Object.entries(config).map(([key, value]) => `${key}=${value}`);
 }
 
-/** Leaves out the keys without a value. */
-export function filled(config: Record<string, string>): Record<string, string> {
+export function withoutEmptyValues(config: Record<string, string>): Record<string, string> {
   return Object.fromEntries(Object.entries(config).filter(([, value]) => value !== ""));
 }
 
-export function inputOf<T>(action: Action<T>, target: T, given?: Partial<Input>): Input {
-  return Object.assign({}, action.initial?.(target), given);
+/** Returns the action's initial form values with `overrides` applied. */
+export function inputOf<T>(action: Action<T>, target: T, overrides?: Partial<Input>): Input {
+  return Object.assign({}, action.initial?.(target), overrides);
 }
 
 export function requestsOf<T>(action: Action<T>, target: T, input: Input): ApiRequest[] {
@@ -156,13 +185,17 @@ export function requestsOf<T>(action: Action<T>, target: T, input: Input): ApiRe
 
 /** The arguments of `basalt`, with the project. */
 export function argumentsOf<T extends Target>(action: Action<T>, target: T, input: Input): string[] {
-  const words = action.command(target, input).filter((word) => word !== false);
-  const end = words.includes("--") ? words.indexOf("--") : words.length;
-  return [...words.slice(0, end), ...(target.project ? ["--project", target.project] : []), ...words.slice(end)];
+  const args = action.command(target, input).filter((word) => word !== false);
+  const optionsEnd = args.includes("--") ? args.indexOf("--") : args.length;
+  return [
+    ...args.slice(0, optionsEnd),
+    ...(target.project ? ["--project", target.project] : []),
+    ...args.slice(optionsEnd),
+  ];
 }
 
 export function earlierArgumentsOf<T>(action: Action<T>, target: T, input: Input): string[][] {
-  return (action.before?.(target, input) ?? []).map((words) => words.filter((word) => word !== false));
+  return (action.before?.(target, input) ?? []).map((args) => args.filter((word) => word !== false));
 }
 
 /** Characters that a terminal would act on, or not show, if they were pasted. */
@@ -171,18 +204,19 @@ const UNPRINTABLE = /(?!\n)[\p{Cc}\p{Bidi_Control}\u2028\u2029\u200b\ufeff]/gu;
 /** Quotes a word for a POSIX shell. */
 export function quote(word: string): string {
   if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
-  const octal = (text: string) =>
+  const octalEscapes = (text: string) =>
     [...new TextEncoder().encode(text)].map((byte) => `\\${byte.toString(8).padStart(3, "0")}`).join("");
-  return `'${word.replaceAll("'", "'\\''").replace(UNPRINTABLE, (character) => `'$'${octal(character)}''`)}'`;
+  return `'${word.replaceAll("'", "'\\''").replace(UNPRINTABLE, (character) => `'$'${octalEscapes(character)}''`)}'`;
 }
 
 /** A command line for `basalt` with these arguments. */
-export function shell(words: readonly string[], stdin?: string): string {
-  const line = ["basalt", ...words].map(quote).join(" ");
+export function shell(args: readonly string[], stdin?: string): string {
+  const line = ["basalt", ...args].map(quote).join(" ");
   return stdin === undefined ? line : `printf %s ${quote(stdin)} | ${line}`;
 }
 
+/** Returns the shell command line that is equivalent to the action. */
 export function commandOf<T extends Target>(action: Action<T>, target: T, input = inputOf(action, target)): string {
-  const earlier = earlierArgumentsOf(action, target, input).map((words) => shell(words));
-  return [...earlier, shell(argumentsOf(action, target, input), action.stdin?.(target, input))].join(" &&\n");
+  const earlierCommands = earlierArgumentsOf(action, target, input).map((args) => shell(args));
+  return [...earlierCommands, shell(argumentsOf(action, target, input), action.stdin?.(target, input))].join(" &&\n");
 }

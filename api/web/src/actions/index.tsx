@@ -1,3 +1,4 @@
+// The interface of this directory to the pages. The editors are loaded on first use.
 import { lazy, Suspense } from "react";
 import { Skeleton } from "../ui";
 import type { KeysFormProps } from "./editor/KeysForm";
@@ -9,8 +10,8 @@ export type { Inherited } from "./editor/keys";
 export { fieldOf } from "./errors";
 export { Fields } from "./Fields";
 export {
-  erase,
-  type Offer,
+  eraseTargetType,
+  type OfferedAction,
   openDialog,
   type PreviewProps,
   startAction,
@@ -20,23 +21,23 @@ export {
   withPreview,
 } from "./run";
 
-const Editor = lazy(async () => ({ default: (await import("./editor/ObjectEditor")).ObjectEditor }));
-const Keys = lazy(async () => ({ default: (await import("./editor/KeysForm")).KeysForm }));
+const LazyObjectEditor = lazy(async () => ({ default: (await import("./editor/ObjectEditor")).ObjectEditor }));
+const LazyKeysForm = lazy(async () => ({ default: (await import("./editor/KeysForm")).KeysForm }));
 
 /** Shows and edits any object that has configuration keys. */
 export function ObjectEditor(props: EditorProps) {
   return (
     <Suspense fallback={<Skeleton />}>
-      <Editor key={props.source.url} {...props} />
+      <LazyObjectEditor key={props.source.url} {...props} />
     </Suspense>
   );
 }
 
-/** The keys of an object that does not exist yet. */
+/** Edits the configuration keys of an object that does not exist yet. */
 export function KeysForm(props: KeysFormProps) {
   return (
     <Suspense fallback={<Skeleton />}>
-      <Keys {...props} />
+      <LazyKeysForm {...props} />
     </Suspense>
   );
 }

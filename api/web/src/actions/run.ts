@@ -1,55 +1,60 @@
+// Runs the actions that `catalog/` declares: checks their availability, sends their requests, and reports the outcome.
 import { type FunctionComponent, useEffect, useRef, useState } from "react";
-import { type Observer, type Operation, perform, recheck, refresh, useAccess, useReadOnly } from "../api";
+import { type Observer, type Operation, perform, recheckSession, refreshQueries, useAccess, useReadOnly } from "../api";
 import { createStore } from "../store";
 import { messageOf, navigate, notify } from "../ui";
 import { type Action, type Input, inputOf, requestsOf, type Target } from "./define";
 
+/** The properties of a preview, a component that shows in the dialog what the action would do. */
 export interface PreviewProps<T, I = Input> {
   target: T;
   input: I;
-  /** Call it from an effect with the reason why the action must not run, or with `undefined`. */
+  /** The preview calls this from an effect, with the reason why the action must not run, or with `undefined`. */
   onBlock: (reason: string | undefined) => void;
-  /** Call it from an effect with what makes the action follow the plan that is shown. */
+  /** The preview calls this from an effect, so that the action carries out the plan that is displayed. */
   onPlan: (plan: ShownPlan | undefined) => void;
 }
 
 export interface ShownPlan {
-  /** Replaces input, so that the request names what the plan has chosen. */
+  /** Overrides form values, so that the request contains the plan's choices. */
   input?: Input;
   /** Reads the plan again, after the action has failed. */
   renew?: () => unknown;
 }
 
-/** An action, and what a page adds to it for one place. */
-export interface Offer<T> extends Action<T> {
+/** An action as a page offers it, with that page's additions. */
+export interface OfferedAction<T> extends Action<T> {
   /** Shown below the fields: a plan, for example. */
   Preview?: FunctionComponent<PreviewProps<T>>;
 
-  /** Values instead of the initial ones. */
+  /** Overrides the action's initial form values. */
   preset?: Partial<Input>;
   onDone?: () => void;
   example?: { input?: Partial<Input> };
 }
 
-/** Adds a view to the dialog of an action. */
+/** Adds a preview to the dialog of an action. */
 export function withPreview<T, I extends Input, R>(
   action: Action<T, I, R>,
   Preview: FunctionComponent<PreviewProps<T, I>>,
-): Offer<T> {
-  // The dialog passes on the input that the same action made.
+): OfferedAction<T> {
+  // The cast is safe, because the dialog passes the preview the input of this same action.
   return { ...action, Preview: Preview as FunctionComponent<PreviewProps<T>> };
 }
 
-/** Returns a function that tells whether an action is shown for a target, and why it cannot run. */
+/**
+ * Returns a function that tells whether an action is permitted and shown for a target, and why it is blocked, if it is.
+ */
 export function useAvailability() {
-  const { can, has } = useAccess();
+  const { can, hasExtension } = useAccess();
   const readOnly = useReadOnly();
   return <T extends Target>(action: Action<T>, target: T) => {
-    const permitted =
-      (action.need === "nothing" || can(action.need, target.project)) && (!action.extension || has(action.extension));
+    const isPermitted =
+      (action.need === "nothing" || can(action.need, target.project)) &&
+      (!action.extension || hasExtension(action.extension));
     return {
-      permitted,
-      shown: permitted && (action.applies?.(target) ?? true),
+      permitted: isPermitted,
+      shown: isPermitted && (action.applies?.(target) ?? true),
       blocked: readOnly ?? (action.blocked?.(target) || undefined),
     };
   };
@@ -59,68 +64,83 @@ export function titleOf<T extends Target>(action: Action<T>, target: T): string 
   return action.title?.(target) ?? `${action.label} ${target.name ?? ""}`.trim();
 }
 
-/** Sends an action's requests, and returns the result of the last one. A second attempt skips those in `done`. */
+/**
+ * Sends an action's requests in order, and returns the result of the last one. A retry skips the requests that are
+ * recorded in `completedRequests`.
+ */
 export async function execute<T>(
   action: Action<T>,
   target: T,
   input: Input,
   observer?: Observer,
-  done = new Set<string>(),
+  completedRequests = new Set<string>(),
 ): Promise<unknown> {
   let result: unknown;
   const requests = requestsOf(action, target, input);
   for (const [index, request] of requests.entries()) {
-    if (done.has(JSON.stringify(request))) continue;
+    if (completedRequests.has(JSON.stringify(request))) continue;
     result = await perform(request, observer).catch((error) => {
       throw index === 0
         ? error
         : new Error(`Step ${index + 1} of ${requests.length} failed; the earlier ones are done.\n${messageOf(error)}`);
     });
-    if (index < requests.length - 1) done.add(JSON.stringify(request));
+    if (index < requests.length - 1) completedRequests.add(JSON.stringify(request));
   }
-  done.clear();
+  completedRequests.clear();
   return result;
 }
 
-/** What is open: a dialog for an action, or a result that is shown once. */
-export const dialog = createStore<{ id: number; action: Offer<Target>; targets: Target[] } | undefined>(undefined);
-export const revealed = createStore<({ title: string } & ReturnType<NonNullable<Action<Target>["reveal"]>>)[]>([]);
+/** The open action dialog, if any. */
+export const dialogStore = createStore<{ id: number; action: OfferedAction<Target>; targets: Target[] } | undefined>(
+  undefined,
+);
+/** Secrets that actions have returned and that the user has not dismissed yet. */
+export const pendingSecrets = createStore<({ title: string } & ReturnType<NonNullable<Action<Target>["reveal"]>>)[]>(
+  [],
+);
 
-/** Shows the outcome. The next page is opened only if the user still waits for it. */
-async function conclude<T>(action: Offer<T>, target: T, input: Input, result: unknown, waiting: () => boolean) {
+/** Shows the notification or the secret. The action's next page is opened only if the user is still waiting for it. */
+async function reportSuccess<T>(
+  action: OfferedAction<T>,
+  target: T,
+  input: Input,
+  result: unknown,
+  isUserWaiting: () => boolean,
+) {
   const title = action.done(target, input);
   const secret = action.reveal?.(result, target, input);
-  if (secret) revealed.set([...revealed.get(), { title, ...secret }]);
+  if (secret) pendingSecrets.set([...pendingSecrets.get(), { title, ...secret }]);
   else notify(title);
-  if (action.need === "tenancy" || action.need === "cluster") await recheck();
-  const next = waiting() && action.next?.(target, input);
-  if (next) navigate(next);
-  if (waiting()) action.onDone?.();
-  // The page that is being left may show an object that is gone.
-  setTimeout(refresh, next || action.onDone ? 200 : 0);
+  if (action.need === "tenancy" || action.need === "cluster") await recheckSession();
+  const nextPage = isUserWaiting() && action.next?.(target, input);
+  if (nextPage) navigate(nextPage);
+  if (isUserWaiting()) action.onDone?.();
+  // The refresh is delayed during navigation, because the previous page may show an object that the action has removed.
+  setTimeout(refreshQueries, nextPage || action.onDone ? 200 : 0);
 }
 
-/** Forgets the type of an action's targets. The caller keeps the action together with targets of that type. */
-export function erase<T extends Target>(action: Offer<T>): Offer<Target> {
-  return action as unknown as Offer<Target>;
+/** Erases the target type of an action. The caller must keep the action together with targets of the original type. */
+export function eraseTargetType<T extends Target>(action: OfferedAction<T>): OfferedAction<Target> {
+  return action as unknown as OfferedAction<Target>;
 }
 
-let opened = 0;
+let lastDialogId = 0;
 
-export function openDialog<T extends Target>(action: Offer<T>, targets: T[]) {
-  dialog.set({ id: ++opened, action: erase(action), targets });
+export function openDialog<T extends Target>(action: OfferedAction<T>, targets: T[]) {
+  dialogStore.set({ id: ++lastDialogId, action: eraseTargetType(action), targets });
 }
 
-export function asks<T>(action: Offer<T>): boolean {
+export function needsDialog<T>(action: OfferedAction<T>): boolean {
   return Boolean(action.fields || action.confirm || action.Preview);
 }
 
-/** Opens the action's dialog, or runs it if there is nothing to ask. */
-export function startAction<T extends Target>(action: Offer<T>, target: T) {
-  if (asks(action)) return openDialog(action, [target]);
-  const [input, page] = [inputOf(action, target, action.preset), location.pathname];
+/** Opens the action's dialog, or runs the action at once if it needs no dialog. */
+export function startAction<T extends Target>(action: OfferedAction<T>, target: T) {
+  if (needsDialog(action)) return openDialog(action, [target]);
+  const input = inputOf(action, target, action.preset);
+  const page = location.pathname;
   execute(action, target, input).then(
-    (result) => conclude(action, target, input, result, () => location.pathname === page),
+    (result) => reportSuccess(action, target, input, result, () => location.pathname === page),
     (error) => notify(`${titleOf(action, target)} failed`, error),
   );
 }
@@ -133,21 +153,21 @@ interface RunState {
 }
 
 /** Runs an action from a form. If the form is closed meanwhile, the action continues, and an error becomes a notification. */
-export function useRun<T extends Target>(action: Offer<T>) {
+export function useRun<T extends Target>(action: OfferedAction<T>) {
   const [state, setState] = useState<RunState>({});
-  const mounted = useRef(true);
-  const done = useRef(new Set<string>()).current;
-  const upload = useRef<AbortController>(undefined);
+  const isMounted = useRef(true);
+  const completedRequests = useRef(new Set<string>()).current;
+  const abortController = useRef<AbortController>(undefined);
   useEffect(() => {
-    mounted.current = true;
+    isMounted.current = true;
     return () => {
-      mounted.current = false;
+      isMounted.current = false;
     };
   }, []);
-  /** Resolves to whether it succeeded. */
+  /** Resolves to whether the action succeeded. */
   const run = async (target: T, input: Input): Promise<boolean> => {
-    if (upload.current) return false;
-    upload.current = new AbortController();
+    if (abortController.current) return false;
+    abortController.current = new AbortController();
     setState({ busy: true });
     try {
       const result = await execute(
@@ -155,27 +175,27 @@ export function useRun<T extends Target>(action: Offer<T>) {
         target,
         input,
         {
-          signal: upload.current.signal,
-          onProgress: (progress) => setState((old) => ({ ...old, progress })),
-          onOperation: (operation) => setState((old) => ({ ...old, operation })),
+          signal: abortController.current.signal,
+          onProgress: (progress) => setState((previous) => ({ ...previous, progress })),
+          onOperation: (operation) => setState((previous) => ({ ...previous, operation })),
         },
-        done,
+        completedRequests,
       );
-      await conclude(action, target, input, result, () => mounted.current);
+      await reportSuccess(action, target, input, result, () => isMounted.current);
       setState({});
       return true;
     } catch (error) {
-      if (!mounted.current) notify(`${titleOf(action, target)} failed`, error);
+      if (!isMounted.current) notify(`${titleOf(action, target)} failed`, error);
       setState({ error });
       return false;
     } finally {
-      upload.current = undefined;
+      abortController.current = undefined;
     }
   };
   return {
     ...state,
     run,
-    abortUpload: () => upload.current?.abort(),
+    abortUpload: () => abortController.current?.abort(),
     clearError: () => setState(({ error: _, ...rest }) => rest),
   };
 }

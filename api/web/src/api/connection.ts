@@ -1,9 +1,13 @@
+// Tracks whether the console is in contact with a working cluster. If it is not, the console is read-only.
 import { createStore } from "../store";
 
 export interface Connection {
-  /** `stale`: the member is catching up. `no-quorum`: it answers, but the cluster refuses changes. */
+  /**
+   * `lost`: the member is unreachable. `stale`: the member is catching up with the cluster. `no-quorum`: the member
+   * responds, but the cluster refuses changes.
+   */
   state: "live" | "lost" | "stale" | "no-quorum";
-  /** When the data was last known to be current, in milliseconds; unknown if it never was. */
+  /** When the data was last known to be current, in Unix milliseconds; `undefined` if it never was. */
   currentAt: number | undefined;
 }
 
@@ -11,13 +15,15 @@ export const connection = createStore<Connection>({ state: "live", currentAt: un
 
 let currentAt: number | undefined;
 
-/** Records what an answer, or its absence, says about the cluster. `age` is that of the member's data, in seconds. */
-export function observe(state: Connection["state"], age?: number | null) {
-  if (state === "live" || typeof age === "number") currentAt = Date.now() - (age ?? 0) * 1000;
+/**
+ * Records the state that a response, or a missing response, indicates. `ageSeconds` is the age of the member's data.
+ */
+export function observe(state: Connection["state"], ageSeconds?: number | null) {
+  if (state === "live" || typeof ageSeconds === "number") currentAt = Date.now() - (ageSeconds ?? 0) * 1000;
   if (state !== connection.get().state) connection.set({ state, currentAt });
 }
 
-const REASONS = {
+const READ_ONLY_REASONS = {
   live: undefined,
   lost: "The server cannot be reached",
   stale: "This member is out of contact with the cluster",
@@ -26,7 +32,7 @@ const REASONS = {
 
 export const useConnection = connection.useValue;
 
-/** Why nothing can be changed now, if so. */
+/** Returns the reason why changes are impossible at the moment, or `undefined` if they are possible. */
 export function useReadOnly(): string | undefined {
-  return connection.useSelect(({ state }) => REASONS[state]);
+  return connection.useSelect(({ state }) => READ_ONLY_REASONS[state]);
 }

@@ -1,11 +1,15 @@
+// Follows the server's event stream, and refreshes the queries that an event affects.
 import { reconcile, record } from "./operations";
-import { refresh } from "./queries";
-import { recheck } from "./session";
+import { refreshQueries } from "./queries";
+import { recheckSession } from "./session";
 import { listen } from "./socket";
 import type { Schema } from "./types";
 
-/** Other collections that show something of a changed one: users, quotas, leases. */
-const RELATED: Record<string, string[]> = {
+/**
+ * For each API collection, the other collections whose responses depend on it, through `used_by`, quotas or DHCP
+ * leases.
+ */
+const DEPENDENT_COLLECTIONS: Record<string, string[]> = {
   instances: ["projects", "profiles", "storage-pools", "networks", "network-allocations", "migrations"],
   profiles: ["instances", "projects"],
   networks: ["projects", "network-allocations", "network-acls"],
@@ -13,49 +17,54 @@ const RELATED: Record<string, string[]> = {
   images: ["projects"],
   certificates: ["auth"],
 };
-/** Collections whose second segment is not always the name of one object. */
-const NESTED = ["auth", "cluster", "images"];
-/** Events that report a read. Reading again would cause the next one. */
-const READS = /-(retrieved|exec|console)$/;
-/** Milliseconds for which events are collected. */
-const BATCH = 400;
+/** Collections in whose URLs the second segment is not always an object's name. */
+const NESTED_COLLECTIONS = ["auth", "cluster", "images"];
+/** Events that report a read access. They are ignored, because a refresh would cause another such event. */
+const READ_EVENTS = /-(retrieved|exec|console)$/;
+/** Events are collected for this long before the queries are refreshed. */
+const BATCH_DELAY_MS = 400;
 
+/** Returns the path segments after `/1.0`. */
 function segments(url: string): string[] {
   return url.replace(/\?.*/, "").split("/").slice(2);
 }
 
-function affects(source: string, url: string): boolean {
-  const [[changed = "", name], [shown = "", shownName]] = [segments(source), segments(url)];
-  if (changed !== shown) return RELATED[changed]?.includes(shown) ?? false;
-  return !shownName || name === shownName || NESTED.includes(changed);
+/** Whether a change of the object at `changedUrl` can change the response for `queryUrl`. */
+function affects(changedUrl: string, queryUrl: string): boolean {
+  const [changedCollection = "", changedName] = segments(changedUrl);
+  const [queryCollection = "", queryName] = segments(queryUrl);
+  if (changedCollection !== queryCollection)
+    return DEPENDENT_COLLECTIONS[changedCollection]?.includes(queryCollection) ?? false;
+  return !queryName || changedName === queryName || NESTED_COLLECTIONS.includes(changedCollection);
 }
 
-const changed = new Set<string>();
+const changedUrls = new Set<string>();
 
 function flush() {
-  const sources = [...changed];
-  changed.clear();
-  refresh((url) => sources.some((source) => affects(source, url)));
+  const sources = [...changedUrls];
+  changedUrls.clear();
+  refreshQueries((url) => sources.some((source) => affects(source, url)));
   // Rights, projects and the server's configuration are part of the session.
-  if (sources.some((source) => ["", "auth", "projects", "certificates"].includes(segments(source)[0] ?? ""))) recheck();
+  if (sources.some((source) => ["", "auth", "projects", "certificates"].includes(segments(source)[0] ?? "")))
+    recheckSession();
 }
 
 /** Follows `/1.0/events` until the returned function is called. */
 export function followEvents(): () => void {
-  let missed = false;
+  let mayHaveMissedEvents = false;
   return listen<Schema<"Event">>("/1.0/events?all-projects=true&type=operation,lifecycle", {
     onOpen() {
       reconcile();
-      if (missed) refresh();
+      if (mayHaveMissedEvents) refreshQueries();
     },
     onBreak() {
-      missed = true;
+      mayHaveMissedEvents = true;
     },
     onMessage(event) {
       if (event.type === "operation") record(event.metadata);
-      if (event.type !== "lifecycle" || READS.test(event.metadata.action)) return;
-      if (changed.size === 0) setTimeout(flush, BATCH);
-      changed.add(event.metadata.source);
+      if (event.type !== "lifecycle" || READ_EVENTS.test(event.metadata.action)) return;
+      if (changedUrls.size === 0) setTimeout(flush, BATCH_DELAY_MS);
+      changedUrls.add(event.metadata.source);
     },
   });
 }

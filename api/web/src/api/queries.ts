@@ -1,3 +1,4 @@
+// Hooks that read from the API and keep the result current, built on TanStack Query.
 import { QueryClient, useQuery } from "@tanstack/react-query";
 import { type Answer, hasStatus, send } from "./client";
 import { type ApiRequest, list, type Params, type Path, request } from "./request";
@@ -7,7 +8,7 @@ export const queryClient = new QueryClient({
     queries: {
       staleTime: 2000,
       refetchInterval: 30_000,
-      // A tunnel to loopback works while the browser believes that it is offline.
+      // A tunnel to a loopback address works even when the browser reports that it is offline.
       networkMode: "always",
       retry: (failures, error) => failures < 2 && hasStatus(error, 0, 503),
     },
@@ -16,11 +17,17 @@ export const queryClient = new QueryClient({
 
 export interface QueryOptions {
   enabled?: boolean;
-  /** Milliseconds between reads; default 30 s. With `false`, neither time, focus nor events cause another read. */
+  /**
+   * Milliseconds between reads; default 30 s. With `false`, the request is not repeated on a timer, on focus or on
+   * events.
+   */
   every?: number | false;
 }
 
-/** Reads any request and keeps it current. A POST is allowed if it changes nothing, as with plans. */
+/**
+ * Sends a read request and keeps its result current. A POST is allowed if it changes nothing, such as a request for a
+ * plan.
+ */
 export function useRequest<T>(request: ApiRequest<T>, { enabled = true, every = 30_000 }: QueryOptions = {}) {
   const { data, error, refetch } = useQuery<Answer<T>>({
     queryKey: [request.url, request.method, request.body],
@@ -29,7 +36,7 @@ export function useRequest<T>(request: ApiRequest<T>, { enabled = true, every = 
     refetchInterval: every,
     ...(every === false && { refetchOnWindowFocus: false, gcTime: 0, meta: { once: true } }),
   });
-  // Old data outlives a lost connection, but not a deleted object or a lost right.
+  // Cached data is still shown after a connection error, but not after the object was deleted or access was denied.
   const answer = hasStatus(error, 404, 403) ? undefined : data;
   return { data: answer?.data, etag: answer?.etag, error, refetch };
 }
@@ -42,9 +49,9 @@ export function useList<P extends Path<"get">>(path: P, params: Params<"get", P>
   return useRequest(list(path, params), options);
 }
 
-/** Reads again what is on screen, or only the URLs that `affects` accepts. */
-export function refresh(affects: (url: string) => boolean = () => true): Promise<void> {
+/** Refetches the queries that are on screen: all of them, or those whose URL `isAffected` accepts. */
+export function refreshQueries(isAffected: (url: string) => boolean = () => true): Promise<void> {
   return queryClient.invalidateQueries({
-    predicate: ({ queryKey, meta }) => !meta?.once && affects(String(queryKey[0])),
+    predicate: ({ queryKey, meta }) => !meta?.once && isAffected(String(queryKey[0])),
   });
 }

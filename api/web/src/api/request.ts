@@ -1,4 +1,4 @@
-// Requests as plain data, checked against the OpenAPI document. Needs no DOM.
+// API requests as plain data, type-checked against the OpenAPI document. This file loads without a DOM.
 import { createQuerySerializer, defaultPathSerializer } from "openapi-fetch";
 import type { paths } from "./openapi";
 
@@ -12,11 +12,12 @@ export interface ApiRequest<Result = unknown> {
   body?: unknown;
   headers?: Record<string, string>;
   /**
-   * Makes the change an edit. The object is read first, this returns the body for that version or throws a `Conflict`, and the
-   * request carries that version's ETag. `body` is then only what would be sent if nobody else had changed the object.
+   * Makes the request a read-modify-write. The object is read first, and this function returns the body for that
+   * version or throws a `Conflict`. The request then carries that version's ETag. `body` only records what would be
+   * sent without concurrent changes.
    */
   revise?: (current: Editable) => unknown;
-  /** Never set: carries the type of the answer's `metadata`. */
+  /** Never set. It only carries the type of the response's `metadata`. */
   result?: Result;
 }
 
@@ -28,39 +29,43 @@ export interface Editable {
   expanded_devices?: Record<string, Record<string, string>>;
 }
 
-/** Somebody else has changed what an edit is about. */
+/** Another client has changed the same part of the object as the user. */
 export class Conflict extends Error {
-  constructor(what: string) {
-    super(`Nothing was saved: ${what}. Close this dialog, and look at the present state before you try again.`);
+  constructor(description: string) {
+    super(`Nothing was saved: ${description}. Close this dialog, and look at the present state before you try again.`);
   }
 }
 
+/** The API paths that support a method. */
 export type Path<M extends Method> = {
   [P in keyof paths]: paths[P][M] extends { responses: unknown } ? P : never;
 }[keyof paths];
 
-type Part<Route, Name extends string> = Route extends { parameters: { [_ in Name]?: infer Fields } }
+type ParametersIn<Route, Name extends string> = Route extends { parameters: { [_ in Name]?: infer Fields } }
   ? [NonNullable<Fields>] extends [never]
     ? unknown
     : NonNullable<Fields>
   : unknown;
-type Loose<Fields> = { [Name in keyof Fields]: Fields[Name] | undefined };
+type AllowUndefined<Fields> = { [Name in keyof Fields]: Fields[Name] | undefined };
 
 /** The parameters of the path and of the query, in one object. */
-export type Params<M extends Method, P extends keyof paths> = Part<paths[P][M], "path"> &
-  Loose<Part<paths[P][M], "query">>;
+export type Params<M extends Method, P extends keyof paths> = ParametersIn<paths[P][M], "path"> &
+  AllowUndefined<ParametersIn<paths[P][M], "query">>;
 
-type Content<Holder> = Holder extends { content: infer Types } ? Types : never;
-type Json<Types> = Types extends { "application/json": infer Value } ? Value : never;
-type Upload<Types> = Types extends { "application/octet-stream": unknown } ? Blob : never;
-type Sent<Route> = Route extends { requestBody?: infer Holder } ? Content<Holder> : never;
-type Answers<Route> = Route extends { responses: infer All } ? All[keyof All & (200 | 201 | 202)] : never;
+type Content<Message> = Message extends { content: infer MediaTypes } ? MediaTypes : never;
+type Json<MediaTypes> = MediaTypes extends { "application/json": infer Value } ? Value : never;
+type Upload<MediaTypes> = MediaTypes extends { "application/octet-stream": unknown } ? Blob : never;
+type RequestContent<Route> = Route extends { requestBody?: infer Message } ? Content<Message> : never;
+type SuccessResponses<Route> = Route extends { responses: infer Responses }
+  ? Responses[keyof Responses & (200 | 201 | 202)]
+  : never;
 type Metadata<Envelope> = Envelope extends { metadata: infer Value } ? Exclude<Value, undefined> : never;
 
-export type Body<M extends Method, P extends keyof paths> = Json<Sent<paths[P][M]>> | Upload<Sent<paths[P][M]>>;
-export type Result<M extends Method, P extends keyof paths> = Metadata<Json<Content<Answers<paths[P][M]>>>>;
+export type Body<M extends Method, P extends keyof paths> =
+  Json<RequestContent<paths[P][M]>> | Upload<RequestContent<paths[P][M]>>;
+export type Result<M extends Method, P extends keyof paths> = Metadata<Json<Content<SuccessResponses<paths[P][M]>>>>;
 
-/** The objects of a list, whose type in the document also allows URLs. */
+/** The type of a list's objects. The OpenAPI document also allows URLs as entries, which this type excludes. */
 export type Item<P extends keyof paths> =
   Result<"get", P> extends infer List ? (List extends (infer Entry)[] ? Exclude<Entry, string> : never) : never;
 
@@ -84,7 +89,7 @@ export function request<M extends Method, P extends Path<M> & keyof paths>(
   return { method, url: urlOf(path, params), ...(body !== undefined && { body }), ...(headers && { headers }) };
 }
 
-/** Asks for the objects of a list instead of their URLs. */
+/** Builds a request that lists the objects of a collection instead of their URLs. */
 export function list<P extends Path<"get">>(path: P, params: Params<"get", P>): ApiRequest<Item<P>[]> {
   return { method: "get", url: urlOf(path, Object.assign({ recursion: 1 }, params)) };
 }

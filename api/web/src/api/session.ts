@@ -1,7 +1,9 @@
+// The current identity, its permissions, and the server's capabilities. A login has two secrets: a cookie, and a
+// "proof", which is kept in local storage and sent with each request.
 import { createStore } from "../store";
 import { doubts, hasStatus, PROOF, send } from "./client";
 
-import { refresh } from "./queries";
+import { refreshQueries } from "./queries";
 import { type Result, request } from "./request";
 import type { Need, Schema } from "./types";
 
@@ -9,62 +11,63 @@ type CurrentIdentity = Result<"get", "/1.0/auth/identities/current">;
 
 export interface Session {
   server?: Schema<"Server">;
-  /** Stays when the login ends, so that the open page does too. */
+  /** Kept after the login has ended, so that the open page stays mounted. */
   identity?: CurrentIdentity;
+  /** Whether the login has ended. */
   ended?: boolean;
-  /** Why the server could not be asked. */
+  /** The error from reading the session, if that failed. */
   error?: unknown;
 }
 
 const session = createStore<Session>({});
 export const useSession = session.useValue;
 
-async function load() {
-  const old = session.get();
+async function loadSession() {
+  const previous = session.get();
   try {
     const server = (await send(request("get", "/1.0", {}))).data;
-    if (server.auth !== "trusted") return session.set(old.identity ? { ...old, ended: true } : { server });
+    if (server.auth !== "trusted") return session.set(previous.identity ? { ...previous, ended: true } : { server });
     const identity = (await send(request("get", "/1.0/auth/identities/current", {}))).data;
-    // Nothing that one identity has loaded or typed may reach another.
-    if (old.identity && nameOf(old.identity) !== nameOf(identity)) return location.reload();
-    if (JSON.stringify(old) !== JSON.stringify({ server, identity })) session.set({ server, identity });
-    if (old.ended) refresh();
+    // Reload, so that no data or input of one identity is visible to another.
+    if (previous.identity && identityKey(previous.identity) !== identityKey(identity)) return location.reload();
+    if (JSON.stringify(previous) !== JSON.stringify({ server, identity })) session.set({ server, identity });
+    if (previous.ended) refreshQueries();
   } catch (error) {
-    if (!old.identity) session.set({ ...old, error });
-    else if (hasStatus(error, 401)) session.set({ ...old, ended: true });
+    if (!previous.identity) session.set({ ...previous, error });
+    else if (hasStatus(error, 401)) session.set({ ...previous, ended: true });
   }
 }
 
-const nameOf = (identity: CurrentIdentity) => `${identity.authentication_method}/${identity.id}`;
+const identityKey = (identity: CurrentIdentity) => `${identity.authentication_method}/${identity.id}`;
 
-let latest = Promise.resolve();
-let queued = false;
+let lastCheck = Promise.resolve();
+let isCheckQueued = false;
 
-/** Asks again who the caller is. Calls that arrive during a check share the next one. */
-export function recheck(): Promise<void> {
-  if (!queued) {
-    queued = true;
-    latest = latest.then(() => {
-      queued = false;
-      return load();
+/** Reads the session again. Calls that arrive during a check share the next check. */
+export function recheckSession(): Promise<void> {
+  if (!isCheckQueued) {
+    isCheckQueued = true;
+    lastCheck = lastCheck.then(() => {
+      isCheckQueued = false;
+      return loadSession();
     });
   }
-  return latest;
+  return lastCheck;
 }
 
 /** Starts to keep the session current. */
 export function followSession() {
-  let last = 0;
-  // The check itself may be refused, which must not cause the next one at once.
+  let lastRefusalAt = 0;
+  // `doubts` counts refused requests. The check itself may be refused, which must not trigger another check at once.
   doubts.subscribe(() => {
-    if (Date.now() - last > 500) recheck();
-    last = Date.now();
+    if (Date.now() - lastRefusalAt > 500) recheckSession();
+    lastRefusalAt = Date.now();
   });
   // Another tab has logged in or out.
-  window.addEventListener("storage", ({ key }) => key === PROOF && recheck());
-  window.addEventListener("focus", recheck);
-  setInterval(recheck, 30_000);
-  recheck();
+  window.addEventListener("storage", ({ key }) => key === PROOF && recheckSession());
+  window.addEventListener("focus", recheckSession);
+  setInterval(recheckSession, 30_000);
+  recheckSession();
 }
 
 export function storeProof(proof: string) {
@@ -87,7 +90,7 @@ export async function logOut() {
 export function useAccess() {
   const { server, identity } = useSession();
   const projects = identity?.needs.projects ?? {};
-  /** Whether the identity has the need in the project or, without one, on the whole server. */
+  /** Whether the identity has the permission in `project` or, without a project, on the whole server. */
   const can = (need: Need, project?: string) =>
     Boolean(
       identity?.needs.server.includes(need) ||
@@ -97,10 +100,10 @@ export function useAccess() {
     can,
     canAnywhere: (need: Need) => can(need) || Object.values(projects).some((needs) => needs.includes(need)),
     /** Whether `api_extensions` has this entry. */
-    has: (extension: string) => server?.api_extensions.includes(extension) ?? false,
+    hasExtension: (extension: string) => server?.api_extensions.includes(extension) ?? false,
     /** The projects that the identity may view. */
     projects: Object.keys(projects),
   };
 }
 
-export type Access = ReturnType<typeof useAccess>;
+export type Permissions = ReturnType<typeof useAccess>;

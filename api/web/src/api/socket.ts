@@ -1,3 +1,5 @@
+// Websockets to the API. A browser cannot set their headers, so the login's second secret (the "proof") is sent as a
+// subprotocol.
 import { decode, PROOF } from "./client";
 
 /** The URL and the subprotocols of a websocket of the API, for a library that opens it. */
@@ -19,43 +21,45 @@ export function openSocket(path: string): WebSocket {
 interface Listener<T> {
   onMessage: (message: T) => void;
   onOpen?: () => void;
-  /** `failures` counts the attempts since the last one that connected. */
+  /**
+   * Called when the connection fails or closes. `failures` counts the failed attempts since the last successful one.
+   */
   onBreak?: (failures: number) => void;
-  /** Milliseconds without a message after which the connection counts as broken. */
-  silence?: number;
+  /** The time without a message after which the connection counts as broken. */
+  idleTimeoutMs?: number;
 }
 
 /** Receives JSON messages, and reconnects until the returned function is called. */
-export function listen<T>(path: string, { onMessage, onOpen, onBreak, silence }: Listener<T>): () => void {
+export function listen<T>(path: string, { onMessage, onOpen, onBreak, idleTimeoutMs }: Listener<T>): () => void {
   let socket: WebSocket;
   let timer = 0;
   let failures = 0;
-  const after = (delay: number | undefined, step: () => void) => {
+  const setTimer = (delayMs: number | undefined, callback: () => void) => {
     clearTimeout(timer);
-    if (delay) timer = window.setTimeout(step, delay);
+    if (delayMs) timer = window.setTimeout(callback, delayMs);
   };
   const close = () => {
     clearTimeout(timer);
     socket.onopen = socket.onmessage = socket.onclose = null;
     socket.close();
   };
-  const broken = () => {
+  const handleBreak = () => {
     close();
-    // With jitter: all browsers lose a member at the same moment.
-    after(Math.min(250 * 2 ** failures, 3000) * (1 + Math.random() / 2), connect);
+    // The delay has jitter, because all browsers lose their connection to a member at the same time.
+    setTimer(Math.min(250 * 2 ** failures, 3000) * (1 + Math.random() / 2), connect);
     onBreak?.(failures++);
   };
   const connect = () => {
     socket = openSocket(path);
-    after(15_000, broken);
-    socket.onclose = broken;
+    setTimer(15_000, handleBreak);
+    socket.onclose = handleBreak;
     socket.onopen = () => {
       failures = 0;
-      after(silence, broken);
+      setTimer(idleTimeoutMs, handleBreak);
       onOpen?.();
     };
     socket.onmessage = ({ data }) => {
-      after(silence, broken);
+      setTimer(idleTimeoutMs, handleBreak);
       if (typeof data === "string") onMessage(decode(data));
     };
   };

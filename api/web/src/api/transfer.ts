@@ -1,3 +1,4 @@
+// File uploads and downloads.
 import { type Answer, ApiError, fetchRaw, headersOf, send, unwrap } from "./client";
 
 import { type ApiRequest, request } from "./request";
@@ -9,8 +10,8 @@ export async function upload<T>(
   signal?: AbortSignal,
 ): Promise<Answer<T>> {
   const transfer = new XMLHttpRequest();
-  const warn = (event: Event) => event.preventDefault();
-  window.addEventListener("beforeunload", warn);
+  const confirmUnload = (event: Event) => event.preventDefault();
+  window.addEventListener("beforeunload", confirmUnload);
   await new Promise((resolve) => {
     transfer.open(request.method.toUpperCase(), request.url);
     for (const [name, value] of Object.entries(headersOf(request))) transfer.setRequestHeader(name, value);
@@ -19,17 +20,20 @@ export async function upload<T>(
     transfer.onloadend = resolve;
     signal?.addEventListener("abort", () => transfer.abort());
     transfer.send(request.body instanceof Blob ? request.body : null);
-  }).finally(() => window.removeEventListener("beforeunload", warn));
+  }).finally(() => window.removeEventListener("beforeunload", confirmUnload));
   if (transfer.status === 0)
     throw new ApiError(signal?.aborted ? "The upload was cancelled" : "The upload was interrupted: try again");
   return unwrap(transfer.status, transfer.responseText);
 }
 
-/** Lets the browser save the answer. It cannot send the proof there, so the URL gets a ticket. */
+/**
+ * Lets the browser save the response as a file. A browser download cannot send the login's authentication header, so
+ * the URL carries a ticket instead.
+ */
 export async function download({ url }: ApiRequest) {
   const target = new URL(url, location.origin);
   const { data } = await send(request("post", "/1.0/auth/tickets", {}, { url: target.pathname + target.search }));
-  // Without a name, the browser takes the server's, or else the end of the path.
+  // With an empty name, the browser uses the file name from the server, or else the end of the path.
   const name = target.searchParams.get("path")?.replace(/.*\//s, "") ?? "";
   Object.assign(document.createElement("a"), { href: data.url, download: name }).click();
 }
@@ -41,17 +45,18 @@ export async function isDirectory(request: ApiRequest, signal?: AbortSignal): Pr
   return response.headers.get("X-Incus-type") === "directory";
 }
 
-/** Reads at most `limit` bytes of an answer as text. */
-export async function readText(request: ApiRequest, signal?: AbortSignal, limit = 1 << 20) {
+/** Reads at most `maxBytes` of a response as text. */
+export async function readText(request: ApiRequest, signal?: AbortSignal, maxBytes = 1 << 20) {
   const reader = (await fetchRaw(request, signal)).body?.getReader();
   const decoder = new TextDecoder();
-  let [text, size] = ["", 0];
-  while (reader && size <= limit) {
+  let text = "";
+  let size = 0;
+  while (reader && size <= maxBytes) {
     const { value } = await reader.read();
     if (!value) return { text: text + decoder.decode(), truncated: false };
-    text += decoder.decode(value.subarray(0, limit - size), { stream: true });
+    text += decoder.decode(value.subarray(0, maxBytes - size), { stream: true });
     size += value.length;
   }
   await reader?.cancel();
-  return { text, truncated: size > limit };
+  return { text, truncated: size > maxBytes };
 }

@@ -1,11 +1,12 @@
+// A table of all instances, kept current by the server's `/1.0/instance-watch` stream.
 import { createStore } from "../store";
 import { connection, observe } from "./connection";
-import { refresh } from "./queries";
-import { recheck } from "./session";
+import { refreshQueries } from "./queries";
+import { recheckSession } from "./session";
 import { listen } from "./socket";
 import type { Schema } from "./types";
 
-/** An instance in the live table. It has `usage` while it runs or has a standby copy. */
+/** An instance in the table. `usage` is set while the instance runs or has a standby copy. */
 export type InstanceRow = Schema<"WatchRow"> & { usage: Schema<"WatchUsage"> | undefined };
 
 const rows = new Map<string, InstanceRow>();
@@ -16,13 +17,13 @@ const instances = createStore<InstanceRow[] | undefined>(undefined);
 export const useInstances = instances.useValue;
 
 export function useInstance(project: string, name: string): InstanceRow | undefined {
-  return instances.useSelect((all) => all?.find((row) => row.name === name && row.project === project));
+  return instances.useSelect((allRows) => allRows?.find((row) => row.name === name && row.project === project));
 }
 
 function apply(message: Schema<"WatchMessage">) {
-  const recovered = connection.get().state !== "live" && message.quorum && !message.stale;
+  const hasRecovered = connection.get().state !== "live" && message.quorum && !message.stale;
   observe(!message.quorum ? "no-quorum" : message.stale ? "stale" : "live", message.contact_age);
-  if (recovered) refresh();
+  if (hasRecovered) refreshQueries();
   if (message.type === "heartbeat") return;
   if (message.type === "snapshot") rows.clear();
   for (const id of message.removed) rows.delete(id);
@@ -32,20 +33,24 @@ function apply(message: Schema<"WatchMessage">) {
   }
   for (const row of message.rows) rows.set(row.id, { ...row, usage: usage.get(row.id) });
   instances.set([...rows.values()]);
-  // A guest that stops by itself or gets an address changes its object, too.
-  const names = new Set(message.type === "changes" ? message.rows.map((row) => row.name) : []);
-  if (names.size > 0) refresh((url) => names.has(/^\/1\.0\/instances\/([^/?]+)(\/state)?(\?|$)/.exec(url)?.[1] ?? ""));
+  // Also refresh the queries for these instances: their objects change when a guest stops by itself or gets an address.
+  const changedNames = new Set(message.type === "changes" ? message.rows.map((row) => row.name) : []);
+  if (changedNames.size > 0)
+    refreshQueries((url) => changedNames.has(/^\/1\.0\/instances\/([^/?]+)(\/state)?(\?|$)/.exec(url)?.[1] ?? ""));
 }
 
-/** Follows `/1.0/instance-watch`, which also tells the state of the cluster, until the returned function is called. */
+/**
+ * Follows `/1.0/instance-watch` until the returned function is called. The stream also reports the state of the
+ * cluster.
+ */
 export function followInstances(): () => void {
   const stop = listen("/1.0/instance-watch?all-projects=true", {
-    silence: 15_000,
+    idleTimeoutMs: 15_000,
     onMessage: apply,
     onBreak(failures) {
       // The server also closes the stream when rights change; the next attempt then succeeds.
       if (failures > 0) observe("lost");
-      recheck();
+      recheckSession();
     },
   });
   return () => {

@@ -5,12 +5,12 @@ import { applyTheme, systemIsDark } from "../ui/stored-theme";
 import { type Hit, loadSearch, type Search } from "./search";
 
 function element<Tag extends keyof HTMLElementTagNameMap>(tag: Tag, ...children: (Node | string)[]) {
-  const created = document.createElement(tag);
-  created.append(...children);
-  return created;
+  const newElement = document.createElement(tag);
+  newElement.append(...children);
+  return newElement;
 }
 
-function itemOf({ passage, excerpt }: Hit): HTMLElement {
+function renderHit({ passage, excerpt }: Hit): HTMLElement {
   const title = passage.heading === passage.page ? passage.page : `${passage.page} › ${passage.heading}`;
   const parts = excerpt.map((part, index) => (index % 2 ? element("mark", part) : part));
   const link = element("a", element("strong", title), ...parts);
@@ -19,15 +19,15 @@ function itemOf({ passage, excerpt }: Hit): HTMLElement {
 }
 
 function connectSearch(input: HTMLInputElement, status: Element, list: Element) {
-  let loading: Promise<Search> | undefined;
+  let searchPromise: Promise<Search> | undefined;
 
   async function update() {
-    if (!loading) status.textContent = "Loading…";
-    loading ??= loadSearch(input.dataset.passages ?? "");
+    if (!searchPromise) status.textContent = "Loading…";
+    searchPromise ??= loadSearch(input.dataset.passages ?? "");
     try {
-      const search = await loading;
+      const search = await searchPromise;
       const hits = search(input.value.trim());
-      list.replaceChildren(...hits.map(itemOf));
+      list.replaceChildren(...hits.map(renderHit));
       status.textContent = hits.length > 0 ? "" : "No section has all of these words.";
     } catch (error) {
       status.textContent = `The search could not be loaded. Reload the page. (${error})`;
@@ -41,16 +41,16 @@ function connectSearch(input: HTMLInputElement, status: Element, list: Element) 
     await update();
     list.querySelector("a")?.click();
   });
-  // A result on the open page loads no new document.
+  // A link to a section of the open page loads no new document, so the search box must be cleared here.
   list.addEventListener("click", () => {
     input.value = "";
   });
   addEventListener("keydown", (event) => {
-    const stops = [input, ...list.querySelectorAll("a")];
-    const position = stops.findIndex((stop) => stop.matches(":focus"));
+    const focusTargets = [input, ...list.querySelectorAll("a")];
+    const position = focusTargets.findIndex((target) => target.matches(":focus"));
     if (position < 0 && event.key === "/") input.focus();
-    else if (position >= 0 && event.key === "ArrowDown") stops[position + 1]?.focus();
-    else if (position > 0 && event.key === "ArrowUp") stops[position - 1]?.focus();
+    else if (position >= 0 && event.key === "ArrowDown") focusTargets[position + 1]?.focus();
+    else if (position > 0 && event.key === "ArrowUp") focusTargets[position - 1]?.focus();
     else if (position > 0 && event.key === "Escape") input.focus();
     else return;
     event.preventDefault();

@@ -1,27 +1,28 @@
-// Full-text search of the manual. The browser builds the index, as the excerpts need the whole text anyway.
+// Full-text search of the manual. The browser builds the index, because it needs the whole text for the excerpts
+// anyway.
 import MiniSearch from "minisearch";
 
 /** A section of a page. */
 export interface Passage {
-  /** Its URL. */
+  /** The section's URL. */
   id: string;
   page: string;
   heading: string;
   text: string;
-  /** A factor of its rank. */
+  /** Multiplies the section's search score. */
   weight: number;
 }
 
 export interface Hit {
   passage: Passage;
-  /** The parts with an odd index are matches. */
+  /** The excerpt, split at the matches. The parts with an odd index are the matches. */
   excerpt: string[];
 }
 
 export type Search = (query: string) => Hit[];
 
 const MAX_HITS = 20;
-/** In characters. */
+/** The length of an excerpt, and of its text before the first match, in characters. */
 const EXCERPT = { before: 50, length: 180 };
 /** Ranks a passage that has the query word for word, such as a key or an error message, above the others. */
 const PHRASE_BOOST = 3;
@@ -33,36 +34,36 @@ function stem(word: string): string {
 
 function excerptOf(text: string, phrase: string, terms: string[]): string[] {
   // Terms have only letters and digits, so they need no escaping.
-  const matches = new RegExp(`\\b((?:${terms.join("|")})\\w*)`, "i");
-  const exact = text.toLowerCase().indexOf(phrase);
-  const position = exact >= 0 ? exact : text.search(matches);
+  const termPattern = new RegExp(`\\b((?:${terms.join("|")})\\w*)`, "i");
+  const phrasePosition = text.toLowerCase().indexOf(phrase);
+  const position = phrasePosition >= 0 ? phrasePosition : text.search(termPattern);
   const start = position > EXCERPT.before ? text.lastIndexOf(" ", position - EXCERPT.before) + 1 : 0;
   const end = start + EXCERPT.length;
-  return `${start > 0 ? "…" : ""}${text.slice(start, end)}${end < text.length ? "…" : ""}`.split(matches);
+  return `${start > 0 ? "…" : ""}${text.slice(start, end)}${end < text.length ? "…" : ""}`.split(termPattern);
 }
 
 export async function loadSearch(url: string): Promise<Search> {
   const response = await fetch(url);
   if (!response.ok) throw new Error(`HTTP status ${response.status}`);
   const passages: Passage[] = await response.json();
-  const byId = new Map(passages.map((passage) => [passage.id, passage]));
+  const passagesById = new Map(passages.map((passage) => [passage.id, passage]));
   const index = new MiniSearch<Passage>({
     fields: ["page", "heading", "text"],
     tokenize: (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [],
     processTerm: stem,
     searchOptions: { prefix: true, combineWith: "AND", boost: { page: 2, heading: 3 } },
   });
-  // In chunks, so that typing goes on meanwhile.
+  // Index in chunks, so that the page keeps handling input.
   await index.addAllAsync(passages, { chunkSize: 100 });
   return (query) => {
     const phrase = query.toLowerCase();
     const hits = index.search(query).flatMap(({ id, score, terms }) => {
-      const passage = byId.get(id);
+      const passage = passagesById.get(id);
       if (!passage) return [];
       const hasPhrase = `${passage.heading} ${passage.text}`.toLowerCase().includes(phrase);
       return { passage, terms, rank: score * passage.weight * (hasPhrase ? PHRASE_BOOST : 1) };
     });
-    const best = hits.sort((a, b) => b.rank - a.rank).slice(0, MAX_HITS);
-    return best.map(({ passage, terms }) => ({ passage, excerpt: excerptOf(passage.text, phrase, terms) }));
+    const bestHits = hits.sort((a, b) => b.rank - a.rank).slice(0, MAX_HITS);
+    return bestHits.map(({ passage, terms }) => ({ passage, excerpt: excerptOf(passage.text, phrase, terms) }));
   };
 }

@@ -12,7 +12,7 @@ import protection from "./protection/area";
 import settings from "./settings/area";
 import storage from "./storage/area";
 
-/** In the order of the side bar. */
+/** The console's areas (groups of related pages), in the order of the side bar. */
 export const areas = [
   overview,
   instances,

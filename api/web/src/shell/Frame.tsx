@@ -1,9 +1,10 @@
+// The layout around the pages: the top bar, the side bar, and the banner about connection problems.
 import { useLocation } from "@tanstack/react-router";
 import { Menu, PanelLeftClose, PanelLeftOpen, Search } from "lucide-react";
 import { type ReactNode, useState } from "react";
 import { useAccess, useConnection, useReadOnly } from "../api";
-import { BASE, Button, classes, duration, Link, Notice, useNow, useShortcut } from "../ui";
-import { type Area, type NavEntry, passes, SECTIONS } from "./area";
+import { BASE_PATH, Button, classes, duration, Link, Notice, useNow, useShortcut } from "../ui";
+import { type Area, meetsRequirements, type NavEntry, SECTIONS } from "./area";
 import { Logo } from "./Logo";
 import { ManualButton } from "./ManualButton";
 import { Operations } from "./Operations";
@@ -12,15 +13,16 @@ import { Shortcuts } from "./Shortcuts";
 import { AccountMenu, ProjectSwitch, ThemeMenu } from "./TopMenus";
 import "./shell.css";
 
-const FOLDED = "basalt.folded";
+/** The local storage key for whether the side bar is collapsed. */
+const COLLAPSED_KEY = "basalt.folded";
 
 export function Frame({ areas, children }: { areas: Area[]; children: ReactNode }) {
-  const access = useAccess();
-  const nav = areas.flatMap((area) => area.nav ?? []).filter((entry) => passes(entry, access));
-  const [open, setOpen] = useState<"palette" | "keys" | "drawer">();
-  const close = () => setOpen(undefined);
-  useShortcut("mod+k", () => setOpen(open === "palette" ? undefined : "palette"));
-  useShortcut("?", () => setOpen("keys"));
+  const permissions = useAccess();
+  const nav = areas.flatMap((area) => area.nav ?? []).filter((entry) => meetsRequirements(entry, permissions));
+  const [openOverlay, setOpenOverlay] = useState<"palette" | "keys" | "drawer">();
+  const close = () => setOpenOverlay(undefined);
+  useShortcut("mod+k", () => setOpenOverlay(openOverlay === "palette" ? undefined : "palette"));
+  useShortcut("?", () => setOpenOverlay("keys"));
   return (
     <div className="frame">
       <header className="top-bar row">
@@ -32,45 +34,62 @@ export function Frame({ areas, children }: { areas: Area[]; children: ReactNode 
           icon={Menu}
           label="Navigation"
           variant="quiet"
-          onPress={() => setOpen(open === "drawer" ? undefined : "drawer")}
+          onPress={() => setOpenOverlay(openOverlay === "drawer" ? undefined : "drawer")}
         />
         <Link to="/" className="brand desktop">
           <Logo />
         </Link>
         <ProjectSwitch nav={nav} />
         <span className="grow" />
-        <button type="button" className="search-button desktop" onClick={() => setOpen("palette")}>
+        <button type="button" className="search-button desktop" onClick={() => setOpenOverlay("palette")}>
           <Search />
           <span className="grow truncate">Search or run a command</span>
           <kbd>Ctrl K</kbd>
         </button>
-        <Button className="phone" icon={Search} label="Search" variant="quiet" onPress={() => setOpen("palette")} />
+        <Button
+          className="phone"
+          icon={Search}
+          label="Search"
+          variant="quiet"
+          onPress={() => setOpenOverlay("palette")}
+        />
         <Operations />
         <ManualButton />
         <ThemeMenu />
-        <AccountMenu nav={nav} onKeys={() => setOpen("keys")} />
+        <AccountMenu nav={nav} onShowShortcuts={() => setOpenOverlay("keys")} />
       </header>
-      <SideBar nav={nav} drawer={open === "drawer"} onFollow={close} />
+      <SideBar nav={nav} isDrawerOpen={openOverlay === "drawer"} onNavigate={close} />
       <main tabIndex={-1}>
-        <Banner />
+        <ConnectionBanner />
         <div className="content">{children}</div>
       </main>
-      {open === "palette" && <Palette areas={areas} nav={nav} onClose={close} />}
-      {open === "keys" && <Shortcuts onClose={close} />}
+      {openOverlay === "palette" && <Palette areas={areas} nav={nav} onClose={close} />}
+      {openOverlay === "keys" && <Shortcuts onClose={close} />}
     </div>
   );
 }
 
-function SideBar({ nav, drawer, onFollow }: { nav: NavEntry[]; drawer: boolean; onFollow: () => void }) {
-  const [folded, setFolded] = useState(localStorage.getItem(FOLDED) === "true");
-  const path = useLocation({ select: ({ pathname }) => `${pathname.replace(new RegExp(`^${BASE}/`), "/")}/` });
-  const current = nav.filter(({ to }) => path.startsWith(`${to}/`)).sort((a, b) => b.to.length - a.to.length)[0];
-  const fold = () => {
-    localStorage.setItem(FOLDED, String(!folded));
-    setFolded(!folded);
+function SideBar({
+  nav,
+  isDrawerOpen,
+  onNavigate,
+}: {
+  nav: NavEntry[];
+  isDrawerOpen: boolean;
+  onNavigate: () => void;
+}) {
+  const [isCollapsed, setIsCollapsed] = useState(localStorage.getItem(COLLAPSED_KEY) === "true");
+  const path = useLocation({ select: ({ pathname }) => `${pathname.replace(new RegExp(`^${BASE_PATH}/`), "/")}/` });
+  const currentEntry = nav.filter(({ to }) => path.startsWith(`${to}/`)).sort((a, b) => b.to.length - a.to.length)[0];
+  const toggleCollapsed = () => {
+    localStorage.setItem(COLLAPSED_KEY, String(!isCollapsed));
+    setIsCollapsed(!isCollapsed);
   };
   return (
-    <nav className={classes("side-bar", folded && !drawer && "folded", drawer && "drawer")} aria-label="Main">
+    <nav
+      className={classes("side-bar", isCollapsed && !isDrawerOpen && "folded", isDrawerOpen && "drawer")}
+      aria-label="Main"
+    >
       {SECTIONS.filter((section) => nav.some((entry) => entry.section === section)).map((section) => (
         <div key={section} className="side-section">
           {section && <p>{section}</p>}
@@ -80,9 +99,9 @@ function SideBar({ nav, drawer, onFollow }: { nav: NavEntry[]; drawer: boolean; 
               <Link
                 key={entry.to}
                 to={entry.to}
-                aria-current={entry === current && "page"}
-                title={folded ? entry.label : undefined}
-                onClick={onFollow}
+                aria-current={entry === currentEntry && "page"}
+                title={isCollapsed ? entry.label : undefined}
+                onClick={onNavigate}
               >
                 <entry.icon />
                 <span>{entry.label}</span>
@@ -92,27 +111,28 @@ function SideBar({ nav, drawer, onFollow }: { nav: NavEntry[]; drawer: boolean; 
       ))}
       <Button
         className="desktop"
-        icon={folded ? PanelLeftOpen : PanelLeftClose}
-        label={folded ? "Expand side bar" : "Collapse side bar"}
+        icon={isCollapsed ? PanelLeftOpen : PanelLeftClose}
+        label={isCollapsed ? "Expand side bar" : "Collapse side bar"}
         variant="quiet"
-        onPress={fold}
+        onPress={toggleCollapsed}
       />
     </nav>
   );
 }
 
-function Banner() {
+function ConnectionBanner() {
   const { state, currentAt } = useConnection();
-  const [reason, now] = [useReadOnly(), useNow()];
+  const reason = useReadOnly();
+  const now = useNow();
   if (!reason) return null;
-  const age = currentAt ? `is ${duration(Math.max(1, (now - currentAt) / 1000))} old` : "may be old";
-  const until = state === "lost" ? "the console has reconnected" : "a majority of the members is in contact";
+  const ageText = currentAt ? `is ${duration(Math.max(1, (now - currentAt) / 1000))} old` : "may be old";
+  const endCondition = state === "lost" ? "the console has reconnected" : "a majority of the members is in contact";
   return (
     <div className="banner">
       <Notice
         tone="warning"
         title={reason}
-      >{`The data on this page ${age}. Changes are disabled until ${until}.`}</Notice>
+      >{`The data on this page ${ageText}. Changes are disabled until ${endCondition}.`}</Notice>
     </div>
   );
 }

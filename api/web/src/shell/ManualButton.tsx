@@ -9,7 +9,9 @@ declare module "@tanstack/react-router" {
   }
 }
 
-/** Opens the manual on the subject of the current page. In a new tab, so that a form or a terminal stays as it is. */
+/**
+ * Opens the manual at the topic of the current page. It uses a new tab, so that an open form or terminal is preserved.
+ */
 export function ManualButton() {
   const page = useMatches().at(-1)?.staticData.page;
   const [tab] = useSearchParam("tab");

@@ -1,3 +1,4 @@
+// The button in the top bar that lists the running operations.
 import { Activity } from "lucide-react";
 import { DialogTrigger, Popover } from "react-aria-components";
 import { ActionButton } from "../actions";
@@ -5,8 +6,9 @@ import { cancelOperation } from "../actions/catalog/operation";
 import { type Operation, progressOf, useOperations } from "../api";
 import { Badge, Button, count, Progress, Text, Time } from "../ui";
 
-const LISTED = 50;
+const MAX_LISTED_OPERATIONS = 50;
 
+/** Returns the name of the instance or other object that an operation works on. */
 function subjectOf({ resources }: Operation): string {
   const [url = ""] = resources?.instances ?? Object.values(resources ?? {}).flat();
   return url.replace(/\?.*/, "").replace(/.*\//, "");
@@ -22,7 +24,7 @@ export function Operations() {
       <Popover className="popover" placement="bottom end" offset={4} aria-label="Running operations">
         <div className="operations">
           {operations.length === 0 && <p className="muted">No operation is running.</p>}
-          {operations.slice(0, LISTED).map((operation) => (
+          {operations.slice(0, MAX_LISTED_OPERATIONS).map((operation) => (
             <div key={operation.id} className="stack tight">
               <div className="row">
                 <span className="grow truncate">
@@ -41,7 +43,9 @@ export function Operations() {
               <Progress text={progressOf(operation) || "Running"} />
             </div>
           ))}
-          {operations.length > LISTED && <p className="muted">{count(operations.length - LISTED)} more</p>}
+          {operations.length > MAX_LISTED_OPERATIONS && (
+            <p className="muted">{count(operations.length - MAX_LISTED_OPERATIONS)} more</p>
+          )}
         </div>
       </Popover>
     </DialogTrigger>

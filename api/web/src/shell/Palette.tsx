@@ -1,11 +1,12 @@
+// The command palette (Ctrl K), which finds pages, objects and actions by name.
 import { type LucideIcon, Search } from "lucide-react";
 import { Suspense, use, useState } from "react";
 import { Autocomplete, Dialog, Input, Menu, MenuItem, Modal, ModalOverlay, TextField } from "react-aria-components";
 import { openDialog, titleOf, useAvailability } from "../actions";
-import { navigate, present, Skeleton, Text } from "../ui";
+import { navigate, Skeleton, Text, withoutFalsy } from "../ui";
 import type { Area, NavEntry, PaletteEntry } from "./area";
 
-const LISTED = 30;
+const MAX_HITS = 30;
 
 interface Hit extends Pick<PaletteEntry, "kind" | "label" | "detail"> {
   icon: LucideIcon;
@@ -13,33 +14,43 @@ interface Hit extends Pick<PaletteEntry, "kind" | "label" | "detail"> {
   run: () => void;
 }
 
-let sources: Promise<(() => PaletteEntry[])[]> | undefined;
+let entryHooks: Promise<(() => PaletteEntry[])[]> | undefined;
 
-/** The entries of all areas. The list of hooks never changes once it is loaded. */
+/**
+ * Collects the entries of all areas (groups of pages). Calling hooks in a loop is safe here, because their list never
+ * changes once it is loaded.
+ */
 function useEntries(areas: Area[]): PaletteEntry[] {
-  sources ??= Promise.all(present(areas.map((area) => area.palette)).map(async (load) => (await load()).default));
-  return use(sources).flatMap((hook) => hook());
+  entryHooks ??= Promise.all(
+    withoutFalsy(areas.map((area) => area.palette)).map(async (load) => (await load()).default),
+  );
+  return use(entryHooks).flatMap((hook) => hook());
 }
 
-/** Objects that match all words, best first; then actions, for which some words may name the action: "stop web". */
+/**
+ * Returns the objects that match all words, best first, and then the matching actions. For an action, some words may
+ * match its label and the others its object, as in "stop web".
+ */
 function search(entries: PaletteEntry[], text: string, availability: ReturnType<typeof useAvailability>): Hit[] {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
-  const rank = (label: string) => (words.includes(label) ? 0 : words.some((word) => label.startsWith(word)) ? 1 : 2);
+  const rankOf = (label: string) => (words.includes(label) ? 0 : words.some((word) => label.startsWith(word)) ? 1 : 2);
   const candidates = entries.flatMap((entry) => {
-    const known = `${entry.label} ${entry.detail ?? ""} ${entry.kind}`.toLowerCase();
-    const rest = words.filter((word) => !known.includes(word));
-    const wanted = !entry.to || (words.length > 0 ? rest.length < words.length : entry.kind === "Page");
-    return wanted ? [{ entry, rest, rank: rank(entry.label.toLowerCase()) }] : [];
+    const searchableText = `${entry.label} ${entry.detail ?? ""} ${entry.kind}`.toLowerCase();
+    const unmatchedWords = words.filter((word) => !searchableText.includes(word));
+    const isCandidate = !entry.to || (words.length > 0 ? unmatchedWords.length < words.length : entry.kind === "Page");
+    return isCandidate ? [{ entry, rest: unmatchedWords, rank: rankOf(entry.label.toLowerCase()) }] : [];
   });
   candidates.sort((a, b) => a.rest.length - b.rest.length || a.rank - b.rank);
   const objects = candidates
-    .flatMap(({ entry, rest }) => (entry.to && rest.length === 0 ? [entry] : []))
-    .slice(0, LISTED);
+    .flatMap(({ entry, rest: unmatchedWords }) => (entry.to && unmatchedWords.length === 0 ? [entry] : []))
+    .slice(0, MAX_HITS);
   const hits = objects.map((entry): Hit => ({ ...entry, run: () => navigate(entry.to ?? "/") }));
-  for (const { entry, rest } of candidates) {
-    if (hits.length >= LISTED) break;
+  for (const { entry, rest: unmatchedWords } of candidates) {
+    if (hits.length >= MAX_HITS) break;
     const { target = {}, actions = [] } = entry.offers ?? {};
-    for (const action of actions.filter(({ label }) => rest.every((word) => label.toLowerCase().includes(word)))) {
+    for (const action of actions.filter(({ label }) =>
+      unmatchedWords.every((word) => label.toLowerCase().includes(word)),
+    )) {
       const { shown, blocked } = availability(action, target);
       const hit = {
         kind: "Action",
@@ -47,7 +58,7 @@ function search(entries: PaletteEntry[], text: string, availability: ReturnType<
         icon: action.icon ?? entry.icon,
         detail: blocked ?? target.project ?? "",
       };
-      // Always with the dialog: the first hit may be another object than the user expects.
+      // Always open the dialog, because the first hit may not be the object that the user expects.
       if (shown) hits.push({ ...hit, disabled: Boolean(blocked), run: () => openDialog(action, [target]) });
     }
   }
@@ -60,7 +71,7 @@ interface Props {
   onClose: () => void;
 }
 
-/** The field is there at once, so that no key is lost while the areas' entries load. */
+/** The search field is rendered at once, so that no keystroke is lost while the entries load. */
 export function Palette(props: Props) {
   const [text, setText] = useState("");
   return (

@@ -1,3 +1,4 @@
+// The error pages.
 import { Compass, Lock, RefreshCw, TriangleAlert } from "lucide-react";
 import { Button, Empty, messageOf, Page } from "../ui";
 
@@ -23,23 +24,23 @@ export function Forbidden() {
   );
 }
 
-/** A page has thrown, or its code could not be loaded. */
+/** Shown when a page has thrown an exception, or its code could not be loaded. */
 export function Crashed({ error }: { error: unknown }) {
-  const reload = (
+  const reloadButton = (
     <Button variant="primary" icon={RefreshCw} onPress={() => location.reload()}>
       Reload
     </Button>
   );
-  // Browsers share no error type for a failed import.
-  const missing = /dynamically imported module|module script/i.test(messageOf(error));
+  // Browsers have no common error type for a failed import, so the message is matched.
+  const isImportFailure = /dynamically imported module|module script/i.test(messageOf(error));
   return (
-    <Page title={missing ? "Reload the console" : "Error"}>
-      {missing ? (
-        <Empty icon={RefreshCw} title="This part of the console could not be loaded" action={reload}>
+    <Page title={isImportFailure ? "Reload the console" : "Error"}>
+      {isImportFailure ? (
+        <Empty icon={RefreshCw} title="This part of the console could not be loaded" action={reloadButton}>
           The server has been upgraded since you opened it, or cannot be reached.
         </Empty>
       ) : (
-        <Empty icon={TriangleAlert} title="The console could not show this page" action={reload}>
+        <Empty icon={TriangleAlert} title="The console could not show this page" action={reloadButton}>
           {messageOf(error)}
         </Empty>
       )}

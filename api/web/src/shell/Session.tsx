@@ -1,30 +1,30 @@
 import { useLocation } from "@tanstack/react-router";
 import { type ComponentType, type ReactNode, Suspense, useEffect } from "react";
 import { ActionHost } from "../actions";
-import { followEvents, followInstances, recheck, useAccess, useSession } from "../api";
+import { followEvents, followInstances, recheckSession, useAccess, useSession } from "../api";
 import { Loaded, Notifications } from "../ui";
 
-/** With `again`, a dialog over the page whose login has ended. */
-export type LoginPage = ComponentType<{ again?: boolean }>;
+/** The login page. With `isRelogin`, it is a dialog over the page whose login has ended. */
+export type LoginPage = ComponentType<{ isRelogin?: boolean }>;
 
-/** Shows the login page until there is an identity, and keeps the streams open while there is one. */
+/** Shows the login page until the user is logged in, and then keeps the event and instance streams open. */
 export function Session({ Login, children }: { Login: LoginPage; children: ReactNode }) {
-  const { server, identity, ended, error } = useSession();
-  const atLogin = useLocation({ select: ({ pathname }) => /^(\/ui)?\/login$/.test(pathname) });
-  const { canAnywhere, has } = useAccess();
-  const streams = !ended && !atLogin && canAnywhere("view");
-  const watches = streams && has("instance_watch");
-  useEffect(() => (streams ? followEvents() : undefined), [streams]);
-  useEffect(() => (watches ? followInstances() : undefined), [watches]);
+  const { server, identity, ended: hasLoginEnded, error } = useSession();
+  const isLoginPage = useLocation({ select: ({ pathname }) => /^(\/ui)?\/login$/.test(pathname) });
+  const { canAnywhere, hasExtension } = useAccess();
+  const shouldFollowEvents = !hasLoginEnded && !isLoginPage && canAnywhere("view");
+  const shouldFollowInstances = shouldFollowEvents && hasExtension("instance_watch");
+  useEffect(() => (shouldFollowEvents ? followEvents() : undefined), [shouldFollowEvents]);
+  useEffect(() => (shouldFollowInstances ? followInstances() : undefined), [shouldFollowInstances]);
   if (!server)
     return (
       <main className="page">
-        <Loaded query={{ data: undefined, error, refetch: recheck }}>{() => null}</Loaded>
+        <Loaded query={{ data: undefined, error, refetch: recheckSession }}>{() => null}</Loaded>
       </main>
     );
   return (
     <>
-      {identity && !atLogin ? (
+      {identity && !isLoginPage ? (
         <>
           {children}
           <ActionHost />
@@ -34,9 +34,9 @@ export function Session({ Login, children }: { Login: LoginPage; children: React
           <Login />
         </Suspense>
       )}
-      {ended && !atLogin && (
+      {hasLoginEnded && !isLoginPage && (
         <Suspense>
-          <Login again />
+          <Login isRelogin />
         </Suspense>
       )}
       <Notifications />

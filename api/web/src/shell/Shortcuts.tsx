@@ -1,6 +1,7 @@
 import { Dialog, Facts } from "../ui";
 
-const KEYS = [
+/** Each entry is an effect and its keys. */
+const SHORTCUTS = [
   ["Find an object, a page or an action", "Ctrl K"],
   ["Filter the table", "/"],
   ["Move between rows", "↑ ↓"],
@@ -15,7 +16,7 @@ const KEYS = [
 export function Shortcuts({ onClose }: { onClose: () => void }) {
   return (
     <Dialog title="Keyboard shortcuts" onClose={onClose}>
-      <Facts items={KEYS.map(([effect, keys]) => [effect, <kbd key={keys}>{keys}</kbd>])} />
+      <Facts items={SHORTCUTS.map(([effect, keys]) => [effect, <kbd key={keys}>{keys}</kbd>])} />
     </Dialog>
   );
 }

@@ -1,3 +1,4 @@
+// The menus in the top bar: project, theme and account.
 import {
   Check,
   ChevronsUpDown,
@@ -22,7 +23,7 @@ import {
 } from "react-aria-components";
 import { hasLogin, logOut, useAccess, useSession } from "../api";
 import {
-  BASE,
+  BASE_PATH,
   Button,
   capitalize,
   currentPath,
@@ -38,42 +39,42 @@ import {
 import type { NavEntry } from "./area";
 import { useProject } from "./project";
 
-const ALL = "All projects";
+const ALL_PROJECTS_LABEL = "All projects";
 
 export function ProjectSwitch({ nav }: { nav: NavEntry[] }) {
   const { projects } = useAccess();
-  const { project, all } = useProject();
-  const [open, setOpen] = useState(false);
-  const current = all ? ALL : project;
+  const { project, allProjects } = useProject();
+  const [isOpen, setIsOpen] = useState(false);
+  const currentLabel = allProjects ? ALL_PROJECTS_LABEL : project;
   if (projects.length === 0) return null;
-  const choose = (name: string) => {
-    // An object belongs to one project, so the switch leads to its list.
+  const chooseProject = (name: string) => {
+    // The open object belongs to the previous project, so switching leads to the list page above it.
     const page = nav.find(({ to }) => `${currentPath()}/`.startsWith(`${to}/`))?.to ?? "/";
-    navigate(`${page}?${new URLSearchParams(name === ALL ? { all: "1" } : { project: name, all: "" })}`);
-    setOpen(false);
+    navigate(`${page}?${new URLSearchParams(name === ALL_PROJECTS_LABEL ? { all: "1" } : { project: name, all: "" })}`);
+    setIsOpen(false);
   };
   return (
-    <DialogTrigger isOpen={open} onOpenChange={setOpen}>
+    <DialogTrigger isOpen={isOpen} onOpenChange={setIsOpen}>
       <Button className="project-switch" icon={FolderOpen}>
         <span className="visually-hidden">Project: </span>
         <span className="grow truncate">
-          <Text>{current}</Text>
+          <Text>{currentLabel}</Text>
         </span>
         <ChevronsUpDown />
       </Button>
       <Popover className="popover" placement="bottom start" offset={4} aria-label="Projects">
-        <Autocomplete filter={(name, typed) => name.toLowerCase().includes(typed.toLowerCase())}>
+        <Autocomplete filter={(name, searchText) => name.toLowerCase().includes(searchText.toLowerCase())}>
           <SearchField className="finder row" aria-label="Find a project" autoFocus>
             <Search />
             <Input placeholder="Find a project" />
           </SearchField>
           <List className="menu finder-list" aria-label="Projects">
-            {[...(projects.length > 1 ? [ALL] : []), ...projects].map((name) => (
-              <ListItem key={name} className="menu-item" textValue={name} onAction={() => choose(name)}>
+            {[...(projects.length > 1 ? [ALL_PROJECTS_LABEL] : []), ...projects].map((name) => (
+              <ListItem key={name} className="menu-item" textValue={name} onAction={() => chooseProject(name)}>
                 <span className="grow truncate">
                   <Text>{name}</Text>
                 </span>
-                {name === current && <Check />}
+                {name === currentLabel && <Check />}
               </ListItem>
             ))}
           </List>
@@ -106,12 +107,12 @@ export function ThemeMenu() {
   );
 }
 
-export function AccountMenu({ nav, onKeys }: { nav: NavEntry[]; onKeys: () => void }) {
+export function AccountMenu({ nav, onShowShortcuts }: { nav: NavEntry[]; onShowShortcuts: () => void }) {
   const { identity } = useSession();
   const name = identity?.name || identity?.id;
-  const leave = () =>
+  const logOutAndRedirect = () =>
     logOut().then(
-      () => location.assign(`${BASE}/login`),
+      () => location.assign(`${BASE_PATH}/login`),
       (error) => notify("Logging out failed", error),
     );
   const trigger = (
@@ -128,12 +129,12 @@ export function AccountMenu({ nav, onKeys }: { nav: NavEntry[]; onKeys: () => vo
         .map(({ label, icon, to }) => (
           <MenuItem key={to} label={label} icon={icon} onAction={() => navigate(to)} />
         ))}
-      <MenuItem label="Keyboard shortcuts" icon={Keyboard} onAction={onKeys} />
+      <MenuItem label="Keyboard shortcuts" icon={Keyboard} onAction={onShowShortcuts} />
       <MenuSeparator />
       <MenuItem
         label="Log out"
         icon={LogOut}
-        onAction={leave}
+        onAction={logOutAndRedirect}
         disabled={hasLogin() ? undefined : "The browser sends a client certificate"}
       />
     </Menu>

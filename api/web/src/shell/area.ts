@@ -1,60 +1,68 @@
+// The types with which an area, a directory of related pages, registers its routes, navigation entries and command
+// palette entries.
 import type { LucideIcon } from "lucide-react";
 import type { ComponentType } from "react";
-import { erase, type Offer, type Target } from "../actions";
-import type { Access, Need } from "../api";
+import { eraseTargetType, type OfferedAction, type Target } from "../actions";
+import type { Need, Permissions } from "../api";
 
-/** Who is shown a page or an entry. */
-export interface Gate {
-  /** Required on the server or in any project; of several, any one. */
+/** The conditions under which a page or a navigation entry is shown. */
+export interface Requirements {
+  /** A permission that is required on the server or in any project. With a list, any one of them suffices. */
   need?: Need | Need[];
+  /** The required entry of `api_extensions`. */
   extension?: string;
 }
 
-export function passes({ need, extension }: Gate, { canAnywhere, has }: Access): boolean {
-  return (!need || [need].flat().some(canAnywhere)) && (!extension || has(extension));
+export function meetsRequirements(
+  { need, extension }: Requirements,
+  { canAnywhere, hasExtension }: Permissions,
+): boolean {
+  return (!need || [need].flat().some(canAnywhere)) && (!extension || hasExtension(extension));
 }
 
-export interface PageRoute extends Gate {
+export interface PageRoute extends Requirements {
   /** Such as `/networks/$name`. */
   path: string;
   /** The module's default export is the page. */
   load: () => Promise<{ default: ComponentType }>;
   /** The page of `node/docs` that the help button opens, such as `instances.md#images`. */
   manual: string;
-  /** Pages that fit better, by the open tab or by the `$kind` in the path. */
+  /** More specific manual pages, by the open tab or by the `$kind` in the path. */
   manualByTab?: Record<string, string>;
-  /** Without the bars, as for a console in its own window. */
+  /** Omits the top bar and the side bar, as for a terminal in its own window. */
   bare?: boolean;
 }
 
+/** The headings of the side bar, in order. The first section has no heading. */
 export const SECTIONS = ["", "Compute", "Resources", "Cluster", "Administration"] as const;
 
-export interface NavEntry extends Gate {
+export interface NavEntry extends Requirements {
   label: string;
   to: string;
   icon: LucideIcon;
-  /** `account` puts it into the account menu instead of the side bar. */
+  /** With `account`, the entry is in the account menu instead of the side bar. */
   section: (typeof SECTIONS)[number] | "account";
 }
 
-/** An object that the palette finds, or only actions if it has no page. */
+/** An object that the command palette can find. An entry without a page (`to`) only contributes its actions. */
 export interface PaletteEntry {
-  /** "Network" */
+  /** The kind of object, such as "Network". */
   kind: string;
   icon: LucideIcon;
   label: string;
   to?: string;
-  /** Shown and searched: the project, addresses. */
+  /** Additional text that is shown and searched, such as the project or addresses. */
   detail?: string;
-  offers?: { target: Target; actions: readonly Offer<Target>[] };
+  /** The actions that the palette offers for the object. */
+  offers?: { target: Target; actions: readonly OfferedAction<Target>[] };
 }
 
-/** The `offers` of a palette entry. */
-export function offers<T extends Target>(target: T, actions: readonly Offer<NoInfer<T>>[]) {
-  return { target, actions: actions.map((action) => erase<T>(action)) };
+/** Builds the `offers` field of a palette entry. */
+export function paletteActions<T extends Target>(target: T, actions: readonly OfferedAction<NoInfer<T>>[]) {
+  return { target, actions: actions.map((action) => eraseTargetType<T>(action)) };
 }
 
-/** What a directory of pages adds to the console. It is part of the first load, so it imports its pages lazily. */
+/** What an area adds to the console. It is part of the initial bundle, so it must import its pages lazily. */
 export interface Area {
   routes: PageRoute[];
   nav?: NavEntry[];

@@ -1,4 +1,4 @@
-export { type Area, type Gate, offers, type PaletteEntry } from "./area";
+export { type Area, type PaletteEntry, paletteActions, type Requirements } from "./area";
 export { Logo } from "./Logo";
 export { ManualButton } from "./ManualButton";
 export { Forbidden, NotFound } from "./Problems";

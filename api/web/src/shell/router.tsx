@@ -1,24 +1,27 @@
+// Builds the router from the routes that the areas (directories of related pages) register.
 import { createRootRoute, createRoute, createRouter, Outlet, useLocation } from "@tanstack/react-router";
 import { type ComponentType, lazy, Suspense, useEffect } from "react";
 import { useAccess } from "../api";
-import { BASE, history, navigate, Skeleton } from "../ui";
-import { type Area, type PageRoute, passes } from "./area";
+import { BASE_PATH, history, navigate, Skeleton } from "../ui";
+import { type Area, meetsRequirements, type PageRoute } from "./area";
 import { Frame } from "./Frame";
 import { Crashed, Forbidden, NotFound } from "./Problems";
 import { useProject } from "./project";
 import { type LoginPage, Session } from "./Session";
 
-function guarded(route: PageRoute): () => React.ReactNode {
+/** Wraps a page in the checks of its API extension, its permission and the selected project. */
+function guardedPage(route: PageRoute): () => React.ReactNode {
   const Content = lazy(route.load);
   return function Guarded() {
-    const access = useAccess();
+    const permissions = useAccess();
     const { project } = useProject();
     const path = useLocation({ select: (location) => location.pathname });
-    if (route.extension && !access.has(route.extension)) return <NotFound />;
-    if (!passes(route, access)) return <Forbidden />;
-    const foreign = access.projects.length > 0 && !access.projects.includes(project) && !access.can("view");
-    if (route.need && foreign) return <Forbidden />;
-    // With the key, no input or terminal is carried over to another object.
+    if (route.extension && !permissions.hasExtension(route.extension)) return <NotFound />;
+    if (!meetsRequirements(route, permissions)) return <Forbidden />;
+    const isProjectForbidden =
+      permissions.projects.length > 0 && !permissions.projects.includes(project) && !permissions.can("view");
+    if (route.need && isProjectForbidden) return <Forbidden />;
+    // The key remounts the page, so that no form input or terminal is carried over to another object.
     return (
       <Suspense
         fallback={
@@ -33,15 +36,15 @@ function guarded(route: PageRoute): () => React.ReactNode {
   };
 }
 
-/** Opens the first page that the identity may see. */
-function start(areas: Area[]): ComponentType {
+/** Returns the component for `/`, which redirects to the first page that the identity may see. */
+function startPage(areas: Area[]): ComponentType {
   return function Start() {
-    const access = useAccess();
-    const first = areas
+    const permissions = useAccess();
+    const firstEntry = areas
       .flatMap((area) => area.nav ?? [])
-      .find((entry) => entry.section !== "account" && passes(entry, access));
-    useEffect(() => first && navigate(first.to, { replace: true }), [first]);
-    return first ? null : <Forbidden />;
+      .find((entry) => entry.section !== "account" && meetsRequirements(entry, permissions));
+    useEffect(() => firstEntry && navigate(firstEntry.to, { replace: true }), [firstEntry]);
+    return firstEntry ? null : <Forbidden />;
   };
 }
 
@@ -53,7 +56,7 @@ export function createConsole(areas: Area[], Login: LoginPage) {
       </Session>
     ),
   });
-  const framed = createRoute({
+  const framedLayout = createRoute({
     getParentRoute: () => root,
     id: "framed",
     component: () => (
@@ -62,7 +65,7 @@ export function createConsole(areas: Area[], Login: LoginPage) {
       </Frame>
     ),
   });
-  const bare = createRoute({
+  const bareLayout = createRoute({
     getParentRoute: () => root,
     id: "bare",
     component: () => (
@@ -71,22 +74,30 @@ export function createConsole(areas: Area[], Login: LoginPage) {
       </main>
     ),
   });
-  const Start = start(areas);
+  const Start = startPage(areas);
   const pages = areas.flatMap((area) => area.routes);
-  const under = (parent: typeof framed | typeof bare) =>
+  const routesUnder = (parent: typeof framedLayout | typeof bareLayout) =>
     pages
-      .filter((page) => Boolean(page.bare) === (parent === bare))
+      .filter((page) => Boolean(page.bare) === (parent === bareLayout))
       .map((page) =>
-        createRoute({ getParentRoute: () => parent, path: page.path, component: guarded(page), staticData: { page } }),
+        createRoute({
+          getParentRoute: () => parent,
+          path: page.path,
+          component: guardedPage(page),
+          staticData: { page },
+        }),
       );
-  const rest = [
-    createRoute({ getParentRoute: () => framed, path: "/", component: () => <Start /> }),
-    createRoute({ getParentRoute: () => framed, path: "$", component: NotFound }),
+  const fallbackRoutes = [
+    createRoute({ getParentRoute: () => framedLayout, path: "/", component: () => <Start /> }),
+    createRoute({ getParentRoute: () => framedLayout, path: "$", component: NotFound }),
   ];
   return createRouter({
-    routeTree: root.addChildren([framed.addChildren([...under(framed), ...rest]), bare.addChildren(under(bare))]),
+    routeTree: root.addChildren([
+      framedLayout.addChildren([...routesUnder(framedLayout), ...fallbackRoutes]),
+      bareLayout.addChildren(routesUnder(bareLayout)),
+    ]),
     history,
-    basepath: BASE,
+    basepath: BASE_PATH,
     defaultErrorComponent: Crashed,
     // Parameters are text; by default, the router would read them as JSON.
     parseSearch: (search) => Object.fromEntries(new URLSearchParams(search)),

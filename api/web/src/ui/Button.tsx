@@ -2,16 +2,16 @@ import type { LucideIcon } from "lucide-react";
 import type { ReactNode } from "react";
 import { Button as AriaButton, Tooltip, TooltipTrigger } from "react-aria-components";
 import { Link } from "./location";
-import { classes, safe } from "./Text";
+import { classes, escapeNode } from "./Text";
 
 export interface ButtonProps {
   children?: ReactNode;
   icon?: LucideIcon | undefined;
-  /** The name of a button that has only an icon. */
+  /** The accessible name and tooltip of a button that has only an icon. */
   label?: string | undefined;
   variant?: "primary" | "danger" | "quiet" | undefined;
   compact?: boolean | undefined;
-  /** A string is the reason, and is shown on hover and focus. */
+  /** A string gives the reason, which is shown on hover and focus. */
   disabled?: string | boolean | undefined;
   submit?: boolean;
   autoFocus?: boolean;
@@ -26,7 +26,7 @@ export function Button({ children, icon: Icon, label, variant, compact, disabled
   const content = (
     <>
       {Icon && <Icon />}
-      {safe(children)}
+      {escapeNode(children)}
     </>
   );
   if (to && !disabled)
@@ -36,7 +36,7 @@ export function Button({ children, icon: Icon, label, variant, compact, disabled
       </Link>
     );
   const hint = typeof disabled === "string" && disabled ? disabled : children ? undefined : label;
-  // A disabled button keeps its focus, so that its reason can be read.
+  // A disabled button stays focusable (`aria-disabled`), so that keyboard users can read the reason.
   return (
     <TooltipTrigger delay={400} closeDelay={0} isDisabled={!hint}>
       <AriaButton
@@ -49,7 +49,7 @@ export function Button({ children, icon: Icon, label, variant, compact, disabled
         {content}
       </AriaButton>
       <Tooltip className="tooltip" offset={6}>
-        {safe(hint)}
+        {escapeNode(hint)}
       </Tooltip>
     </TooltipTrigger>
   );

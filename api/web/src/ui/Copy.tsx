@@ -1,10 +1,11 @@
+// Components that copy text to the clipboard.
 import { Check, Copy, Terminal } from "lucide-react";
 import { Fragment, useState } from "react";
 import { Button } from "./Button";
 import { notify } from "./Feedback";
-import { visible } from "./format";
+import { escapeInvisible } from "./format";
 
-/** Returns whether the text is on the clipboard; reports it if not. */
+/** Copies text to the clipboard, and returns whether that succeeded. A failure is shown as a notification. */
 export async function copy(text: string): Promise<boolean> {
   try {
     await navigator.clipboard.writeText(text);
@@ -16,17 +17,26 @@ export async function copy(text: string): Promise<boolean> {
 }
 
 export function CopyButton({ text, label }: { text: string; label: string }) {
-  const [copied, setCopied] = useState(false);
-  const press = async () => {
-    setCopied(await copy(text));
-    setTimeout(() => setCopied(false), 1500);
+  const [isCopied, setIsCopied] = useState(false);
+  const copyText = async () => {
+    setIsCopied(await copy(text));
+    setTimeout(() => setIsCopied(false), 1500);
   };
   return (
-    <Button icon={copied ? Check : Copy} label={copied ? "Copied" : label} variant="quiet" compact onPress={press} />
+    <Button
+      icon={isCopied ? Check : Copy}
+      label={isCopied ? "Copied" : label}
+      variant="quiet"
+      compact
+      onPress={copyText}
+    />
   );
 }
 
-/** Browsers would break a line after the hyphens of an option. Not done for the commands of a large selection. */
+/**
+ * Prevents line breaks after the hyphens of a command-line option. Very long text, such as the commands of a bulk
+ * action, is left unchanged.
+ */
 function keepOptionsWhole(line: string) {
   if (line.length > 2000) return line;
   return [...line.matchAll(/( ?)(--[\w-]{1,30})|.[^ ]*/gs)].map(({ 0: part, 1: space, 2: option, index }) =>
@@ -47,7 +57,7 @@ export function Copyable({ text, label, command }: { text: string; label: string
     <div className="copyable" data-command={command}>
       {command && <Terminal />}
       <code tabIndex={text.length > 120 ? 0 : undefined}>
-        {command ? keepOptionsWhole(visible(text, true)) : visible(text, true)}
+        {command ? keepOptionsWhole(escapeInvisible(text, true)) : escapeInvisible(text, true)}
       </code>
       <CopyButton text={text} label={`Copy ${label}`} />
     </div>

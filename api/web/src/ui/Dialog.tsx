@@ -2,12 +2,12 @@ import { X } from "lucide-react";
 import type { ReactNode } from "react";
 import { Dialog as AriaDialog, Heading, Modal, ModalOverlay } from "react-aria-components";
 import { Button } from "./Button";
-import { classes, safe } from "./Text";
+import { classes, escapeNode } from "./Text";
 
 interface DialogProps {
   title: string;
   children: ReactNode;
-  /** Without it, the dialog cannot be closed. */
+  /** Without this callback, the dialog cannot be closed. */
   onClose?: () => void;
   /** Makes the dialog a form. */
   onSubmit?: () => void;
@@ -17,12 +17,15 @@ interface DialogProps {
   wide?: boolean | undefined;
 }
 
-/** A modal dialog; it is open while it is rendered. A click beside a form does not close it, which would lose the input. */
+/**
+ * A modal dialog, which is open while it is rendered. If it is a form, a click outside does not close it, so that no
+ * input is lost.
+ */
 export function Dialog({ title, children, onClose, onSubmit, buttons, foot, wide }: DialogProps) {
   const content = (
     <>
       <div className="dialog-head">
-        <Heading slot="title">{safe(title)}</Heading>
+        <Heading slot="title">{escapeNode(title)}</Heading>
         {onClose && <Button icon={X} label="Close dialog" variant="quiet" onPress={onClose} />}
       </div>
       <div className="dialog-body stack">{children}</div>
@@ -51,7 +54,9 @@ export function Dialog({ title, children, onClose, onSubmit, buttons, foot, wide
   );
 }
 
-/** A form that the browser does not send: the page's policy forbids that. */
+/**
+ * A form that calls `onSubmit` instead of being submitted by the browser, which the content security policy forbids.
+ */
 export function Form({
   onSubmit,
   children,

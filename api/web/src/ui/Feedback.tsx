@@ -1,10 +1,11 @@
+// Notices, empty and loading states, and notifications.
 import { CircleAlert, CircleCheck, Info, type LucideIcon, TriangleAlert, X } from "lucide-react";
 import type { ReactNode } from "react";
 import { createStore } from "../store";
 import { Button } from "./Button";
 import { messageOf } from "./format";
 import { withManualLinks } from "./manual-links";
-import { revealInDialog, safe } from "./Text";
+import { escapeNode, revealInDialog } from "./Text";
 
 const ICONS = { good: CircleCheck, info: Info, warning: TriangleAlert, bad: CircleAlert };
 
@@ -28,8 +29,8 @@ export function Notice({ tone = "info", title, children, action, onDismiss }: No
     >
       <Icon />
       <div className="grow">
-        {title && <strong>{safe(title)}</strong>}
-        {withManualLinks(safe(children, true))}
+        {title && <strong>{escapeNode(title)}</strong>}
+        {withManualLinks(escapeNode(children, true))}
       </div>
       {action}
       {onDismiss && <Button icon={X} label="Dismiss" variant="quiet" compact onPress={onDismiss} />}
@@ -37,7 +38,7 @@ export function Notice({ tone = "info", title, children, action, onDismiss }: No
   );
 }
 
-/** An error in its own words; nothing if there is none. */
+/** Shows an error's message, or nothing if there is no error. */
 export function ErrorNotice({ error, ...rest }: { error: unknown } & Omit<NoticeProps, "tone" | "children">) {
   return error ? (
     <Notice tone="bad" {...rest}>
@@ -46,7 +47,7 @@ export function ErrorNotice({ error, ...rest }: { error: unknown } & Omit<Notice
   ) : null;
 }
 
-/** Says what belongs here. `action` is a button, with its command. */
+/** The placeholder for an empty list or page. `action` is typically a button that creates the first object. */
 export function Empty({
   icon: Icon,
   title,
@@ -62,15 +63,15 @@ export function Empty({
     <div className="empty">
       {Icon && <Icon />}
       <div className="stack tight">
-        <strong>{safe(title)}</strong>
-        {children && <p>{safe(children)}</p>}
+        <strong>{escapeNode(title)}</strong>
+        {children && <p>{escapeNode(children)}</p>}
       </div>
       {action}
     </div>
   );
 }
 
-/** Appears after 200 ms, so that fast answers do not flicker. */
+/** A loading placeholder. It appears after 200 ms, so that fast responses cause no flicker. */
 export function Skeleton() {
   return (
     <div className="skeleton" role="status" aria-busy aria-label="Loading">
@@ -82,7 +83,7 @@ export function Skeleton() {
   );
 }
 
-/** Data that is being loaded; the result of a query is one. */
+/** Data that may still be loading, such as the result of a query. */
 export interface Loadable<T> {
   data: T | undefined;
   error?: unknown;

@@ -1,8 +1,9 @@
+// Form controls with labels, help texts and error messages.
 import { ChevronDown, Search } from "lucide-react";
 import { type ReactNode, type Ref, useId } from "react";
 import { ToggleButton, ToggleButtonGroup } from "react-aria-components";
-import { visible } from "./format";
-import { classes, revealInDialog, safe } from "./Text";
+import { escapeInvisible } from "./format";
+import { classes, escapeNode, revealInDialog } from "./Text";
 
 export interface FieldProps<V> {
   label: string;
@@ -27,24 +28,24 @@ function normalize(options: readonly Option[]) {
 /** Returns the attributes of a control, its label, and the help and error that describe it. */
 function useField<V>({ label, hideLabel, help, error, required, disabled, autoFocus }: FieldProps<V>) {
   const id = useId();
-  const described = classes(Boolean(help) && `${id}-help`, error && `${id}-error`) || undefined;
+  const describedBy = classes(Boolean(help) && `${id}-help`, error && `${id}-error`) || undefined;
   return {
-    control: { id, required, disabled, autoFocus, "aria-invalid": Boolean(error), "aria-describedby": described },
+    control: { id, required, disabled, autoFocus, "aria-invalid": Boolean(error), "aria-describedby": describedBy },
     label: (
       <label htmlFor={id} className={classes(hideLabel && "visually-hidden")}>
-        {visible(label)}
+        {escapeInvisible(label)}
       </label>
     ),
     notes: (
       <>
         {error && (
           <p id={`${id}-error`} ref={revealInDialog} className="field-error" role="alert">
-            {visible(error)}
+            {escapeInvisible(error)}
           </p>
         )}
         {help && (
           <p id={`${id}-help`} className="field-help">
-            {safe(help)}
+            {escapeNode(help)}
           </p>
         )}
       </>
@@ -57,7 +58,7 @@ interface TextProps extends FieldProps<string> {
   placeholder?: string | undefined;
   autoComplete?: string;
   mono?: boolean | undefined;
-  /** Makes it a text area of this height. */
+  /** Renders a text area with this many lines. */
   rows?: number | undefined;
   /** Values that are offered while typing. */
   suggestions?: readonly Option[] | undefined;
@@ -66,7 +67,7 @@ interface TextProps extends FieldProps<string> {
 export function TextField(props: TextProps) {
   const { control, label, notes } = useField(props);
   const { value, placeholder, rows, suggestions, autoComplete = "off" } = props;
-  const shared = {
+  const commonProps = {
     ...control,
     value,
     placeholder,
@@ -76,16 +77,20 @@ export function TextField(props: TextProps) {
     className: classes("input", props.mono && "mono"),
     onChange: (event: { target: { value: string } }) => props.onChange(event.target.value),
   };
-  const list = suggestions && `${control.id}-list`;
+  const datalistId = suggestions && `${control.id}-list`;
   return (
     <div className="field">
       {label}
-      {rows ? <textarea {...shared} rows={rows} /> : <input {...shared} type={props.type ?? "text"} list={list} />}
+      {rows ? (
+        <textarea {...commonProps} rows={rows} />
+      ) : (
+        <input {...commonProps} type={props.type ?? "text"} list={datalistId} />
+      )}
       {suggestions && (
-        <datalist id={list}>
+        <datalist id={datalistId}>
           {normalize(suggestions).map((o) => (
             <option key={o.value} value={o.value}>
-              {visible(o.label)}
+              {escapeInvisible(o.label)}
             </option>
           ))}
         </datalist>
@@ -95,13 +100,16 @@ export function TextField(props: TextProps) {
   );
 }
 
-/** `placeholder` names the empty value. A value that is not among the options is still shown. */
+/**
+ * A drop-down list. `placeholder` is the label of the empty value. A value that is not among the options is still
+ * shown.
+ */
 export function Select(props: FieldProps<string> & { options: readonly Option[]; placeholder?: string | undefined }) {
   const { control, label, notes } = useField(props);
   const options = normalize(props.options);
-  const lacks = (value: string) => !options.some((option) => option.value === value);
-  if (props.value && lacks(props.value)) options.push({ value: props.value, label: props.value });
-  if (lacks("") && (props.placeholder || !props.value))
+  const lacksOption = (value: string) => !options.some((option) => option.value === value);
+  if (props.value && lacksOption(props.value)) options.push({ value: props.value, label: props.value });
+  if (lacksOption("") && (props.placeholder || !props.value))
     options.unshift({ value: "", label: props.placeholder ?? "Choose…" });
   return (
     <div className="field">
@@ -115,7 +123,7 @@ export function Select(props: FieldProps<string> & { options: readonly Option[];
         >
           {options.map((option) => (
             <option key={option.value} value={option.value}>
-              {visible(option.label)}
+              {escapeInvisible(option.label)}
             </option>
           ))}
         </select>
@@ -137,19 +145,22 @@ export function Checkbox(props: FieldProps<boolean>) {
           checked={props.value}
           onChange={(event) => props.onChange(event.target.checked)}
         />
-        {visible(props.label)}
+        {escapeInvisible(props.label)}
       </label>
       {notes}
     </div>
   );
 }
 
-/** Any number of options, in the order in which they were chosen. */
+/** Selects any number of options. The value lists them in the order in which they were chosen. */
 export function CheckboxGroup(props: FieldProps<string[]> & { options: readonly Option[] }) {
   const { control, notes } = useField(props);
-  const { value: chosen, onChange } = props;
-  const known = normalize(props.options);
-  const options = [...known, ...normalize(chosen.filter((value) => !known.some((option) => option.value === value)))];
+  const { value: chosenValues, onChange } = props;
+  const knownOptions = normalize(props.options);
+  const options = [
+    ...knownOptions,
+    ...normalize(chosenValues.filter((value) => !knownOptions.some((option) => option.value === value))),
+  ];
   return (
     <fieldset className="field" disabled={props.disabled} aria-describedby={control["aria-describedby"]}>
       <legend>{props.label}</legend>
@@ -159,8 +170,12 @@ export function CheckboxGroup(props: FieldProps<string[]> & { options: readonly 
           <Checkbox
             key={value}
             label={label}
-            value={chosen.includes(value)}
-            onChange={(on) => onChange(on ? [...chosen, value] : chosen.filter((other) => other !== value))}
+            value={chosenValues.includes(value)}
+            onChange={(isChecked) =>
+              onChange(
+                isChecked ? [...chosenValues, value] : chosenValues.filter((chosenValue) => chosenValue !== value),
+              )
+            }
           />
         ))}
       </div>
@@ -185,7 +200,7 @@ export function FileField(props: FieldProps<File | null>) {
   );
 }
 
-type Plain = Pick<FieldProps<string>, "label" | "value" | "onChange">;
+type BasicFieldProps = Pick<FieldProps<string>, "label" | "value" | "onChange">;
 
 export function SearchField({
   label,
@@ -193,7 +208,7 @@ export function SearchField({
   onChange,
   ref,
   hint,
-}: Plain & { ref?: Ref<HTMLInputElement>; hint?: string }) {
+}: BasicFieldProps & { ref?: Ref<HTMLInputElement>; hint?: string }) {
   return (
     <span className="search">
       <Search />
@@ -212,8 +227,8 @@ export function SearchField({
   );
 }
 
-/** One of a few options, all in view: a range of time, a kind of view. */
-export function Segments({ label, value, onChange, options }: Plain & { options: readonly Option[] }) {
+/** A row of toggle buttons that selects one of a few options, such as a time range. */
+export function Segments({ label, value, onChange, options }: BasicFieldProps & { options: readonly Option[] }) {
   return (
     <ToggleButtonGroup
       className="segments"
@@ -224,7 +239,7 @@ export function Segments({ label, value, onChange, options }: Plain & { options:
     >
       {normalize(options).map((option) => (
         <ToggleButton key={option.value} id={option.value}>
-          {visible(option.label)}
+          {escapeInvisible(option.label)}
         </ToggleButton>
       ))}
     </ToggleButtonGroup>

@@ -8,8 +8,8 @@ import {
   Separator,
   SubmenuTrigger,
 } from "react-aria-components";
-import { visible } from "./format";
-import { classes, safe } from "./Text";
+import { escapeInvisible } from "./format";
+import { classes, escapeNode } from "./Text";
 
 /** A menu under `trigger`, which is a `Button`. The items are rendered only while it is open. */
 export function Menu({ trigger, children }: { trigger: ReactNode; children: ReactNode }) {
@@ -29,7 +29,7 @@ interface ItemProps {
   detail?: ReactNode;
   danger?: boolean | undefined;
   checked?: boolean;
-  /** The reason why it cannot be chosen. */
+  /** Disables the item. The text is shown as the reason. */
   disabled?: string | undefined;
   onAction?: () => void;
 }
@@ -47,8 +47,8 @@ export function MenuItem({ label, icon: Icon, detail, danger, checked, disabled,
         <>
           {Icon && <Icon />}
           <span className="grow">
-            {visible(label)}
-            {note && <small>{safe(note)}</small>}
+            {escapeInvisible(label)}
+            {note && <small>{escapeNode(note)}</small>}
           </span>
           {checked && <Check role="img" aria-label="chosen" />}
           {hasSubmenu && <ChevronRight />}

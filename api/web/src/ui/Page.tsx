@@ -1,22 +1,23 @@
+// The building blocks of a page's layout.
 import { Fragment, type ReactNode, Suspense, useEffect, useRef } from "react";
 import { Tabs as AriaTabs, Tab, TabList, TabPanel } from "react-aria-components";
 import { Skeleton } from "./Feedback";
-import { visible } from "./format";
+import { escapeInvisible } from "./format";
 import { href } from "./href";
 import { currentPath, Link, navigate, useSearchParam } from "./location";
 import { Badge } from "./Status";
-import { classes, None, safe } from "./Text";
+import { classes, escapeNode, None } from "./Text";
 
 /** An entry of a list that may be left out with `condition && entry`. */
 export type Maybe<T> = T | false | null | undefined | "";
 
-export function present<T>(entries: readonly Maybe<T>[]): T[] {
+export function withoutFalsy<T>(entries: readonly Maybe<T>[]): T[] {
   return entries.filter((entry): entry is T => Boolean(entry));
 }
 
 interface PageProps {
   title: string;
-  /** The pages above this one. */
+  /** Breadcrumbs: links to the parent pages. */
   crumbs?: { label: string; to: string }[];
   /** Beside the title: a `Status`, badges. */
   status?: ReactNode;
@@ -29,7 +30,7 @@ interface PageProps {
 /** The frame of every page. A child with the class `fill` takes the remaining height. */
 export function Page({ title, crumbs, status, description, actions, children }: PageProps) {
   useEffect(() => {
-    document.title = `${visible(title)} · Basalt`;
+    document.title = `${escapeInvisible(title)} · Basalt`;
   }, [title]);
   return (
     <div className="page">
@@ -46,10 +47,10 @@ export function Page({ title, crumbs, status, description, actions, children }: 
             </nav>
           )}
           <div className="row wrap">
-            <h1>{visible(title)}</h1>
+            <h1>{escapeInvisible(title)}</h1>
             {status}
           </div>
-          {description && <p className="muted">{safe(description)}</p>}
+          {description && <p className="muted">{escapeNode(description)}</p>}
         </div>
         {actions && <div className="row wrap">{actions}</div>}
       </div>
@@ -66,32 +67,35 @@ export interface TabSpec {
   content: ReactNode;
 }
 
-/** Tabs whose choice is in the URL, as `?tab=ID`. Changing it drops the search parameters, except those in `keep`. */
+/**
+ * Tabs whose selection is stored in the URL as `?tab=ID`. Switching tabs drops the page's search parameters, except
+ * those in `keep`.
+ */
 export function Tabs({ tabs, keep }: { tabs: Maybe<TabSpec>[]; keep?: Record<string, string | undefined> }) {
-  const shown = present(tabs);
-  const [wanted] = useSearchParam("tab");
-  const open = shown.find((tab) => tab.id === wanted) ?? shown[0];
-  const list = useRef<HTMLDivElement>(null);
+  const shownTabs = withoutFalsy(tabs);
+  const [tabParam] = useSearchParam("tab");
+  const openTab = shownTabs.find((tab) => tab.id === tabParam) ?? shownTabs[0];
+  const tabList = useRef<HTMLDivElement>(null);
   // On a narrow screen, the tab that a link names may be out of view.
   useEffect(() => {
-    if (wanted)
-      list.current?.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
-  }, [wanted]);
-  if (!open) return null;
-  const search = (tab: string) => href([], { ...keep, tab }).slice(1);
-  const choose = (id: string | number) => id !== open.id && navigate(currentPath() + search(String(id)));
+    if (tabParam)
+      tabList.current?.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
+  }, [tabParam]);
+  if (!openTab) return null;
+  const queryFor = (tab: string) => href([], { ...keep, tab }).slice(1);
+  const chooseTab = (id: string | number) => id !== openTab.id && navigate(currentPath() + queryFor(String(id)));
   return (
-    <AriaTabs className="tabs" selectedKey={open.id} onSelectionChange={choose} keyboardActivation="manual">
-      <TabList ref={list} className="tab-list" aria-label="Sections">
-        {shown.map(({ id, label, count }) => (
+    <AriaTabs className="tabs" selectedKey={openTab.id} onSelectionChange={chooseTab} keyboardActivation="manual">
+      <TabList ref={tabList} className="tab-list" aria-label="Sections">
+        {shownTabs.map(({ id, label, count }) => (
           <Tab key={id} id={id} className="tab">
             {label}
             {count ? <Badge>{count}</Badge> : null}
           </Tab>
         ))}
       </TabList>
-      <TabPanel key={open.id} id={open.id} className="tab-panel stack">
-        <Suspense fallback={<Skeleton />}>{open.content}</Suspense>
+      <TabPanel key={openTab.id} id={openTab.id} className="tab-panel stack">
+        <Suspense fallback={<Skeleton />}>{openTab.content}</Suspense>
       </TabPanel>
     </AriaTabs>
   );
@@ -112,7 +116,7 @@ export function Panel({
   return (
     <section className="panel">
       <div className="panel-head row wrap">
-        <h2 className="grow">{visible(title)}</h2>
+        <h2 className="grow">{escapeInvisible(title)}</h2>
         {actions}
       </div>
       <div className={classes("panel-body stack", flush && "flush")}>{children}</div>
@@ -120,32 +124,32 @@ export function Panel({
   );
 }
 
-/** Names and values. An empty value is shown as a dash. */
+/** A list of names and values. An empty value is shown as a dash. */
 export function Facts({ items, mono }: { items: Maybe<readonly [string, ReactNode]>[]; mono?: boolean }) {
   return (
     <dl className={classes("facts", mono && "mono")}>
-      {present(items).map(([name, value]) => (
+      {withoutFalsy(items).map(([name, value]) => (
         <Fragment key={name}>
-          <dt>{visible(name)}</dt>
-          <dd>{value || value === 0 ? safe(value) : <None />}</dd>
+          <dt>{escapeInvisible(name)}</dt>
+          <dd>{value || value === 0 ? escapeNode(value) : <None />}</dd>
         </Fragment>
       ))}
     </dl>
   );
 }
 
-/** One large figure. */
+/** Shows one key figure in large type. */
 export function Stat({ label, value, children }: { label: ReactNode; value: ReactNode; children?: ReactNode }) {
   return (
     <div className="panel stat">
-      <span className="muted">{safe(label)}</span>
-      <strong>{safe(value)}</strong>
-      {safe(children)}
+      <span className="muted">{escapeNode(label)}</span>
+      <strong>{escapeNode(value)}</strong>
+      {escapeNode(children)}
     </div>
   );
 }
 
-/** Children side by side while each gets `min` pixels, else below each other. */
+/** Places the children side by side if each gets at least `min` pixels, and otherwise below each other. */
 export function Columns({ min = 380, children }: { min?: number; children: ReactNode }) {
   return (
     <div className="columns" style={{ gridTemplateColumns: `repeat(auto-fit, minmax(min(${min}px, 100%), 1fr))` }}>

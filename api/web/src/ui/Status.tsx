@@ -1,10 +1,13 @@
+// Status indicators, badges, meters and progress bars.
 import type { ReactNode } from "react";
-import { count, visible } from "./format";
-import { safe } from "./Text";
+import { count, escapeInvisible } from "./format";
+import { escapeNode } from "./Text";
 
+/** The meaning of a status, which determines its colour and shape. */
 export type Tone = "good" | "neutral" | "busy" | "warning" | "bad" | "info";
 
 const RING = "M6 1.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9z";
+/** SVG paths, in a box of 12 by 12. */
 const SHAPES: Record<Tone, string> = {
   good: RING,
   neutral: "M2 2h8v8H2zM3.5 3.5v5h5v-5z",
@@ -14,14 +17,16 @@ const SHAPES: Record<Tone, string> = {
   info: "M2.5 2H5v8H2.5zM7 2h2.5v8H7z",
 };
 
-/** A state as a shape and a word, so that it does not depend on colour. `info` is the shape for "paused". */
+/**
+ * Shows a state as a shape and a word, so that it is readable without colour. The shape of `info` is the pause symbol.
+ */
 export function Status({ tone, children, title }: { tone: Tone; children: ReactNode; title?: string | undefined }) {
   return (
-    <span className="status" data-tone={tone} title={title ? visible(title) : undefined}>
+    <span className="status" data-tone={tone} title={title ? escapeInvisible(title) : undefined}>
       <svg viewBox="0 0 12 12" aria-hidden="true">
         <path d={SHAPES[tone]} fill="currentColor" fillRule="evenodd" />
       </svg>
-      <span className="truncate">{safe(children)}</span>
+      <span className="truncate">{escapeNode(children)}</span>
     </span>
   );
 }
@@ -29,15 +34,15 @@ export function Status({ tone, children, title }: { tone: Tone; children: ReactN
 export function Badge({ tone = "neutral", children }: { tone?: Tone; children: ReactNode }) {
   return (
     <span className="badge" data-tone={tone}>
-      {safe(children)}
+      {escapeNode(children)}
     </span>
   );
 }
 
-function Bar({ share, tone }: { share: number; tone: Tone }) {
+function Bar({ share: fraction, tone }: { share: number; tone: Tone }) {
   return (
     <span className="bar" data-tone={tone}>
-      <span style={{ width: `${Math.min(share, 1) * 100}%` }} />
+      <span style={{ width: `${Math.min(fraction, 1) * 100}%` }} />
     </span>
   );
 }
@@ -48,34 +53,36 @@ interface MeterProps {
   /** Without a limit, there is no bar. */
   max: number | null | undefined;
   format?: (value: number) => string;
-  /** For a table cell: only the value and a short bar. */
+  /** The compact form for a table cell: a short bar with the value, or with the value and the limit. */
   inline?: boolean | "with limit";
 }
 
-/** Use of a capacity or a quota. It changes colour at 80 % and at 95 %. */
+/** Shows the usage of a capacity or a quota. The bar changes colour at 80 % and at 95 %. */
 export function Meter({ label, value, max, format = count, inline }: MeterProps) {
-  const limited = typeof max === "number";
-  const share = limited && value > 0 ? value / max : 0;
-  const text = limited ? `${format(value)} of ${format(max)}` : format(value);
-  const bar = limited && <Bar share={share} tone={share >= 0.95 ? "bad" : share >= 0.8 ? "warning" : "info"} />;
-  const aria = limited && {
+  const hasLimit = typeof max === "number";
+  const fraction = hasLimit && value > 0 ? value / max : 0;
+  const text = hasLimit ? `${format(value)} of ${format(max)}` : format(value);
+  const bar = hasLimit && (
+    <Bar share={fraction} tone={fraction >= 0.95 ? "bad" : fraction >= 0.8 ? "warning" : "info"} />
+  );
+  const ariaProps = hasLimit && {
     role: "meter",
     "aria-label": label,
-    "aria-valuenow": Math.round(Math.min(share, 1) * 100),
+    "aria-valuenow": Math.round(Math.min(fraction, 1) * 100),
     "aria-valuetext": text,
   };
   if (inline)
     return (
-      <span className="meter inline" title={text} {...aria}>
+      <span className="meter inline" title={text} {...ariaProps}>
         {inline === true ? format(value) : text}
         {bar}
       </span>
     );
   return (
-    <div className="meter stack tight" {...aria}>
+    <div className="meter stack tight" {...ariaProps}>
       <span className="row">
-        <span className="grow truncate">{visible(label)}</span>
-        <span className="muted">{limited ? text : `${text}, no limit`}</span>
+        <span className="grow truncate">{escapeInvisible(label)}</span>
+        <span className="muted">{hasLimit ? text : `${text}, no limit`}</span>
       </span>
       {bar}
     </div>
@@ -84,13 +91,13 @@ export function Meter({ label, value, max, format = count, inline }: MeterProps)
 
 /** Work in progress. The bar appears if `text` contains a percentage. */
 export function Progress({ text }: { text: string }) {
-  const share = /(\d+(?:\.\d+)?) ?%/.exec(text)?.[1];
+  const percentage = /(\d+(?:\.\d+)?) ?%/.exec(text)?.[1];
   return (
     <div className="stack tight" role="status">
       <Status tone="busy" title={text}>
         {text}
       </Status>
-      {share && <Bar share={Number(share) / 100} tone="busy" />}
+      {percentage && <Bar share={Number(percentage) / 100} tone="busy" />}
     </div>
   );
 }

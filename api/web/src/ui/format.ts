@@ -1,22 +1,24 @@
-const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-const SPANS = [
+// Formats and parses sizes, durations, numbers and text for display.
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+/** Each entry is the length of a unit in seconds, and its symbol. */
+const TIME_UNITS = [
   [86400 * 365, "y"],
   [86400, "d"],
   [3600, "h"],
   [60, "min"],
 ] as const;
-const numbers = new Intl.NumberFormat("en");
+const numberFormat = new Intl.NumberFormat("en");
 
 /** Compares names as people do: `web2` comes before `web10`. */
 export const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
 export function bytes(value: number): string {
-  const power = Math.max(0, Math.min(Math.floor(Math.log2(Math.abs(value) || 1) / 10), UNITS.length - 1));
-  const scaled = value / 1024 ** power;
-  return `${Number(scaled.toFixed(scaled < 100 && power > 0 ? 1 : 0))} ${UNITS[power]}`;
+  const power = Math.max(0, Math.min(Math.floor(Math.log2(Math.abs(value) || 1) / 10), BYTE_UNITS.length - 1));
+  const scaledValue = value / 1024 ** power;
+  return `${Number(scaledValue.toFixed(scaledValue < 100 && power > 0 ? 1 : 0))} ${BYTE_UNITS[power]}`;
 }
 
-/** Reads a size of the configuration, such as `10GiB` or `500MB`. */
+/** Parses a size in the configuration's format, such as `10GiB` or `500MB`. */
 export function parseBytes(text: string): number | undefined {
   const match = /^(\d+(?:\.\d+)?) ?(?:([kKMGTPE])(i?))?B?$/.exec(text.trim());
   if (!match) return undefined;
@@ -26,28 +28,28 @@ export function parseBytes(text: string): number | undefined {
 
 export function duration(seconds: number): string {
   if (seconds > 0 && seconds < 1) return `${Math.round(seconds * 1000)} ms`;
-  const [span, unit] = SPANS.find(([span]) => seconds >= span) ?? [1, "s"];
-  return `${Math.floor(seconds / span)} ${unit}`;
+  const [unitSeconds, unit] = TIME_UNITS.find(([unitSeconds]) => seconds >= unitSeconds) ?? [1, "s"];
+  return `${Math.floor(seconds / unitSeconds)} ${unit}`;
 }
 
-export function percent(share: number): string {
-  return `${(share * 100).toFixed(share > 0 && share < 0.1 ? 1 : 0)}%`;
+export function percent(fraction: number): string {
+  return `${(fraction * 100).toFixed(fraction > 0 && fraction < 0.1 ? 1 : 0)}%`;
 }
 
-/** `3 snapshots`, or only the grouped digits without a noun. */
+/** Formats a count, such as `3 snapshots`. Without a noun, returns only the number, with digit grouping. */
 export function count(value: number, noun = "", plural = `${noun}s`): string {
-  return noun ? `${numbers.format(value)} ${value === 1 ? noun : plural}` : numbers.format(value);
+  return noun ? `${numberFormat.format(value)} ${value === 1 ? noun : plural}` : numberFormat.format(value);
 }
 
 export function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u2028\u2029\u200b\ufeff]/gu;
+const INVISIBLE_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029\u200b\ufeff]/gu;
 
-/** Replaces control and bidirectional characters with escapes, so that a text cannot pose as another. */
-export function visible(text: string, multiline = false): string {
-  return (multiline ? text.replaceAll("\r\n", "\n") : text).replace(HIDDEN, (character) => {
+/** Replaces control and bidirectional characters with escapes, so that one text cannot be disguised as another. */
+export function escapeInvisible(text: string, multiline = false): string {
+  return (multiline ? text.replaceAll("\r\n", "\n") : text).replace(INVISIBLE_CHARACTERS, (character) => {
     if (character === "\n") return multiline ? character : "\\n";
     if (character === "\t") return multiline ? character : "\\t";
     return `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;

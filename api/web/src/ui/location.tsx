@@ -1,23 +1,24 @@
+// Navigation, and state that is stored in the URL. A console path is a URL path without the `/ui` prefix.
 import { createBrowserHistory, useParams, useSearch } from "@tanstack/react-router";
 import type { ComponentProps, MouseEvent } from "react";
-import { safe } from "./Text";
+import { escapeNode } from "./Text";
 
-export const BASE = "/ui";
+export const BASE_PATH = "/ui";
 export const history = createBrowserHistory();
 
 /** Search parameters that every link keeps, unless it sets them itself. */
-const KEPT = ["project", "all"];
+const PRESERVED_PARAMS = ["project", "all"];
 
 type Search = Record<string, string | undefined>;
 
 /** Returns the URL of a console path such as `/networks?tab=acls`. */
 export function resolveHref(
   to: string,
-  from: Search = Object.fromEntries(new URLSearchParams(history.location.search)),
+  currentSearch: Search = Object.fromEntries(new URLSearchParams(history.location.search)),
 ) {
-  const url = new URL(BASE + to, window.location.origin);
-  for (const name of KEPT) {
-    if (!url.searchParams.has(name)) url.searchParams.set(name, from[name] ?? "");
+  const url = new URL(BASE_PATH + to, window.location.origin);
+  for (const name of PRESERVED_PARAMS) {
+    if (!url.searchParams.has(name)) url.searchParams.set(name, currentSearch[name] ?? "");
     if (!url.searchParams.get(name)) url.searchParams.delete(name);
   }
   return url.pathname + url.search;
@@ -29,10 +30,10 @@ export function navigate(to: string, { replace = false } = {}) {
 
 /** The path of the current page, without the base. */
 export function currentPath(): string {
-  return history.location.pathname.slice(BASE.length) || "/";
+  return history.location.pathname.slice(BASE_PATH.length) || "/";
 }
 
-/** Changes search parameters without an entry in the history. An empty value removes one. */
+/** Changes search parameters without adding a history entry. An empty value removes the parameter. */
 export function setSearch(changes: Search) {
   const search = new URLSearchParams(history.location.search);
   for (const [name, value] of Object.entries(changes)) {
@@ -42,10 +43,10 @@ export function setSearch(changes: Search) {
   history.replace(`${history.location.pathname}?${search}`.replace(/\?$/, ""));
 }
 
-/** State in the URL. */
+/** Like `useState`, but the value is stored in a search parameter of the URL. */
 export function useSearchParam(name: string, fallback = ""): [string, (value: string) => void] {
   const value: string | undefined = useSearch({ strict: false, select: (search: Search) => search[name] });
-  return [value ?? fallback, (next) => setSearch({ [name]: next === fallback ? "" : next })];
+  return [value ?? fallback, (newValue) => setSearch({ [name]: newValue === fallback ? "" : newValue })];
 }
 
 /** The segment `$name` of the route's path. */
@@ -55,16 +56,17 @@ export function useParam(name: string): string {
 
 /** A link to a page of the console. */
 export function Link({ to, children, onClick, ...rest }: { to: string } & ComponentProps<"a">) {
-  const [[project], [all]] = [useSearchParam("project"), useSearchParam("all")];
-  const follow = (event: MouseEvent<HTMLAnchorElement>) => {
+  const [project] = useSearchParam("project");
+  const [all] = useSearchParam("all");
+  const handleClick = (event: MouseEvent<HTMLAnchorElement>) => {
     onClick?.(event);
     if (rest.target || event.metaKey || event.ctrlKey || event.shiftKey || event.altKey) return;
     event.preventDefault();
     navigate(to);
   };
   return (
-    <a {...rest} href={resolveHref(to, { project, all })} onClick={follow}>
-      {safe(children)}
+    <a {...rest} href={resolveHref(to, { project, all })} onClick={handleClick}>
+      {escapeNode(children)}
     </a>
   );
 }

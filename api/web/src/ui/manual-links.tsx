@@ -1,20 +1,20 @@
 import type { ReactNode } from "react";
-import { BASE } from "./location";
+import { BASE_PATH } from "./location";
 
-/** Where messages say that the manual is, as in `basalt_types::manual`. */
+/** The directory that the server's messages give for the manual. It must match `basalt_types::manual`. */
 export const MANUAL_DIRECTORY = "/usr/share/doc/basalt/node/docs";
 
-const REFERENCE = new RegExp(`${MANUAL_DIRECTORY}/([a-z-]+\\.md)`);
+const MANUAL_PATH_PATTERN = new RegExp(`${MANUAL_DIRECTORY}/([a-z-]+\\.md)`);
 
 /** Returns the URL of a page of `node/docs`, such as `instances.md#images`. */
 export function manualHref(page = ""): string {
-  return `${BASE}/manual/${page.replace(".md", ".html")}`;
+  return `${BASE_PATH}/manual/${page.replace(".md", ".html")}`;
 }
 
 /** Turns the paths of manual pages in a message into links. */
 export function withManualLinks(message: ReactNode): ReactNode {
   if (typeof message !== "string") return message;
-  return message.split(REFERENCE).map((part, index) =>
+  return message.split(MANUAL_PATH_PATTERN).map((part, index) =>
     index % 2 ? (
       <a key={index} href={manualHref(part)} target="_blank" rel="noreferrer">
         {part} in the manual

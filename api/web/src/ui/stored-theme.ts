@@ -1,4 +1,4 @@
-// The theme that the user has chosen. Without React, as the manual uses it too.
+// The colour theme that the user has chosen. This file does not use React, because the manual imports it too.
 
 export type ThemeChoice = "system" | "light" | "dark";
 
@@ -6,9 +6,9 @@ export const THEME_KEY = "basalt.theme";
 export const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
 
 export function applyTheme() {
-  const stored = localStorage.getItem(THEME_KEY);
-  const choice: ThemeChoice = stored === "light" || stored === "dark" ? stored : "system";
-  const dark = choice === "system" ? systemIsDark.matches : choice === "dark";
-  document.documentElement.dataset.theme = dark ? "dark" : "light";
-  return { choice, dark } as const;
+  const storedChoice = localStorage.getItem(THEME_KEY);
+  const choice: ThemeChoice = storedChoice === "light" || storedChoice === "dark" ? storedChoice : "system";
+  const isDark = choice === "system" ? systemIsDark.matches : choice === "dark";
+  document.documentElement.dataset.theme = isDark ? "dark" : "light";
+  return { choice, dark: isDark } as const;
 }

@@ -11,7 +11,7 @@ export function setTheme(choice: ThemeChoice) {
   theme.set(applyTheme());
 }
 
-/** The current value of a design token such as `accent`, for what is drawn on a canvas. */
-export function token(name: string): string {
+/** Returns the current value of a design token (a CSS variable) such as `accent`, for drawing on a canvas. */
+export function designToken(name: string): string {
   return getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
 }

@@ -1,3 +1,4 @@
+// Actions on groups, roles, identities, API tokens and logins. `../define.ts` documents the properties of an action.
 import {
   Ban,
   CircleCheck,
@@ -33,7 +34,7 @@ const PROJECTS = optionsFrom(list("/1.0/projects", {}), ({ name }) => name);
 const groupFlags = (groups: string[]) => groups.map((group) => flag("group", group));
 const ifMatch = (etag: string | undefined) => (etag ? { "If-Match": etag } : {});
 
-/** A role in a project or, with an empty name, on the server. */
+/** Returns the permission for a role (`entitlement`) in a project or, if `project` is empty, on the whole server. */
 export function permission(project: string, entitlement: string): Schema<"Permission"> {
   return {
     entity_type: project ? "project" : "server",
@@ -47,7 +48,7 @@ export function projectOf({ entity_type, url }: Schema<"Permission">): string {
   return entity_type === "project" ? decodeURIComponent(url.replace(/.*\//, "")) : "";
 }
 
-const permissionWords = (project: string, role: string) => [...(project ? ["project", project] : ["server"]), role];
+const permissionArgs = (project: string, role: string) => [...(project ? ["project", project] : ["server"]), role];
 
 function roleFields({ scope, role }: { scope: string; role: string }, required: boolean) {
   const help =
@@ -65,7 +66,8 @@ function roleFields({ scope, role }: { scope: string; role: string }, required: 
   ] as const;
 }
 
-export function invitation(link: Schema<"Link">, user: string) {
+/** Describes an invitation link for the dialog that shows it once. */
+export function invitationSecret(link: Schema<"Link">, user: string) {
   return {
     label: "invitation link",
     value: link.url,
@@ -103,8 +105,8 @@ export const createGroup = onServer({
 
 type Group = Pick<Schema<"AuthGroup">, "name" | "description" | "permissions">;
 const onGroup = actionsOn<Group>();
-const viewer = permission("default", "viewer");
-const auditors = { name: "auditors", description: "", permissions: [viewer] };
+const exampleViewerRole = permission("default", "viewer");
+const exampleGroup = { name: "auditors", description: "", permissions: [exampleViewerRole] };
 
 export const grantRole = onGroup({
   label: "Grant role",
@@ -115,9 +117,9 @@ export const grantRole = onGroup({
   fields: (_, input) => [...roleFields(input, true)],
   request: ({ name }, { scope, role }) =>
     request("patch", "/1.0/auth/groups/{name}", { name }, { description: "", permissions: [permission(scope, role)] }),
-  command: ({ name }, { scope, role }) => ["auth", "group", "permission", "add", name, ...permissionWords(scope, role)],
+  command: ({ name }, { scope, role }) => ["auth", "group", "permission", "add", name, ...permissionArgs(scope, role)],
   done: ({ name }, { role }) => `Granted ${role} to ${name}`,
-  example: { target: auditors, input: { role: "viewer" } },
+  example: { target: exampleGroup, input: { role: "viewer" } },
 });
 
 export const revokeRole = actionsOn<Group & { revoked: Schema<"Permission">; etag?: string | undefined }>()({
@@ -128,10 +130,16 @@ export const revokeRole = actionsOn<Group & { revoked: Schema<"Permission">; eta
   title: ({ name, revoked }) => `Revoke ${revoked.entitlement} from ${name}`,
   confirm: () => ({ text: "The members lose it at once. Terminals that depend on it are closed." }),
   request: ({ name, description, permissions, revoked, etag }) => {
-    const kept = permissions.filter(
+    const remainingPermissions = permissions.filter(
       ({ url, entitlement }) => url !== revoked.url || entitlement !== revoked.entitlement,
     );
-    return request("put", "/1.0/auth/groups/{name}", { name }, { description, permissions: kept }, ifMatch(etag));
+    return request(
+      "put",
+      "/1.0/auth/groups/{name}",
+      { name },
+      { description, permissions: remainingPermissions },
+      ifMatch(etag),
+    );
   },
   command: ({ name, revoked }) => [
     "auth",
@@ -139,10 +147,10 @@ export const revokeRole = actionsOn<Group & { revoked: Schema<"Permission">; eta
     "permission",
     "remove",
     name,
-    ...permissionWords(projectOf(revoked), revoked.entitlement),
+    ...permissionArgs(projectOf(revoked), revoked.entitlement),
   ],
   done: ({ name, revoked }) => `Revoked ${revoked.entitlement} from ${name}`,
-  example: { target: { ...auditors, revoked: viewer } },
+  example: { target: { ...exampleGroup, revoked: exampleViewerRole } },
 });
 
 export const renameGroup = onGroup({
@@ -155,7 +163,7 @@ export const renameGroup = onGroup({
   command: ({ name }, input) => ["auth", "group", "rename", name, input.name],
   done: (_, { name }) => `Renamed the group to ${name}`,
   next: (_, { name }) => href(["access", "groups", name]),
-  example: { target: auditors, input: { name: "readers" } },
+  example: { target: exampleGroup, input: { name: "readers" } },
 });
 
 export const deleteGroup = onGroup({
@@ -173,7 +181,7 @@ export const deleteGroup = onGroup({
   command: ({ name }) => ["auth", "group", "delete", name],
   done: ({ name }) => `Deleted group ${name}`,
   next: () => "/access?tab=groups",
-  example: { target: auditors },
+  example: { target: exampleGroup },
 });
 
 export const inviteUser = onServer({
@@ -189,7 +197,7 @@ export const inviteUser = onServer({
   request: (_, input) => request("post", "/1.0/auth/identities/local", {}, input),
   command: (_, { name, groups }) => ["auth", "user", "create", name, ...groupFlags(groups)],
   done: (_, { name }) => `Created user ${name}`,
-  reveal: (link, _, { name }) => invitation(link, name),
+  reveal: (link, _, { name }) => invitationSecret(link, name),
   example: { target: {}, input: { name: "alice", groups: ["auditors"] } },
 });
 
@@ -217,15 +225,25 @@ export const addClient = onServer({
 
 type Identity = Pick<Schema<"Identity">, "authentication_method" | "id" | "name" | "groups" | "disabled">;
 const onIdentity = actionsOn<Identity>();
-const alice = { authentication_method: "local", id: "alice", name: "alice", groups: ["auditors"], disabled: false };
-const reference = ({ authentication_method, id }: Identity) => `${authentication_method}/${id}`;
+const exampleIdentity = {
+  authentication_method: "local",
+  id: "alice",
+  name: "alice",
+  groups: ["auditors"],
+  disabled: false,
+};
+const identityArg = ({ authentication_method, id }: Identity) => `${authentication_method}/${id}`;
 
-/** The routes of the four methods are the same but for one segment. */
+/** The routes of the four authentication methods differ only in the `method` segment. */
 export function identityUrl(method: string, id: string): string {
   return `/1.0/auth/identities/${encodeURIComponent(method)}/${encodeURIComponent(id)}`;
 }
 
-function change(method: "patch" | "put" | "delete", identity: Identity, body?: Schema<"IdentityPut">): ApiRequest {
+function identityRequest(
+  method: "patch" | "put" | "delete",
+  identity: Identity,
+  body?: Schema<"IdentityPut">,
+): ApiRequest {
   return { method, url: identityUrl(identity.authentication_method, identity.id), ...(body && { body }) };
 }
 
@@ -243,10 +261,10 @@ export const joinGroup = onIdentity({
       options: optionsFrom(list("/1.0/auth/groups", {}), ({ name }) => !groups.includes(name) && name),
     },
   ],
-  request: (identity, { group }) => change("patch", identity, { groups: [group] }),
-  command: (identity, { group }) => ["auth", "identity", "group", "add", reference(identity), group],
+  request: (identity, { group }) => identityRequest("patch", identity, { groups: [group] }),
+  command: (identity, { group }) => ["auth", "identity", "group", "add", identityArg(identity), group],
   done: ({ name }, { group }) => `Added ${name} to ${group}`,
-  example: { target: alice, input: { group: "staff" } },
+  example: { target: exampleIdentity, input: { group: "staff" } },
 });
 
 export const leaveGroup = actionsOn<Identity & { group: string; etag?: string | undefined }>()({
@@ -256,13 +274,13 @@ export const leaveGroup = actionsOn<Identity & { group: string; etag?: string | 
   danger: true,
   title: ({ name, group }) => `Remove ${name} from ${group}`,
   confirm: () => ({ text: "The identity loses the roles of this group at once." }),
-  request: (member) => ({
-    ...change("put", member, { groups: member.groups.filter((group) => group !== member.group) }),
-    headers: ifMatch(member.etag),
+  request: (membership) => ({
+    ...identityRequest("put", membership, { groups: membership.groups.filter((group) => group !== membership.group) }),
+    headers: ifMatch(membership.etag),
   }),
-  command: (member) => ["auth", "identity", "group", "remove", reference(member), member.group],
+  command: (membership) => ["auth", "identity", "group", "remove", identityArg(membership), membership.group],
   done: ({ name, group }) => `Removed ${name} from ${group}`,
-  example: { target: { ...alice, group: "auditors" } },
+  example: { target: { ...exampleIdentity, group: "auditors" } },
 });
 
 export const resetUser = onIdentity({
@@ -279,8 +297,8 @@ export const resetUser = onIdentity({
   request: ({ id }, input) => request("post", "/1.0/auth/identities/local/{name}/reset", { name: id }, input),
   command: ({ id }, { totp }) => ["auth", "user", "reset", id, flag("totp", totp)],
   done: ({ name }) => `Reset the password of ${name}`,
-  reveal: (link, { name }) => invitation(link, name),
-  example: { target: alice, input: { totp: true } },
+  reveal: (link, { name }) => invitationSecret(link, name),
+  example: { target: exampleIdentity, input: { totp: true } },
 });
 
 export const disableIdentity = onIdentity({
@@ -290,10 +308,10 @@ export const disableIdentity = onIdentity({
   danger: true,
   applies: ({ disabled }) => !disabled,
   confirm: () => ({ text: "Its logins end. It and the tokens that it made are refused until you enable it again." }),
-  request: (identity) => change("patch", identity, { disabled: true }),
-  command: (identity) => ["auth", "identity", "disable", reference(identity)],
+  request: (identity) => identityRequest("patch", identity, { disabled: true }),
+  command: (identity) => ["auth", "identity", "disable", identityArg(identity)],
   done: ({ name }) => `Disabled ${name}`,
-  example: { target: alice },
+  example: { target: exampleIdentity },
 });
 
 export const enableIdentity = onIdentity({
@@ -301,10 +319,10 @@ export const enableIdentity = onIdentity({
   icon: CircleCheck,
   need: "tenancy",
   applies: ({ disabled }) => disabled,
-  request: (identity) => change("patch", identity, { disabled: false }),
-  command: (identity) => ["auth", "identity", "enable", reference(identity)],
+  request: (identity) => identityRequest("patch", identity, { disabled: false }),
+  command: (identity) => ["auth", "identity", "enable", identityArg(identity)],
   done: ({ name }) => `Enabled ${name}`,
-  example: { target: { ...alice, disabled: true } },
+  example: { target: { ...exampleIdentity, disabled: true } },
 });
 
 export const deleteIdentity = onIdentity({
@@ -318,11 +336,11 @@ export const deleteIdentity = onIdentity({
     lost: ["Its credentials, groups and logins", "The API tokens that it made"],
     typed: true,
   }),
-  request: (identity) => change("delete", identity),
-  command: (identity) => ["auth", "identity", "delete", reference(identity)],
+  request: (identity) => identityRequest("delete", identity),
+  command: (identity) => ["auth", "identity", "delete", identityArg(identity)],
   done: ({ name }) => `Deleted ${name}`,
   next: () => "/access",
-  example: { target: alice },
+  example: { target: exampleIdentity },
 });
 
 const subnetsOf = (text: string) => text.split(/[\s,]+/).filter(Boolean);
@@ -384,10 +402,10 @@ export const deleteToken = onIdentity({
   title: ({ name }) => `Delete token ${name}`,
   applies: ({ authentication_method }) => authentication_method === "bearer",
   confirm: () => ({ text: "Programs that use it are refused at once.", typed: true }),
-  request: (token) => change("delete", token),
+  request: (token) => identityRequest("delete", token),
   command: ({ id }) => ["auth", "token", "delete", id],
   done: ({ name }) => `Deleted token ${name}`,
-  example: { target: { ...alice, authentication_method: "bearer", id: "billing", name: "billing" } },
+  example: { target: { ...exampleIdentity, authentication_method: "bearer", id: "billing", name: "billing" } },
 });
 
 export const endLogin = actionsOn<Pick<Schema<"Login">, "id" | "name" | "current">>()({
@@ -425,9 +443,9 @@ export const mapProviderGroup = onServer({
   example: { target: {}, input: { name: "staff", groups: ["auditors"] } },
 });
 
-const onMapping = actionsOn<{ name: string }>();
+const onProviderGroup = actionsOn<{ name: string }>();
 
-export const extendProviderGroup = onMapping({
+export const extendProviderGroup = onProviderGroup({
   label: "Add group",
   icon: Plus,
   need: "cluster",
@@ -441,7 +459,7 @@ export const extendProviderGroup = onMapping({
   example: { target: { name: "staff" }, input: { group: "readers" } },
 });
 
-export const deleteProviderGroup = onMapping({
+export const deleteProviderGroup = onProviderGroup({
   label: "Delete",
   icon: Trash2,
   need: "cluster",

@@ -1,4 +1,4 @@
-// The commands of these actions ask for the secrets on the terminal.
+// Actions on the user's own account. Their commands prompt for the passwords and codes on the terminal.
 import { KeyRound, ShieldOff } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 

@@ -1,22 +1,33 @@
+// The action that creates an instance, and the conversion of its form into a request.
 import { Plus } from "lucide-react";
-import { actionsOn, filled, flag, list, optionsFrom, pairs, request, type Schema } from "../define.ts";
+import {
+  actionsOn,
+  flag,
+  keyValueArgs,
+  list,
+  optionsFrom,
+  request,
+  type Schema,
+  withoutEmptyValues,
+} from "../define.ts";
 import { fromYaml } from "../editor/draft.ts";
 import { imageField, imageSource } from "./image-source.ts";
 
 type Keys = Record<string, string>;
 
-export interface Creation {
+/** The target of the action: the project, and the settings that the chosen profiles provide. */
+export interface CreationTarget {
   project: string;
   /** The pool of the root disk in the chosen profiles. */
   pool: string;
-  /** The devices of those profiles. */
+  /** The devices of the chosen profiles. */
   devices?: Record<string, Keys>;
-  /** What else they give an instance, by field. */
+  /** The values that the chosen profiles provide, by form field. They are shown as placeholders. */
   inherited?: Partial<Record<"cpu" | "memory" | "size" | "network", string | undefined>>;
 }
 
-/** A later profile overrides an earlier one. */
-export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "config" | "devices">[]): Creation {
+/** Merges the chosen profiles. A later profile overrides an earlier one. */
+export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "config" | "devices">[]): CreationTarget {
   const keys = Object.fromEntries(profiles.flatMap(({ config }) => Object.entries(config)));
   const devices = Object.fromEntries(profiles.flatMap((profile) => Object.entries(profile.devices)));
   const root = Object.values(devices).find(({ path }) => path === "/");
@@ -29,8 +40,9 @@ export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "con
   return { project, pool: root?.pool ?? "", devices: { ...devices, ...(root && { root }) }, inherited };
 }
 
-const none: Keys = {};
+const NO_KEYS: Keys = {};
 
+/** The initial values of the form. */
 export const INITIAL = {
   name: "",
   type: "container",
@@ -47,59 +59,64 @@ export const INITIAL = {
   description: "",
   start: true as boolean,
   ephemeral: false as boolean,
-  config: none,
+  config: NO_KEYS,
   yaml: "",
 };
 
 export type CreationInput = typeof INITIAL;
 
-const fromProfiles = (value: string | undefined) => (value ? `${value} (from the profiles)` : undefined);
+const inheritedPlaceholder = (value: string | undefined) => (value ? `${value} (from the profiles)` : undefined);
 const isVm = ({ type }: CreationInput) => type === "virtual-machine";
 const sourceOf = (input: CreationInput) => (input.source === "iso" && !isVm(input) ? "image" : input.source);
-const poolOf = (target: Creation, input: CreationInput) => input.pool || (input.size ? target.pool : "");
+const poolOf = (target: CreationTarget, input: CreationInput) => input.pool || (input.size ? target.pool : "");
 
-function keysOf({ cpu, memory, config }: CreationInput): Keys {
-  return { ...filled(config), ...filled({ "limits.cpu": cpu, "limits.memory": memory }) };
+function configOf({ cpu, memory, config }: CreationInput): Keys {
+  return { ...withoutEmptyValues(config), ...withoutEmptyValues({ "limits.cpu": cpu, "limits.memory": memory }) };
 }
 
-/** Reads the YAML that the fields of the form override. Throws if it is not valid. */
-export function baseOf(yaml: string): Pick<Schema<"InstancePost">, "config" | "devices"> {
+/** Parses the form's YAML field, whose values the other fields override. Throws if the YAML is invalid. */
+export function parseBaseYaml(yaml: string): Pick<Schema<"InstancePost">, "config" | "devices"> {
   return yaml.trim() ? fromYaml(yaml, ["config", "devices"]) : {};
 }
 
-/** A device of the instance replaces the whole device of a profile. So one without a type gets its other keys from there. */
-function inherit(own: Keys, ofProfile: Keys = {}): Keys {
-  if (own.type) return own;
-  const { nictype: _nictype, parent: _parent, ...unconnected } = ofProfile;
-  return { ...(own.network ? unconnected : ofProfile), ...own };
+/**
+ * An instance's device replaces the profile's device of the same name completely. A device without a type is therefore
+ * completed with the keys of the profile's device.
+ */
+function inheritDeviceKeys(instanceDevice: Keys, profileDevice: Keys = {}): Keys {
+  if (instanceDevice.type) return instanceDevice;
+  const { nictype: _nictype, parent: _parent, ...withoutHostInterface } = profileDevice;
+  return { ...(instanceDevice.network ? withoutHostInterface : profileDevice), ...instanceDevice };
 }
 
-export function creationBody(target: Creation, input: CreationInput): Schema<"InstancePost"> {
+export function creationBody(target: CreationTarget, input: CreationInput): Schema<"InstancePost"> {
   const { name, description, start, ephemeral, profiles, network, size, iso } = input;
-  const [base, pool] = [baseOf(input.yaml), poolOf(target, input)];
+  const base = parseBaseYaml(input.yaml);
+  const pool = poolOf(target, input);
   const devices = { ...base.devices };
   if (network) devices.eth0 = { ...devices.eth0, network };
-  if (pool) devices.root = { ...devices.root, pool, ...filled({ size }) };
-  for (const [name, keys] of Object.entries(devices)) devices[name] = inherit(keys, target.devices?.[name]);
+  if (pool) devices.root = { ...devices.root, pool, ...withoutEmptyValues({ size }) };
+  for (const [name, keys] of Object.entries(devices)) devices[name] = inheritDeviceKeys(keys, target.devices?.[name]);
   if (network) devices.eth0 = { ...devices.eth0, type: "nic", name: "eth0" };
   if (pool) devices.root = { ...devices.root, type: "disk", path: "/" };
-  // At equal priority, the firmware tries the root disk first, and so the CD only until a system is installed.
+  // At equal priority, the firmware tries the root disk first. It therefore boots the ISO only until a system is
+  // installed.
   if (sourceOf(input) === "iso")
     devices.setup = { type: "disk", pool: pool || target.pool, source: iso, "boot.priority": "0" };
   return {
     ...{ name, description, start, ephemeral, profiles, devices },
     type: isVm(input) ? "virtual-machine" : "container",
     source: sourceOf(input) === "image" ? imageSource(input.image) : { type: "none" },
-    config: { ...base.config, ...keysOf(input) },
+    config: { ...base.config, ...configOf(input) },
   };
 }
 
-const PROFILE_DEVICES = {
+const EXAMPLE_PROFILE_DEVICES = {
   root: { type: "disk", path: "/", pool: "default", size: "9GiB", "limits.max": "50MB" },
   eth0: { type: "nic", nictype: "bridged", parent: "br0", "security.mac_filtering": "true" },
 };
 
-export const createInstance = actionsOn<Creation>()({
+export const createInstance = actionsOn<CreationTarget>()({
   label: "Create instance",
   icon: Plus,
   need: "edit",
@@ -142,35 +159,35 @@ export const createInstance = actionsOn<Creation>()({
       half: true,
       key: "limits.cpu",
       label: "CPUs",
-      placeholder: fromProfiles(inherited?.cpu) ?? "Default",
+      placeholder: inheritedPlaceholder(inherited?.cpu) ?? "Default",
     },
     {
       name: "memory",
       half: true,
       key: "limits.memory",
       label: "Memory",
-      placeholder: fromProfiles(inherited?.memory) ?? "Default",
+      placeholder: inheritedPlaceholder(inherited?.memory) ?? "Default",
       help: "Such as 2GiB",
     },
     {
       name: "size",
       half: true,
       label: "Root disk size",
-      placeholder: fromProfiles(inherited?.size) ?? "Default",
+      placeholder: inheritedPlaceholder(inherited?.size) ?? "Default",
       help: "Such as 20GiB",
     },
     {
       name: "pool",
       half: true,
       label: "Storage pool",
-      placeholder: fromProfiles(pool) ?? "Choose…",
+      placeholder: inheritedPlaceholder(pool) ?? "Choose…",
       options: optionsFrom(list("/1.0/storage-pools", {}), ({ name }) => name),
     },
     {
       name: "network",
       half: true,
       label: "Network",
-      placeholder: fromProfiles(inherited?.network) ?? "None",
+      placeholder: inheritedPlaceholder(inherited?.network) ?? "None",
       options: optionsFrom(list("/1.0/networks", { project }), ({ name, managed }) => managed && name),
     },
     {
@@ -207,7 +224,7 @@ export const createInstance = actionsOn<Creation>()({
     input.name,
     sourceOf(input) === "iso" ? flag("iso", input.iso) : flag("empty", sourceOf(input) === "empty"),
     flag("vm", isVm(input)),
-    ...pairs(keysOf(input)).map((pair) => flag("config", pair)),
+    ...keyValueArgs(configOf(input)).map((pair) => flag("config", pair)),
     flag("storage", poolOf(target, input)),
     flag("device", input.size && `root,size=${input.size}`),
     flag("network", input.network),
@@ -220,8 +237,8 @@ export const createInstance = actionsOn<Creation>()({
   stdin: (_, { yaml }) => (yaml.trim() ? yaml : undefined),
   done: (_, { name, start }) => `${start ? "Launched" : "Created"} ${name}`,
   example: {
-    target: { project: "default", pool: "default", devices: PROFILE_DEVICES },
-    reads: { "/1.0/profiles/default": { devices: {} }, "/1.0/profiles/base": { devices: PROFILE_DEVICES } },
+    target: { project: "default", pool: "default", devices: EXAMPLE_PROFILE_DEVICES },
+    reads: { "/1.0/profiles/default": { devices: {} }, "/1.0/profiles/base": { devices: EXAMPLE_PROFILE_DEVICES } },
     input: {
       name: "web2",
       image: "images:debian/12",

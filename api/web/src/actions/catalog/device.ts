@@ -1,29 +1,30 @@
+// Actions that add, edit and remove the devices of an instance or a profile.
 import { Pencil, Plus, Trash2 } from "lucide-react";
-import { type ApiRequest, actionsOn, Conflict, filled, pairs } from "../define.ts";
+import { type ApiRequest, actionsOn, Conflict, keyValueArgs, withoutEmptyValues } from "../define.ts";
 
 type Keys = Record<string, string>;
 
-/** An instance or a profile, as it was read. */
-export interface DeviceOwner {
+/** The instance or profile that has the devices, as it was last read from the server. */
+export interface DeviceParent {
   kind: "instance" | "profile";
-  owner: string;
+  parentName: string;
   project: string;
   url: string;
-  /** All that its `PUT` takes. */
+  /** The fields of the instance or profile that a `PUT` accepts. */
   document: { devices: Record<string, Keys> };
   /** The names of the devices that come from profiles. */
   inheritedNames?: string[];
 }
 
-export interface DeviceTarget extends DeviceOwner {
+export interface DeviceTarget extends DeviceParent {
   name: string;
   keys: Keys;
-  /** Whether it comes from a profile. */
+  /** Whether the device comes from a profile. */
   inherited: boolean;
 }
 
 /** The keys that a device of each type usually needs. */
-const USUAL: Record<string, string[]> = {
+const USUAL_KEYS: Record<string, string[]> = {
   disk: ["pool", "source", "path"],
   nic: ["network"],
   proxy: ["listen", "connect"],
@@ -35,108 +36,118 @@ const USUAL: Record<string, string[]> = {
   "unix-block": ["source", "path"],
 };
 
+/** The name under which `/1.0/metadata/configuration` lists the keys of a device type. */
 const entityOf = (type = "") => `device-${type.startsWith("unix-") ? "unix-char-block" : type}`;
-const noun = ({ kind }: DeviceOwner) => [kind === "instance" ? "config" : "profile", "device"];
-const usual = (type: string): Keys => Object.fromEntries((USUAL[type] ?? []).map((key) => [key, ""]));
+const commandPrefix = ({ kind }: DeviceParent) => [kind === "instance" ? "config" : "profile", "device"];
+const emptyUsualKeys = (type: string): Keys => Object.fromEntries((USUAL_KEYS[type] ?? []).map((key) => [key, ""]));
 
-const isSame = (a: Keys | undefined, b: Keys | undefined) =>
+const haveSameKeys = (a: Keys | undefined, b: Keys | undefined) =>
   Boolean(a) === Boolean(b) && Object.keys({ ...a, ...b }).every((key) => a?.[key] === b?.[key]);
 
-function add({ url, document }: DeviceOwner, name: string, keys: Keys): ApiRequest {
+function addRequest({ url, document }: DeviceParent, name: string, keys: Keys): ApiRequest {
   const body = { devices: { [name]: keys } };
   const revise: ApiRequest["revise"] = ({ devices }) => {
-    if (!isSame(devices[name], document.devices[name])) throw new Conflict(`somebody has just set the device ${name}`);
+    if (!haveSameKeys(devices[name], document.devices[name]))
+      throw new Conflict(`somebody has just set the device ${name}`);
     return body;
   };
   return { method: "patch", url, body, revise };
 }
 
-/** Applies the changes from `shown` to `mine` to the keys that a device has now. */
-function mergeKeys(name: string, shown: Keys, mine: Keys, theirs: Keys): Keys {
-  if (theirs.type !== shown.type) throw new Conflict(`somebody has replaced the device ${name}`);
-  const merged = { ...theirs };
-  for (const key of Object.keys({ ...shown, ...mine })) {
-    if (mine[key] === shown[key]) continue;
-    if (theirs[key] !== shown[key] && theirs[key] !== mine[key])
-      throw new Conflict(`somebody has ${theirs[key] ? `set ${key} to “${theirs[key]}”` : `removed ${key}`} meanwhile`);
-    merged[key] = mine[key] ?? "";
+/**
+ * Applies the user's changes (from `originalKeys` to `editedKeys`) to the keys that the server has now. Throws a
+ * `Conflict` if another client has changed the same key.
+ */
+function mergeKeys(name: string, originalKeys: Keys, editedKeys: Keys, currentKeys: Keys): Keys {
+  if (currentKeys.type !== originalKeys.type) throw new Conflict(`somebody has replaced the device ${name}`);
+  const mergedKeys = { ...currentKeys };
+  for (const key of Object.keys({ ...originalKeys, ...editedKeys })) {
+    if (editedKeys[key] === originalKeys[key]) continue;
+    if (currentKeys[key] !== originalKeys[key] && currentKeys[key] !== editedKeys[key])
+      throw new Conflict(
+        `somebody has ${currentKeys[key] ? `set ${key} to “${currentKeys[key]}”` : `removed ${key}`} meanwhile`,
+      );
+    mergedKeys[key] = editedKeys[key] ?? "";
   }
-  return filled(merged);
+  return withoutEmptyValues(mergedKeys);
 }
 
-function edit({ url, name, keys: shown, inherited }: DeviceTarget, mine: Keys): ApiRequest {
-  const revise: ApiRequest["revise"] = (current) => {
-    const theirs = current.devices[name] ?? (inherited ? current.expanded_devices?.[name] : undefined);
-    if (!theirs) throw new Conflict(`somebody has removed the device ${name}`);
-    return { devices: { [name]: mergeKeys(name, shown, mine, theirs) } };
+function editRequest({ url, name, keys: originalKeys, inherited }: DeviceTarget, editedKeys: Keys): ApiRequest {
+  const revise: ApiRequest["revise"] = (currentObject) => {
+    const currentKeys = currentObject.devices[name] ?? (inherited ? currentObject.expanded_devices?.[name] : undefined);
+    if (!currentKeys) throw new Conflict(`somebody has removed the device ${name}`);
+    return { devices: { [name]: mergeKeys(name, originalKeys, editedKeys, currentKeys) } };
   };
-  return { method: "patch", url, body: { devices: { [name]: mine } }, revise };
+  return { method: "patch", url, body: { devices: { [name]: editedKeys } }, revise };
 }
 
-function remove({ url, document, name, keys }: DeviceTarget): ApiRequest {
-  const without = (object: DeviceOwner["document"]) => ({
+function removeRequest({ url, document, name, keys }: DeviceTarget): ApiRequest {
+  const withoutDevice = (object: DeviceParent["document"]) => ({
     ...Object.fromEntries(Object.entries(object).filter(([field]) => field in document)),
-    devices: Object.fromEntries(Object.entries(object.devices).filter(([other]) => other !== name)),
+    devices: Object.fromEntries(Object.entries(object.devices).filter(([deviceName]) => deviceName !== name)),
   });
-  const revise: ApiRequest["revise"] = (current) => {
-    const present = current.devices[name];
-    if (present && !isSame(present, keys)) throw new Conflict(`somebody has changed the device ${name}`);
-    return without(current);
+  const revise: ApiRequest["revise"] = (currentObject) => {
+    const currentDevice = currentObject.devices[name];
+    if (currentDevice && !haveSameKeys(currentDevice, keys))
+      throw new Conflict(`somebody has changed the device ${name}`);
+    return withoutDevice(currentObject);
   };
-  return { method: "put", url, body: without(document), revise };
+  return { method: "put", url, body: withoutDevice(document), revise };
 }
 
-const proxy = { type: "proxy", listen: "tcp:0.0.0.0:8080", connect: "tcp:127.0.0.1:80" };
-const owner: DeviceOwner = {
+const exampleProxy = { type: "proxy", listen: "tcp:0.0.0.0:8080", connect: "tcp:127.0.0.1:80" };
+const exampleParent: DeviceParent = {
   kind: "instance",
-  owner: "web1",
+  parentName: "web1",
   project: "default",
   url: "/1.0/instances/web1?project=default",
-  document: { devices: { http: proxy } },
+  document: { devices: { http: exampleProxy } },
 };
-const device = { ...owner, name: "http", keys: proxy, inherited: false };
+const exampleDevice = { ...exampleParent, name: "http", keys: exampleProxy, inherited: false };
 
-/** Each type has keys of its own in the input, so that a change of the type loses none. */
-const keysFor = (input: Record<string, string | Keys>): Keys => filled(Object(input[`keys.${input.type}`]));
+/** The form stores the keys of each device type separately, so that switching the type loses no input. */
+const keysOfChosenType = (input: Record<string, string | Keys>): Keys =>
+  withoutEmptyValues(Object(input[`keys.${input.type}`]));
 
-export const addDevice = actionsOn<DeviceOwner>()({
+export const addDevice = actionsOn<DeviceParent>()({
   label: "Add device",
   icon: Plus,
   need: "edit",
-  title: ({ owner }) => `Add a device to ${owner}`,
+  title: ({ parentName }) => `Add a device to ${parentName}`,
   initial: (): Record<string, string | Keys> => ({
     name: "",
     type: "disk",
-    ...Object.fromEntries(Object.keys(USUAL).map((type) => [`keys.${type}`, usual(type)])),
+    ...Object.fromEntries(Object.keys(USUAL_KEYS).map((type) => [`keys.${type}`, emptyUsualKeys(type)])),
   }),
   fields: (_, { type }) => [
     { name: "name", label: "Name", required: true },
-    { name: "type", label: "Type", options: Object.keys(USUAL) },
+    { name: "type", label: "Type", options: Object.keys(USUAL_KEYS) },
     { name: `keys.${type}`, label: "Keys", entity: entityOf(String(type)) },
   ],
   confirm: ({ document, inheritedNames }, { name }) =>
     Object.hasOwn(document.devices, String(name)) || inheritedNames?.includes(String(name))
       ? { text: "Choose another name to keep it.", lost: [`The existing device ${name}`] }
       : undefined,
-  request: (target, input) => add(target, String(input.name), { ...keysFor(input), type: String(input.type) }),
+  request: (target, input) =>
+    addRequest(target, String(input.name), { ...keysOfChosenType(input), type: String(input.type) }),
   command: (target, input) => [
-    ...noun(target),
+    ...commandPrefix(target),
     "add",
-    target.owner,
+    target.parentName,
     String(input.name),
     String(input.type),
-    ...pairs(keysFor(input)),
+    ...keyValueArgs(keysOfChosenType(input)),
   ],
   done: (_, { name }) => `Added the device ${name}`,
   example: {
-    target: { ...owner, document: { devices: {} } },
+    target: { ...exampleParent, document: { devices: {} } },
     input: { name: "lan", type: "nic", "keys.nic": { network: "lan" } },
   },
 });
 
-function changes({ keys: { type: _, ...before } }: DeviceTarget, after: Keys): Keys {
-  const names = Object.keys({ ...before, ...after }).filter((key) => (before[key] ?? "") !== (after[key] ?? ""));
-  return Object.fromEntries(names.map((key) => [key, after[key] ?? ""]));
+function changedKeys({ keys: { type: _, ...oldKeys } }: DeviceTarget, newKeys: Keys): Keys {
+  const names = Object.keys({ ...oldKeys, ...newKeys }).filter((key) => (oldKeys[key] ?? "") !== (newKeys[key] ?? ""));
+  return Object.fromEntries(names.map((key) => [key, newKeys[key] ?? ""]));
 }
 
 export const editDevice = actionsOn<DeviceTarget>()({
@@ -151,16 +162,16 @@ export const editDevice = actionsOn<DeviceTarget>()({
     inherited
       ? { text: "The instance gets its own copy of the device, and no longer follows the profile." }
       : undefined,
-  request: (target, { keys }) => edit(target, { ...filled(keys), type: target.keys.type ?? "" }),
+  request: (target, { keys }) => editRequest(target, { ...withoutEmptyValues(keys), type: target.keys.type ?? "" }),
   command: (target, { keys }) => [
-    ...noun(target),
+    ...commandPrefix(target),
     target.inherited ? "override" : "set",
-    target.owner,
+    target.parentName,
     target.name,
-    ...pairs(changes(target, keys)),
+    ...keyValueArgs(changedKeys(target, keys)),
   ],
   done: ({ name }) => `Saved the device ${name}`,
-  example: { target: device, input: { keys: { listen: "tcp:0.0.0.0:8081", connect: proxy.connect } } },
+  example: { target: exampleDevice, input: { keys: { listen: "tcp:0.0.0.0:8081", connect: exampleProxy.connect } } },
 });
 
 export const removeDevice = actionsOn<DeviceTarget>()({
@@ -171,8 +182,8 @@ export const removeDevice = actionsOn<DeviceTarget>()({
   applies: ({ inherited }) => !inherited,
   title: ({ name }) => `Remove the device ${name}`,
   confirm: () => ({ text: "A storage volume is only detached, and keeps its data." }),
-  request: remove,
-  command: (target) => [...noun(target), "remove", target.owner, target.name],
+  request: removeRequest,
+  command: (target) => [...commandPrefix(target), "remove", target.parentName, target.name],
   done: ({ name }) => `Removed the device ${name}`,
-  example: { target: device },
+  example: { target: exampleDevice },
 });

@@ -1,3 +1,4 @@
+// Actions on the files inside an instance.
 import { FolderPlus, Trash2, Upload } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 
@@ -5,13 +6,13 @@ export interface FileTarget {
   name: string;
   instance: string;
   project: string;
-  /** Absolute, in the guest. */
+  /** The absolute path in the guest. */
   path: string;
 }
 
 const action = actionsOn<FileTarget>();
-const target = { name: "etc", instance: "web1", project: "default", path: "/etc" };
-const FILES = "/1.0/instances/{name}/files";
+const exampleDirectory = { name: "etc", instance: "web1", project: "default", path: "/etc" };
+const FILES_ROUTE = "/1.0/instances/{name}/files";
 const params = ({ instance, project }: FileTarget, path: string) => ({ name: instance, project, path });
 
 export const joinPath = (directory: string, name: string) => `${directory.replace(/\/$/, "")}/${name}`;
@@ -32,7 +33,12 @@ export const uploadFile = action({
     },
   ],
   request: (directory, { file, name }) =>
-    request("post", FILES, params(directory, joinPath(directory.path, name || (file?.name ?? ""))), file ?? new Blob()),
+    request(
+      "post",
+      FILES_ROUTE,
+      params(directory, joinPath(directory.path, name || (file?.name ?? ""))),
+      file ?? new Blob(),
+    ),
   command: ({ instance, path }, { file, name }) => [
     "file",
     "push",
@@ -40,7 +46,7 @@ export const uploadFile = action({
     instance + joinPath(path, name),
   ],
   done: (_, { file }) => `Uploaded ${file?.name}`,
-  example: { target, input: { name: "motd" } },
+  example: { target: exampleDirectory, input: { name: "motd" } },
 });
 
 export const createDirectory = action({
@@ -51,12 +57,12 @@ export const createDirectory = action({
   initial: () => ({ name: "" }),
   fields: () => [{ name: "name", label: "Name", required: true }],
   request: (directory, { name }) =>
-    request("post", FILES, params(directory, joinPath(directory.path, name)), undefined, {
+    request("post", FILES_ROUTE, params(directory, joinPath(directory.path, name)), undefined, {
       "X-Incus-type": "directory",
     }),
   command: ({ instance, path }, { name }) => ["file", "create", instance + joinPath(path, name), "--type=directory"],
   done: (_, { name }) => `Created ${name}`,
-  example: { target, input: { name: "app" } },
+  example: { target: exampleDirectory, input: { name: "app" } },
 });
 
 export const deleteFile = action({
@@ -65,8 +71,8 @@ export const deleteFile = action({
   need: "guest",
   danger: true,
   confirm: ({ path }) => ({ text: "A directory must be empty.", lost: [path] }),
-  request: (file) => request("delete", FILES, params(file, file.path)),
+  request: (file) => request("delete", FILES_ROUTE, params(file, file.path)),
   command: ({ instance, path }) => ["file", "delete", instance + path],
   done: ({ name }) => `Deleted ${name}`,
-  example: { target: { ...target, name: "motd", path: "/etc/motd" } },
+  example: { target: { ...exampleDirectory, name: "motd", path: "/etc/motd" } },
 });

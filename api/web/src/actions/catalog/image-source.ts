@@ -1,11 +1,12 @@
-// The image of a new or reinstalled instance, named as on the command line.
+// The image of a new or reinstalled instance. It is named as on the command line: by alias, by fingerprint, or as
+// `images:NAME`.
 import { type Field, list, optionsFrom, type Schema } from "../define.ts";
 
-/** What the remote `images:` of `basalt` stands for. */
-export const PUBLIC = { prefix: "images:", server: "https://images.linuxcontainers.org" };
+/** The public image server, which the `basalt` command calls `images:`. */
+export const PUBLIC_REMOTE = { prefix: "images:", server: "https://images.linuxcontainers.org" };
 
 export function imageSource(image: string): Schema<"InstanceSource"> {
-  const { prefix, server } = PUBLIC;
+  const { prefix, server } = PUBLIC_REMOTE;
   if (image.startsWith(prefix))
     return { type: "image", mode: "pull", protocol: "simplestreams", server, alias: image.slice(prefix.length) };
   return /^[0-9a-f]{12,64}$/.test(image) ? { type: "image", fingerprint: image } : { type: "image", alias: image };

@@ -1,9 +1,10 @@
+// Actions on images and their aliases.
 import { CloudDownload, RefreshCw, Tag, Trash2, Upload, X } from "lucide-react";
 import { actionsOn, flag, request } from "../define.ts";
-import { PUBLIC } from "./image-source.ts";
+import { PUBLIC_REMOTE } from "./image-source.ts";
 
 export interface ImageTarget {
-  /** Its first alias, or the start of its fingerprint. */
+  /** The image's first alias, or the start of its fingerprint. */
   name: string;
   project: string;
   fingerprint: string;
@@ -12,7 +13,12 @@ export interface ImageTarget {
 }
 
 const action = actionsOn<ImageTarget>();
-const image = { name: "debian", project: "default", fingerprint: "4f".repeat(32), aliases: [{ name: "debian" }] };
+const exampleImage = {
+  name: "debian",
+  project: "default",
+  fingerprint: "4f".repeat(32),
+  aliases: [{ name: "debian" }],
+};
 
 export const downloadImage = actionsOn<{ project: string }>()({
   label: "Download image",
@@ -25,7 +31,7 @@ export const downloadImage = actionsOn<{ project: string }>()({
       label: "Name on the public server",
       required: true,
       placeholder: "debian/12",
-      help: `From ${PUBLIC.server}`,
+      help: `From ${PUBLIC_REMOTE.server}`,
     },
     { name: "alias", label: "Alias", placeholder: "None" },
     { name: "vm", label: "For virtual machines" },
@@ -41,7 +47,7 @@ export const downloadImage = actionsOn<{ project: string }>()({
           type: "image",
           mode: "pull",
           protocol: "simplestreams",
-          server: PUBLIC.server,
+          server: PUBLIC_REMOTE.server,
           alias: source,
           image_type: vm ? "virtual-machine" : "",
         },
@@ -52,7 +58,7 @@ export const downloadImage = actionsOn<{ project: string }>()({
   command: (_, { source, alias, vm, auto_update }) => [
     "image",
     "copy",
-    PUBLIC.prefix + source,
+    PUBLIC_REMOTE.prefix + source,
     "local:",
     flag("alias", alias),
     flag("vm", vm),
@@ -95,7 +101,7 @@ export const addAlias = action({
     request("post", "/1.0/images/aliases", { project }, { name, target: fingerprint }),
   command: ({ fingerprint }, { name }) => ["image", "alias", "create", name, fingerprint.slice(0, 12)],
   done: (_, { name }) => `Added the alias ${name}`,
-  example: { target: image, input: { name: "stable" } },
+  example: { target: exampleImage, input: { name: "stable" } },
 });
 
 export const removeAlias = action({
@@ -109,7 +115,7 @@ export const removeAlias = action({
   request: ({ project }, { name }) => request("delete", "/1.0/images/aliases/{name}", { name, project }),
   command: (_, { name }) => ["image", "alias", "delete", name],
   done: (_, { name }) => `Removed the alias ${name}`,
-  example: { target: image },
+  example: { target: exampleImage },
 });
 
 export const refreshImage = action({
@@ -120,7 +126,7 @@ export const refreshImage = action({
   request: ({ project, fingerprint }) => request("post", "/1.0/images/{fingerprint}/refresh", { fingerprint, project }),
   command: ({ fingerprint }) => ["image", "refresh", fingerprint.slice(0, 12)],
   done: ({ name }) => `${name} is up to date`,
-  example: { target: image },
+  example: { target: exampleImage },
 });
 
 export const deleteImage = action({
@@ -135,5 +141,5 @@ export const deleteImage = action({
   request: ({ project, fingerprint }) => request("delete", "/1.0/images/{fingerprint}", { fingerprint, project }),
   command: ({ fingerprint }) => ["image", "delete", fingerprint.slice(0, 12)],
   done: ({ name }) => `Deleted ${name}`,
-  example: { target: image },
+  example: { target: exampleImage },
 });

@@ -1,11 +1,11 @@
 // Actions that copy or replace an instance's data.
 import { Copy, Disc, Download, RotateCcw, Trash2, Upload } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, request } from "../define.ts";
+import { actionsOn, flag, href, list, optionsFrom, request, withoutEmptyValues } from "../define.ts";
 import { imageField, imageSource } from "./image-source.ts";
-import { hasGuest, type InstanceTarget, running, stopped } from "./instance.ts";
+import { exampleRunningInstance, exampleStoppedInstance, hasGuest, type InstanceTarget } from "./instance.ts";
 
 const action = actionsOn<InstanceTarget>();
-const mustStop = (instance: InstanceTarget) => hasGuest(instance) && "Stop the instance first";
+const blockedWhileRunning = (instance: InstanceTarget) => hasGuest(instance) && "Stop the instance first";
 
 export const copyInstance = action({
   label: "Copy",
@@ -26,7 +26,7 @@ export const copyInstance = action({
   command: ({ name }, input) => ["copy", name, input.name, flag("instance-only", !input.snapshots)],
   done: ({ name }, input) => `Copied ${name} to ${input.name}`,
   next: ({ project }, { name }) => href(["instances", name], { project }),
-  example: { target: running, input: { snapshots: false } },
+  example: { target: exampleRunningInstance, input: { snapshots: false } },
 });
 
 export const publishInstance = action({
@@ -34,14 +34,14 @@ export const publishInstance = action({
   icon: Disc,
   need: "edit",
   title: ({ name }) => `Create an image from ${name}`,
-  blocked: mustStop,
+  blocked: blockedWhileRunning,
   initial: ({ name }: InstanceTarget) => ({ alias: name }),
   fields: () => [{ name: "alias", label: "Alias", required: true }],
   request: ({ name, project }, { alias }) =>
     request("post", "/1.0/images", { project }, { source: { type: "instance", name }, aliases: [{ name: alias }] }),
   command: ({ name }, { alias }) => ["publish", name, flag("alias", alias)],
   done: (_, { alias }) => `Created the image ${alias}`,
-  example: { target: stopped },
+  example: { target: exampleStoppedInstance },
 });
 
 export const reinstallInstance = action({
@@ -50,7 +50,7 @@ export const reinstallInstance = action({
   need: "recover",
   danger: true,
   blocked: (instance) =>
-    mustStop(instance) ||
+    blockedWhileRunning(instance) ||
     (typeof instance.snapshots === "number" && instance.snapshots > 0 && "Delete its snapshots first"),
   initial: () => ({ image: "" }),
   fields: ({ project, type }) => [imageField(project, type)],
@@ -63,10 +63,10 @@ export const reinstallInstance = action({
     request("post", "/1.0/instances/{name}/rebuild", { name, project }, { source: imageSource(image) }),
   command: ({ name }, { image }) => ["rebuild", image, name],
   done: ({ name }) => `Reinstalled ${name}`,
-  example: { target: stopped, input: { image: "images:debian/12" } },
+  example: { target: exampleStoppedInstance, input: { image: "images:debian/12" } },
 });
 
-const DAY = 86_400_000;
+const DAY_MS = 86_400_000;
 
 export const exportInstance = action({
   label: "Export",
@@ -80,12 +80,12 @@ export const exportInstance = action({
       "post",
       "/1.0/instances/{name}/backups",
       { name, project },
-      { instance_only: !snapshots, expires_at: new Date(Date.now() + DAY).toISOString() },
+      { instance_only: !snapshots, expires_at: new Date(Date.now() + DAY_MS).toISOString() },
     ),
   command: ({ name }, { snapshots }) => ["export", name, flag("instance-only", !snapshots)],
   done: ({ name }) => `The backup file of ${name} is ready for download`,
   next: ({ name, project }) => href(["instances", name], { project, tab: "backups" }),
-  example: { target: running, input: { snapshots: false } },
+  example: { target: exampleRunningInstance, input: { snapshots: false } },
 });
 
 export interface BackupFile {
@@ -94,7 +94,7 @@ export interface BackupFile {
   project: string;
 }
 
-const removal = ({ name, instance, project }: BackupFile) =>
+const deleteBackupRequest = ({ name, instance, project }: BackupFile) =>
   request("delete", "/1.0/instances/{name}/backups/{backup}", { name: instance, backup: name, project });
 
 export const deleteBackupFile = actionsOn<BackupFile>()({
@@ -103,8 +103,8 @@ export const deleteBackupFile = actionsOn<BackupFile>()({
   need: "protect",
   danger: true,
   confirm: () => ({ text: "The backup file can no longer be downloaded. The instance is not changed." }),
-  request: removal,
-  command: (file) => ["query", "--request=DELETE", "--wait", removal(file).url],
+  request: deleteBackupRequest,
+  command: (file) => ["query", "--request=DELETE", "--wait", deleteBackupRequest(file).url],
   done: ({ name }) => `Deleted ${name}`,
   example: { target: { name: "backup0", instance: "web1", project: "default" } },
 });
@@ -131,7 +131,7 @@ export const importInstance = actionsOn<{ project: string }>()({
       "/1.0/instances",
       { project },
       file ?? new Blob(),
-      filled({ "X-Incus-name": name, "X-Incus-pool": pool }),
+      withoutEmptyValues({ "X-Incus-name": name, "X-Incus-pool": pool }),
     ),
   command: (_, { file, name, pool }) => ["import", file?.name ?? "FILE", name || false, flag("storage", pool)],
   done: () => "Imported the instance",

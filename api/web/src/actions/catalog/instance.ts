@@ -1,24 +1,32 @@
+// Actions that change the power state of an instance, take a snapshot, or delete the instance.
 import { Camera, OctagonX, Pause, Play, Power, RotateCw, Trash2 } from "lucide-react";
 import { actionsOn, flag, request, type Schema } from "../define.ts";
 
-/** A row of the live table and an instance of the API are both one. */
+/** The fields that these actions need. Both an `InstanceRow` and the API's instance object have them. */
 export interface InstanceTarget {
   name: string;
   project: string;
   status: string;
   type: string;
   ephemeral: boolean;
+  /** The number of snapshots, or their list. */
   snapshots?: number | readonly unknown[] | null;
 }
 
 const action = actionsOn<InstanceTarget>();
-export const running = { name: "web1", project: "default", status: "Running", type: "container", ephemeral: false };
-export const stopped = { ...running, status: "Stopped" };
+export const exampleRunningInstance = {
+  name: "web1",
+  project: "default",
+  status: "Running",
+  type: "container",
+  ephemeral: false,
+};
+export const exampleStoppedInstance = { ...exampleRunningInstance, status: "Stopped" };
 
 export const hasGuest = ({ status }: InstanceTarget) => status === "Running" || status === "Frozen";
 const isRunningVm = ({ status, type }: InstanceTarget) => status === "Running" && type === "virtual-machine";
 
-function change(
+function stateRequest(
   { name, project }: InstanceTarget,
   action: Schema<"InstanceAction">,
   { force = false, stateful = false } = {},
@@ -26,7 +34,7 @@ function change(
   return request("put", "/1.0/instances/{name}/state", { name, project }, { action, timeout: -1, force, stateful });
 }
 
-function ephemeralLoss({ ephemeral }: InstanceTarget) {
+function ephemeralLossWarning({ ephemeral }: InstanceTarget) {
   return ephemeral && "The instance and its disk: it is ephemeral";
 }
 
@@ -35,11 +43,11 @@ export const startInstance = action({
   icon: Play,
   need: "power",
   applies: (instance) => !hasGuest(instance),
-  // `stateful: false` would discard a VM's saved memory, and a row does not say whether there is any.
-  request: (instance) => change(instance, "start", { stateful: instance.type === "virtual-machine" }),
+  // `stateful: false` would discard a VM's saved memory, and an `InstanceRow` does not tell whether the VM has any.
+  request: (instance) => stateRequest(instance, "start", { stateful: instance.type === "virtual-machine" }),
   command: ({ name }) => ["start", name],
   done: ({ name }) => `Started ${name}`,
-  example: { target: stopped },
+  example: { target: exampleStoppedInstance },
 });
 
 export const stopInstance = action({
@@ -49,12 +57,12 @@ export const stopInstance = action({
   applies: hasGuest,
   confirm: (instance) => ({
     text: "The guest is asked to shut down. If it does not react, use “Force stop”.",
-    lost: [ephemeralLoss(instance)],
+    lost: [ephemeralLossWarning(instance)],
   }),
-  request: (instance) => change(instance, "stop"),
+  request: (instance) => stateRequest(instance, "stop"),
   command: ({ name }) => ["stop", name],
   done: ({ name }) => `Stopped ${name}`,
-  example: { target: running },
+  example: { target: exampleRunningInstance },
 });
 
 export const restartInstance = action({
@@ -70,10 +78,10 @@ export const restartInstance = action({
       help: "Ends the guest at once, without a shutdown. Data that it has not written is lost.",
     },
   ],
-  request: (instance, { force }) => change(instance, "restart", { force }),
+  request: (instance, { force }) => stateRequest(instance, "restart", { force }),
   command: ({ name }, { force }) => ["restart", name, flag("force", force)],
   done: ({ name }) => `Restarted ${name}`,
-  example: { target: running, input: { force: true } },
+  example: { target: exampleRunningInstance, input: { force: true } },
 });
 
 export const pauseInstance = action({
@@ -81,10 +89,10 @@ export const pauseInstance = action({
   icon: Pause,
   need: "power",
   applies: ({ status }) => status === "Running",
-  request: (instance) => change(instance, "freeze"),
+  request: (instance) => stateRequest(instance, "freeze"),
   command: ({ name }) => ["pause", name],
   done: ({ name }) => `Paused ${name}`,
-  example: { target: running },
+  example: { target: exampleRunningInstance },
 });
 
 export const resumeInstance = action({
@@ -92,10 +100,10 @@ export const resumeInstance = action({
   icon: Play,
   need: "power",
   applies: ({ status }) => status === "Frozen",
-  request: (instance) => change(instance, "unfreeze"),
+  request: (instance) => stateRequest(instance, "unfreeze"),
   command: ({ name }) => ["resume", name],
   done: ({ name }) => `Resumed ${name}`,
-  example: { target: { ...running, status: "Frozen" } },
+  example: { target: { ...exampleRunningInstance, status: "Frozen" } },
 });
 
 export const killInstance = action({
@@ -106,12 +114,12 @@ export const killInstance = action({
   applies: ({ status }) => status !== "Stopped",
   confirm: (instance) => ({
     text: "The guest ends at once, as in a power failure.",
-    lost: ["Data that the guest has not written to its disk", ephemeralLoss(instance)],
+    lost: ["Data that the guest has not written to its disk", ephemeralLossWarning(instance)],
   }),
-  request: (instance) => change(instance, "stop", { force: true }),
+  request: (instance) => stateRequest(instance, "stop", { force: true }),
   command: ({ name }) => ["stop", name, "--force"],
   done: ({ name }) => `Stopped ${name}`,
-  example: { target: running },
+  example: { target: exampleRunningInstance },
 });
 
 export const snapshotInstance = action({
@@ -155,7 +163,7 @@ export const snapshotInstance = action({
     flag("with-volumes", input.with_volumes),
   ],
   done: ({ name }) => `Took a snapshot of ${name}`,
-  example: { target: running, input: { name: "before-upgrade" } },
+  example: { target: exampleRunningInstance, input: { name: "before-upgrade" } },
 });
 
 export const deleteInstance = action({
@@ -172,7 +180,7 @@ export const deleteInstance = action({
   request: ({ name, project }) => request("delete", "/1.0/instances/{name}", { name, project }),
   command: ({ name }) => ["delete", name],
   done: ({ name }) => `Deleted ${name}`,
-  example: { target: stopped },
+  example: { target: exampleStoppedInstance },
 });
 
 export const powerActions = [startInstance, resumeInstance, stopInstance, restartInstance, pauseInstance, killInstance];

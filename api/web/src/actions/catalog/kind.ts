@@ -1,80 +1,87 @@
-// Creating, renaming and deleting work alike for most kinds of object.
+// Generates the create, rename and delete actions for a kind of API object, such as profiles or network ACLs.
 import { Pencil, Plus, Trash2 } from "lucide-react";
 import { urlOf } from "../../api/request.ts";
-import { type Action, actionsOn, type Field, filled, flag, type Need, pairs } from "../define.ts";
+import { type Action, actionsOn, type Field, flag, keyValueArgs, type Need, withoutEmptyValues } from "../define.ts";
 
 type Keys = Record<string, string>;
 
-/** Where objects are: in a project, and some in a parent, as forwards are in a network. */
-export interface Place {
+/** The scope of an object: its project and, for nested objects, the name of its parent, such as a forward's network. */
+export interface ObjectScope {
   project?: string | undefined;
   parent?: string | undefined;
 }
 
-export interface Named extends Place {
+/** Identifies one object. */
+export interface ObjectRef extends ObjectScope {
   name: string;
 }
 
+/** Describes a kind of object. */
 export interface KindSpec {
-  /** In the singular: "load balancer". */
+  /** The name of the kind in the singular, such as "load balancer". */
   label: string;
   plural: string;
-  /** The words of the command. */
+  /** The subcommand of `basalt` for this kind, such as `["network", "acl"]`. */
   noun: string[];
-  /** The path of the collection, with `{parent}` if it has one. */
+  /** The API path of the collection. For nested objects, it contains `{parent}`. */
   path: string;
+  /** The permission that is required to change such an object. */
   need: Need;
-  /** The kind in `/1.0/metadata/configuration`. */
+  /** The name under which `/1.0/metadata/configuration` lists the kind's configuration keys. */
   entity?: string;
   /** The field that names an object, if it is not `name`. */
   key?: Field;
+  /** Whether the objects can be renamed. */
   renames?: boolean;
-  page(object: Named): string;
-  /** The page that lists the objects. */
-  list(place: Place): string;
-  example: Named;
+  /** Returns the console path of an object's page. */
+  page(object: ObjectRef): string;
+  /** Returns the console path of the page that lists the objects. */
+  list(scope: ObjectScope): string;
+  /** An object for the tests that compare each action with its command. */
+  example: ObjectRef;
 }
 
-const none: Keys = {};
+const NO_KEYS: Keys = {};
 
-export function kindOf(spec: KindSpec) {
+export function defineKind(spec: KindSpec) {
   const { label, noun, need, entity, key = { name: "name", label: "Name" }, example } = spec;
-  const collection = ({ project, parent }: Place, query = {}) =>
+  const collection = ({ project, parent }: ObjectScope, query = {}) =>
     urlOf(spec.path, { project, ...(parent && { parent }), ...query });
-  const url = ({ name, project, parent }: Named) =>
+  const url = ({ name, project, parent }: ObjectRef) =>
     urlOf(`${spec.path}/{name}`, { name, project, ...(parent && { parent }) });
-  const words = ({ name, parent }: Named) => (parent ? [parent, name] : [name]);
-  const create = actionsOn<Place>()({
+  // The command-line arguments that identify an object.
+  const words = ({ name, parent }: ObjectRef) => (parent ? [parent, name] : [name]);
+  const create = actionsOn<ObjectScope>()({
     label: `Create ${label}`,
     icon: Plus,
     need,
-    initial: () => ({ name: "", description: "", config: none }),
+    initial: () => ({ name: "", description: "", config: NO_KEYS }),
     fields: () => [
       { ...key, name: "name", key: key.name, required: true },
       { name: "description", label: "Description" },
       entity !== undefined && { name: "config", label: "Keys", entity },
     ],
-    request: (place, { name, description, config }) => ({
+    request: (scope, { name, description, config }) => ({
       method: "post",
-      url: collection(place),
-      body: { [key.name]: name, description, config: filled(config) },
+      url: collection(scope),
+      body: { [key.name]: name, description, config: withoutEmptyValues(config) },
     }),
-    command: (place, { name, description, config }) => [
+    command: (scope, { name, description, config }) => [
       ...noun,
       "create",
-      ...words({ ...place, name }),
-      ...pairs(filled(config)),
+      ...words({ ...scope, name }),
+      ...keyValueArgs(withoutEmptyValues(config)),
       flag("description", description),
     ],
     done: (_, { name }) => `Created the ${label} ${name}`,
-    next: (place, { name }) => spec.page({ ...place, name }),
+    next: (scope, { name }) => spec.page({ ...scope, name }),
     example: { target: { project: example.project, parent: example.parent }, input: { name: example.name } },
   });
-  const rename = actionsOn<Named>()({
+  const rename = actionsOn<ObjectRef>()({
     label: "Rename",
     icon: Pencil,
     need,
-    initial: ({ name }: Named) => ({ name }),
+    initial: ({ name }: ObjectRef) => ({ name }),
     fields: () => [{ name: "name", label: "New name", required: true }],
     request: (object, body) => ({ method: "post", url: url(object), body }),
     command: (object, { name }) => [...noun, "rename", ...words(object), name],
@@ -82,7 +89,7 @@ export function kindOf(spec: KindSpec) {
     next: (object, { name }) => spec.page({ ...object, name }),
     example: { target: example, input: { name: "renamed" } },
   });
-  const remove = actionsOn<Named>()({
+  const remove = actionsOn<ObjectRef>()({
     label: "Delete",
     icon: Trash2,
     need,
@@ -102,5 +109,5 @@ export function kindOf(spec: KindSpec) {
   return { ...spec, collection, url, words, create, actions: spec.renames ? [rename, remove] : [remove] };
 }
 
-/** A kind may have its own action for creation. */
-export type Kind = Omit<ReturnType<typeof kindOf>, "create"> & { create: Action<Place> };
+/** A kind of object with its actions. `create` may be replaced with a more specific action. */
+export type Kind = Omit<ReturnType<typeof defineKind>, "create"> & { create: Action<ObjectScope> };

@@ -1,3 +1,4 @@
+// Actions on cluster members and member groups.
 import { LogOut, Pencil, Plus, Scale, ShieldAlert, Trash2, Undo2 } from "lucide-react";
 import { actionsOn, flag, href, request } from "../define.ts";
 
@@ -8,9 +9,9 @@ export interface MemberTarget {
 }
 
 const action = actionsOn<MemberTarget>();
-const online = { name: "node2", status: "Online" };
-/** `plan` is the JSON of what the dialog shows. */
-const change = ({ name }: MemberTarget, action: string, plan: string, mode = "") =>
+const exampleMember = { name: "node2", status: "Online" };
+/** `plan` is the migration plan that the dialog shows, as JSON. */
+const stateRequest = ({ name }: MemberTarget, action: string, plan: string, mode = "") =>
   request(
     "post",
     "/1.0/cluster/members/{name}/state",
@@ -37,10 +38,10 @@ export const evacuateMember = action({
       help: "The member takes no new instances until it is restored.",
     },
   ],
-  request: (member, { mode, plan }) => change(member, "evacuate", plan, mode),
+  request: (member, { mode, plan }) => stateRequest(member, "evacuate", plan, mode),
   command: ({ name }, { mode }) => ["cluster", "evacuate", name, flag("action", mode)],
   done: ({ name }) => `Evacuated ${name}`,
-  example: { target: online, input: { mode: "stop" } },
+  example: { target: exampleMember, input: { mode: "stop" } },
 });
 
 export const restoreMember = action({
@@ -50,10 +51,10 @@ export const restoreMember = action({
   applies: ({ status }) => status === "Evacuated",
   initial: () => ({ plan: "" }),
   confirm: () => ({ text: "Its instances return, and it takes new ones again." }),
-  request: (member, { plan }) => change(member, "restore", plan),
+  request: (member, { plan }) => stateRequest(member, "restore", plan),
   command: ({ name }) => ["cluster", "restore", name],
   done: ({ name }) => `Restored ${name}`,
-  example: { target: { ...online, status: "Evacuated" } },
+  example: { target: { ...exampleMember, status: "Evacuated" } },
 });
 
 export const fenceMember = action({
@@ -69,10 +70,10 @@ export const fenceMember = action({
     lost: ["What each instance has written since its last standby copy"],
     typed: true,
   }),
-  request: (member, { plan }) => change(member, "fence", plan),
+  request: (member, { plan }) => stateRequest(member, "fence", plan),
   command: ({ name }) => ["cluster", "fence", name, "--confirm"],
   done: ({ name }) => `Fenced ${name}`,
-  example: { target: { ...online, status: "Offline" } },
+  example: { target: { ...exampleMember, status: "Offline" } },
 });
 
 export const renameMember = action({
@@ -85,7 +86,7 @@ export const renameMember = action({
   command: ({ name }, { server_name }) => ["cluster", "rename", name, server_name],
   done: (_, { server_name }) => `Renamed the member to ${server_name}`,
   next: (_, { server_name }) => href(["members", server_name]),
-  example: { target: online, input: { server_name: "node4" } },
+  example: { target: exampleMember, input: { server_name: "node4" } },
 });
 
 export const removeMember = action({
@@ -105,7 +106,7 @@ export const removeMember = action({
   command: ({ name }, { force }) => ["cluster", "remove", name, flag("force", force)],
   done: ({ name }) => `Removed ${name}`,
   next: () => "/members",
-  example: { target: online, input: { force: true } },
+  example: { target: exampleMember, input: { force: true } },
 });
 
 export const addMember = actionsOn<object>()({
@@ -133,7 +134,7 @@ export const rebalance = actionsOn<object>()({
   need: "cluster",
   initial: () => ({ plan: "" }),
   confirm: () => ({ text: "Migrates running instances from members that are loaded much more than others." }),
-  /** `plan` is the JSON of the moves that the dialog shows. */
+  /** `plan` is the list of migrations that the dialog shows, as JSON. */
   request: (_, { plan }) =>
     request("post", "/1.0/cluster/rebalance", {}, plan ? { plan: JSON.parse(plan) } : undefined),
   command: () => ["cluster", "rebalance"],

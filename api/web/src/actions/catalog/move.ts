@@ -1,18 +1,20 @@
+// Actions that migrate or rename an instance.
 import { ArrowRightLeft, Pencil, X } from "lucide-react";
 import { actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define.ts";
-import { hasGuest, type InstanceTarget, running, stopped } from "./instance.ts";
+import { exampleRunningInstance, exampleStoppedInstance, hasGuest, type InstanceTarget } from "./instance.ts";
 
-export interface Movable extends InstanceTarget {
+export interface MovableInstance extends InstanceTarget {
+  /** The name of the instance's member, or "none" if the host is not clustered. */
   location: string;
 }
 
-/** `planned` is the member that the plan in the dialog has named. */
+/** The form's values. `downtime` is in seconds. `planned` is the member that the displayed plan has chosen. */
 export type MoveInput = { target: string; pool: string; downtime: string; planned: string };
 
-/** The group that members join when they are added. */
-const ANY = "@default";
+/** As a migration target, the default member group lets the scheduler choose. New members join this group. */
+const ANY_MEMBER = "@default";
 
-export function moveBody({ name }: Movable, { pool, downtime, planned }: MoveInput): Schema<"InstanceRename"> {
+export function moveBody({ name }: MovableInstance, { pool, downtime, planned }: MoveInput): Schema<"InstanceRename"> {
   return {
     name,
     migration: true,
@@ -22,24 +24,27 @@ export function moveBody({ name }: Movable, { pool, downtime, planned }: MoveInp
   };
 }
 
-export const moveInstance = actionsOn<Movable>()({
+export const moveInstance = actionsOn<MovableInstance>()({
   label: "Migrate",
   icon: ArrowRightLeft,
   need: "edit",
-  initial: ({ location }) => ({ target: location === "none" ? "" : ANY, pool: "", downtime: "", planned: "" }),
+  initial: ({ location }) => ({ target: location === "none" ? "" : ANY_MEMBER, pool: "", downtime: "", planned: "" }),
   fields: (instance) => {
-    const members = list("/1.0/cluster/members", {});
-    const others = optionsFrom(members, ({ server_name, status }) => ({
+    const membersRequest = list("/1.0/cluster/members", {});
+    const memberOptions = optionsFrom(membersRequest, ({ server_name, status }) => ({
       value: server_name,
       label: `${server_name} (${server_name === instance.location ? "current" : status.toLowerCase()})`,
     }));
-    const any = { value: ANY, label: "Chosen by the scheduler" };
+    const schedulerOption = { value: ANY_MEMBER, label: "Chosen by the scheduler" };
     return [
       instance.location !== "none" && {
         name: "target",
         label: "Target member",
         need: "inspect",
-        options: { request: members, options: (data: Schema<"Member">[]) => [any, ...others.options(data)] },
+        options: {
+          request: membersRequest,
+          options: (data: Schema<"Member">[]) => [schedulerOption, ...memberOptions.options(data)],
+        },
       },
       {
         name: "pool",
@@ -70,7 +75,7 @@ export const moveInstance = actionsOn<Movable>()({
     flag("max-downtime", downtime && `${downtime}s`),
   ],
   done: ({ name }) => `Migrated ${name}`,
-  example: { target: { ...running, location: "node1" }, input: { target: "node2", downtime: "2" } },
+  example: { target: { ...exampleRunningInstance, location: "node1" }, input: { target: "node2", downtime: "2" } },
 });
 
 export const cancelMove = actionsOn<{ name: string; project: string }>()({
@@ -81,7 +86,7 @@ export const cancelMove = actionsOn<{ name: string; project: string }>()({
   request: ({ name, project }) => request("delete", "/1.0/migrations/{name}", { name, project }),
   command: ({ name }) => ["migration", "cancel", name],
   done: ({ name }) => `Cancelled the migration of ${name}`,
-  example: { target: running },
+  example: { target: exampleRunningInstance },
 });
 
 export const renameInstance = actionsOn<InstanceTarget>()({
@@ -95,5 +100,5 @@ export const renameInstance = actionsOn<InstanceTarget>()({
   command: ({ name }, input) => ["move", name, input.name],
   done: (_, { name }) => `Renamed the instance to ${name}`,
   next: ({ project }, { name }) => href(["instances", name], { project }),
-  example: { target: stopped, input: { name: "web2" } },
+  example: { target: exampleStoppedInstance, input: { name: "web2" } },
 });

@@ -1,28 +1,34 @@
+// Networks and their related objects: ACLs, address sets, DNS zones and records, forwards, load balancers and peerings.
 import { Plus } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
-import { type KindSpec, kindOf, type Named, type Place } from "./kind.ts";
+import { actionsOn, flag, href, keyValueArgs, list, optionsFrom, request, withoutEmptyValues } from "../define.ts";
+import { defineKind, type KindSpec, type ObjectRef, type ObjectScope } from "./kind.ts";
 
-const project = "default";
+const exampleProject = "default";
 
-/** A kind below "Networks". Its `id` is that of its tab, on the page of the parent if it has one. */
-function below(id: string, spec: Omit<KindSpec, "page" | "list">, parents = ["networks"]) {
-  return kindOf({
+/**
+ * Defines a kind whose pages are under `/networks`. `id` is the tab that lists its objects: on the parent's page for
+ * nested objects, otherwise on the Networks page.
+ */
+function defineNetworkKind(id: string, spec: Omit<KindSpec, "page" | "list">, parentPath = ["networks"]) {
+  return defineKind({
     ...spec,
-    page: ({ name, project, parent }: Named) => href(["networks", id, name], { project, in: parent }),
-    list: ({ project, parent }: Place) => href(parent ? [...parents, parent] : ["networks"], { project, tab: id }),
+    page: ({ name, project, parent }: ObjectRef) => href(["networks", id, name], { project, in: parent }),
+    list: ({ project, parent }: ObjectScope) =>
+      href(parent ? [...parentPath, parent] : ["networks"], { project, tab: id }),
   });
 }
 
-const USUAL: Record<string, Record<string, string>> = {
+/** The keys that the form offers at first, by network type. */
+const USUAL_KEYS: Record<string, Record<string, string>> = {
   bridge: { "ipv4.address": "", "ipv6.address": "" },
   ovn: { network: "", "ipv4.address": "" },
   physical: { parent: "" },
 };
 
-const keysOf = (input: Record<string, unknown>) => filled(Object(input[String(input.type)]));
+const keysOfChosenType = (input: Record<string, unknown>) => withoutEmptyValues(Object(input[String(input.type)]));
 
 export const networks = {
-  ...kindOf({
+  ...defineKind({
     label: "network",
     plural: "networks",
     noun: ["network"],
@@ -31,13 +37,13 @@ export const networks = {
     renames: true,
     page: ({ name, project }) => href(["networks", name], { project }),
     list: () => "/networks",
-    example: { name: "lan", project },
+    example: { name: "lan", project: exampleProject },
   }),
-  create: actionsOn<Place>()({
+  create: actionsOn<ObjectScope>()({
     label: "Create network",
     icon: Plus,
     need: "edit",
-    initial: (): Record<string, string | Record<string, string>> => ({ name: "", type: "bridge", ...USUAL }),
+    initial: (): Record<string, string | Record<string, string>> => ({ name: "", type: "bridge", ...USUAL_KEYS }),
     fields: (_, { type }) => [
       { name: "name", label: "Name", required: true },
       {
@@ -56,52 +62,52 @@ export const networks = {
         "post",
         "/1.0/networks",
         { project },
-        { name: String(input.name), type: String(input.type), config: keysOf(input) },
+        { name: String(input.name), type: String(input.type), config: keysOfChosenType(input) },
       ),
     command: (_, input) => [
       "network",
       "create",
       String(input.name),
-      ...pairs(keysOf(input)),
+      ...keyValueArgs(keysOfChosenType(input)),
       flag("type", String(input.type)),
     ],
     done: (_, { name }) => `Created the network ${name}`,
     next: ({ project }, { name }) => href(["networks", String(name)], { project }),
-    example: { target: { project }, input: { name: "lan" } },
+    example: { target: { project: exampleProject }, input: { name: "lan" } },
   }),
 };
 
-export const acls = below("acls", {
+export const acls = defineNetworkKind("acls", {
   label: "ACL",
   plural: "ACLs",
   noun: ["network", "acl"],
   path: "/1.0/network-acls",
   need: "edit",
   renames: true,
-  example: { name: "web", project },
+  example: { name: "web", project: exampleProject },
 });
 
-export const addressSets = below("address-sets", {
+export const addressSets = defineNetworkKind("address-sets", {
   label: "address set",
   plural: "address sets",
   noun: ["network", "address-set"],
   path: "/1.0/network-address-sets",
   need: "edit",
   renames: true,
-  example: { name: "office", project },
+  example: { name: "office", project: exampleProject },
 });
 
-export const zones = below("zones", {
+export const zones = defineNetworkKind("zones", {
   label: "DNS zone",
   plural: "DNS zones",
   noun: ["network", "zone"],
   path: "/1.0/network-zones",
   need: "cluster",
   entity: "network_zone",
-  example: { name: "lan.example.net", project },
+  example: { name: "lan.example.net", project: exampleProject },
 });
 
-export const records = below(
+export const records = defineNetworkKind(
   "records",
   {
     label: "record",
@@ -109,23 +115,23 @@ export const records = below(
     noun: ["network", "zone", "record"],
     path: "/1.0/network-zones/{parent}/records",
     need: "cluster",
-    example: { name: "www", parent: "lan.example.net", project },
+    example: { name: "www", parent: "lan.example.net", project: exampleProject },
   },
   ["networks", "zones"],
 );
 
-const listener = {
+const listenAddressSpec = {
   need: "edit",
   key: {
     name: "listen_address",
     label: "Listen address",
     help: "For an OVN network, an address in ipv4.ovn.ranges or ipv4.routes of its uplink. Ports are added on the next page.",
   },
-  example: { name: "192.0.2.10", parent: "lan", project },
+  example: { name: "192.0.2.10", parent: "lan", project: exampleProject },
 } as const;
 
-export const forwards = below("forwards", {
-  ...listener,
+export const forwards = defineNetworkKind("forwards", {
+  ...listenAddressSpec,
   label: "forward",
   plural: "forwards",
   noun: ["network", "forward"],
@@ -133,8 +139,8 @@ export const forwards = below("forwards", {
   entity: "network_forward",
 });
 
-export const balancers = below("balancers", {
-  ...listener,
+export const balancers = defineNetworkKind("balancers", {
+  ...listenAddressSpec,
   label: "load balancer",
   plural: "load balancers",
   noun: ["network", "load-balancer"],
@@ -143,19 +149,19 @@ export const balancers = below("balancers", {
 });
 
 export const peers = {
-  ...below("peers", {
+  ...defineNetworkKind("peers", {
     label: "peering",
     plural: "peerings",
     noun: ["network", "peer"],
     path: "/1.0/networks/{parent}/peers",
     need: "edit",
-    example: { name: "to-db", parent: "lan", project },
+    example: { name: "to-db", parent: "lan", project: exampleProject },
   }),
-  create: actionsOn<Place>()({
+  create: actionsOn<ObjectScope>()({
     label: "Create peering",
     icon: Plus,
     need: "edit",
-    initial: ({ project = "" }: Place) => ({ name: "", target_project: project, target_network: "" }),
+    initial: ({ project = "" }: ObjectScope) => ({ name: "", target_project: project, target_network: "" }),
     fields: ({ project, parent }) => [
       { name: "name", label: "Name", required: true },
       { name: "target_project", label: "Project of the other network", required: true },
@@ -182,6 +188,6 @@ export const peers = {
       `${input.target_project}/${input.target_network}`,
     ],
     done: (_, { name }) => `Created the peering ${name}`,
-    example: { target: { project, parent: "lan" }, input: { name: "to-db", target_network: "db" } },
+    example: { target: { project: exampleProject, parent: "lan" }, input: { name: "to-db", target_network: "db" } },
   }),
 };

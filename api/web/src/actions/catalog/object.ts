@@ -1,5 +1,6 @@
+// The action with which the object editor saves an object of any kind.
 import { stringify } from "yaml";
-import { actionsOn, pairs } from "../define.ts";
+import { actionsOn, keyValueArgs } from "../define.ts";
 
 /** The part of an object that a `PUT` replaces. */
 export interface Document {
@@ -8,15 +9,17 @@ export interface Document {
   [field: string]: unknown;
 }
 
+/** A change of one object, from `before` to `after`. */
 export interface Edit {
   name: string;
   project?: string | undefined;
   url: string;
   etag: string;
-  /** The words before `set` or `edit`, and those after it. */
+  /** The command-line arguments before `set` or `edit`, such as `["profile"]`. */
   noun: string[];
+  /** The arguments after `set` or `edit`, which identify the object. */
   words: string[];
-  /** False if the command has no `set`. */
+  /** False if the command has no `set` subcommand. */
   settable: boolean;
   before: Document;
   after: Document;
@@ -26,29 +29,34 @@ export function toYaml(value: unknown): string {
   return stringify(value, { sortMapEntries: true, lineWidth: 0, aliasDuplicateObjects: false, compat: "yaml-1.1" });
 }
 
-/** The keys that differ, with their new values; a removed one is empty. */
-export function changedKeys({ config: old = {} }: Document, { config: next = {} }: Document): Record<string, string> {
-  const keys = Object.keys({ ...old, ...next }).filter((key) => (old[key] ?? "") !== (next[key] ?? ""));
-  return Object.fromEntries(keys.map((key) => [key, next[key] ?? ""]));
+/** Returns the keys that differ, with their new values. A removed key has an empty value. */
+export function changedKeys(
+  { config: oldConfig = {} }: Document,
+  { config: newConfig = {} }: Document,
+): Record<string, string> {
+  const keys = Object.keys({ ...oldConfig, ...newConfig }).filter(
+    (key) => (oldConfig[key] ?? "") !== (newConfig[key] ?? ""),
+  );
+  return Object.fromEntries(keys.map((key) => [key, newConfig[key] ?? ""]));
 }
 
-/** Whether `set` can make the change. It takes the value `-` for standard input. */
-function onlySets({ before, after, settable }: Edit): boolean {
+/** Whether the `set` subcommand can make the change. It cannot set the value `-`, which stands for standard input. */
+function canUseSet({ before, after, settable }: Edit): boolean {
   const values = Object.values(changedKeys(before, after));
-  const sameOtherwise = toYaml({ ...before, config: {} }) === toYaml({ ...after, config: {} });
-  return settable && sameOtherwise && values.length > 0 && !values.includes("-") && !values.includes("");
+  const isRestUnchanged = toYaml({ ...before, config: {} }) === toYaml({ ...after, config: {} });
+  return settable && isRestUnchanged && values.length > 0 && !values.includes("-") && !values.includes("");
 }
 
-/** Saves any object from the editor, which checks the need of that kind of object. */
+/** The action requires no permission itself, because the editor checks the permission for the kind of object. */
 export const saveObject = actionsOn<Edit>()({
   label: "Save",
   need: "nothing",
   request: ({ url, after, etag }) => ({ method: "put", url, body: after, headers: etag ? { "If-Match": etag } : {} }),
   command: (edit) =>
-    onlySets(edit)
-      ? [...edit.noun, "set", ...edit.words, ...pairs(changedKeys(edit.before, edit.after))]
+    canUseSet(edit)
+      ? [...edit.noun, "set", ...edit.words, ...keyValueArgs(changedKeys(edit.before, edit.after))]
       : [...edit.noun, "edit", ...edit.words],
-  stdin: (edit) => (onlySets(edit) ? undefined : toYaml(edit.after)),
+  stdin: (edit) => (canUseSet(edit) ? undefined : toYaml(edit.after)),
   done: ({ name }) => `Saved ${name}`,
   example: {
     target: {

@@ -4,7 +4,7 @@ import { actionsOn, request } from "../define.ts";
 export const cancelOperation = actionsOn<{ id: string; may_cancel: boolean }>()({
   label: "Cancel operation",
   icon: X,
-  // The need is that of the request that started it; the server decides.
+  // Cancelling requires the same permission as the request that started the operation, so only the server can check it.
   need: "nothing",
   blocked: ({ may_cancel }) => !may_cancel && "This operation cannot be cancelled",
   request: ({ id }) => request("delete", "/1.0/operations/{id}", { id }),

@@ -1,7 +1,7 @@
 import { href } from "../define.ts";
-import { kindOf } from "./kind.ts";
+import { defineKind } from "./kind.ts";
 
-export const profiles = kindOf({
+export const profiles = defineKind({
   label: "profile",
   plural: "profiles",
   noun: ["profile"],

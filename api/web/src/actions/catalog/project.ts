@@ -1,10 +1,11 @@
+// Actions on projects, and the creation of a tenant: a restricted project with quotas, a group and a first user.
 import { Pencil, Plus, Trash2, UserPlus } from "lucide-react";
 import { parseBytes } from "../../ui/format.ts";
-import { actionsOn, filled, flag, href, pairs, request } from "../define.ts";
-import { invitation, PROJECT_ROLES, permission } from "./access.ts";
+import { actionsOn, flag, href, keyValueArgs, request, withoutEmptyValues } from "../define.ts";
+import { invitationSecret, PROJECT_ROLES, permission } from "./access.ts";
 
-const page = (name: string) => href(["projects", name]);
-const configFlags = (config: Record<string, string>) => pairs(config).map((pair) => flag("config", pair));
+const projectHref = (name: string) => href(["projects", name]);
+const configFlags = (config: Record<string, string>) => keyValueArgs(config).map((pair) => flag("config", pair));
 const NO_KEYS: Record<string, string> = {};
 
 export const createProject = actionsOn<object>()({
@@ -17,26 +18,29 @@ export const createProject = actionsOn<object>()({
     { name: "description", label: "Description" },
     { name: "config", label: "Configuration", entity: "project" },
   ],
-  request: (_, input) => request("post", "/1.0/projects", {}, { ...input, config: filled(input.config) }),
+  request: (_, input) => request("post", "/1.0/projects", {}, { ...input, config: withoutEmptyValues(input.config) }),
   command: (_, { name, description, config }) => [
     "project",
     "create",
     name,
     flag("description", description),
-    ...configFlags(filled(config)),
+    ...configFlags(withoutEmptyValues(config)),
   ],
   done: (_, { name }) => `Created project ${name}`,
-  next: (_, { name }) => page(name),
+  next: (_, { name }) => projectHref(name),
   example: { target: {}, input: { name: "lab", config: { "limits.instances": "5" } } },
 });
 
-/** What a tenant can be given, the preferred one first. Empty if the caller may not list them. */
-export interface Offering {
+/**
+ * The pools and networks that a tenant can be given, each with the preferred one first. Empty if the user may not list
+ * them.
+ */
+export interface TenantResources {
   pools: string[];
   networks: string[];
 }
 
-function newTenant({ pools, networks }: Offering) {
+function initialTenantInput({ pools, networks }: TenantResources) {
   const quotas = { instances: "10", snapshots: "20", cpu: "", memory: "", disk: "", traffic: "" };
   return {
     name: "",
@@ -49,10 +53,10 @@ function newTenant({ pools, networks }: Offering) {
   };
 }
 
-type Tenant = ReturnType<typeof newTenant>;
+type TenantInput = ReturnType<typeof initialTenantInput>;
 
-function projectConfig({ instances, snapshots, cpu, memory, disk, traffic, network, images }: Tenant) {
-  return filled({
+function projectConfig({ instances, snapshots, cpu, memory, disk, traffic, network, images }: TenantInput) {
+  return withoutEmptyValues({
     restricted: "true",
     "restricted.snapshots": "allow",
     "restricted.networks.access": network,
@@ -66,37 +70,43 @@ function projectConfig({ instances, snapshots, cpu, memory, disk, traffic, netwo
   });
 }
 
-/** An equal part of a quota for each instance, within bounds in MiB. */
-function share(quota: string, { instances }: Tenant, least: number, most: number): string {
-  const all = (parseBytes(quota) ?? 0) / 2 ** 20;
-  const part = Math.floor(Math.min(all, most, Math.max(least, all / (Number(instances) || 1))));
-  return part === 0 ? "" : part % 1024 === 0 ? `${part / 1024}GiB` : `${part}MiB`;
+/**
+ * Divides a quota equally among the instances, limited to `minMib` to `maxMib`. Returns a size such as `1GiB`, or ""
+ * without a quota.
+ */
+function instanceShare(quota: string, { instances }: TenantInput, minMib: number, maxMib: number): string {
+  const quotaMib = (parseBytes(quota) ?? 0) / 2 ** 20;
+  const shareMib = Math.floor(Math.min(quotaMib, maxMib, Math.max(minMib, quotaMib / (Number(instances) || 1))));
+  return shareMib === 0 ? "" : shareMib % 1024 === 0 ? `${shareMib / 1024}GiB` : `${shareMib}MiB`;
 }
 
-const memoryOf = (tenant: Tenant) => share(tenant.memory, tenant, 256, 1024);
-const diskOf = (tenant: Tenant) => share(tenant.disk, tenant, 2048, 10_240);
-const each = (size: string) => size && `Each instance gets ${size}, unless it asks for another size.`;
+const memoryShareOf = (tenant: TenantInput) => instanceShare(tenant.memory, tenant, 256, 1024);
+const diskShareOf = (tenant: TenantInput) => instanceShare(tenant.disk, tenant, 2048, 10_240);
+const shareHelp = (size: string) => size && `Each instance gets ${size}, unless it asks for another size.`;
 
-/** Under a quota, each instance must declare its share. The profile does that, so that a plain launch works. */
-function defaultProfile(tenant: Tenant) {
+/**
+ * Under a quota, each instance must declare its limits. The default profile sets them, so that a launch without options
+ * works.
+ */
+function defaultProfile(tenant: TenantInput) {
   const { cpu, pool, network } = tenant;
-  const root = filled({ type: "disk", path: "/", pool, size: diskOf(tenant) });
+  const root = withoutEmptyValues({ type: "disk", path: "/", pool, size: diskShareOf(tenant) });
   return {
-    config: filled({ "limits.cpu": cpu && "1", "limits.memory": memoryOf(tenant) }),
+    config: withoutEmptyValues({ "limits.cpu": cpu && "1", "limits.memory": memoryShareOf(tenant) }),
     devices: { root, ...(network && { eth0: { type: "nic", network } }) },
   };
 }
 
-const userOf = ({ name, user }: Tenant) => user || name;
-const quota = { half: true, placeholder: "No limit" };
+const userOf = ({ name, user }: TenantInput) => user || name;
+const quotaField = { half: true, placeholder: "No limit" };
 
-export const createTenant = actionsOn<Offering>()({
+export const createTenant = actionsOn<TenantResources>()({
   label: "Create tenant",
   icon: UserPlus,
   need: "tenancy",
   extension: "auth_local_users",
   wide: true,
-  initial: newTenant,
+  initial: initialTenantInput,
   fields: ({ pools, networks }, tenant) => [
     { name: "name", label: "Name", required: true, half: true, help: "Of its restricted project and its group." },
     {
@@ -129,26 +139,32 @@ export const createTenant = actionsOn<Offering>()({
       half: true,
       help: "The tenant can then launch all images of the default project, also private ones, but not upload or publish its own. Needs an administrator.",
     },
-    { ...quota, name: "instances", label: "Instances in all", key: "limits.instances" },
-    { ...quota, name: "snapshots", label: "Snapshots in all", key: "limits.snapshots" },
-    { ...quota, name: "cpu", label: "CPUs in all", key: "limits.cpu" },
+    { ...quotaField, name: "instances", label: "Instances in all", key: "limits.instances" },
+    { ...quotaField, name: "snapshots", label: "Snapshots in all", key: "limits.snapshots" },
+    { ...quotaField, name: "cpu", label: "CPUs in all", key: "limits.cpu" },
     {
-      ...quota,
+      ...quotaField,
       name: "memory",
       label: "Memory in all",
-      help: each(memoryOf(tenant)),
+      help: shareHelp(memoryShareOf(tenant)),
       key: "limits.memory",
       placeholder: "No limit, or 16GiB",
     },
     {
-      ...quota,
+      ...quotaField,
       name: "disk",
       label: "Disk space in all",
-      help: each(diskOf(tenant)),
+      help: shareHelp(diskShareOf(tenant)),
       key: "limits.disk",
       placeholder: "No limit, or 200GiB",
     },
-    { ...quota, name: "traffic", label: "Traffic per month", key: "limits.traffic", placeholder: "No limit, or 1TiB" },
+    {
+      ...quotaField,
+      name: "traffic",
+      label: "Traffic per month",
+      key: "limits.traffic",
+      placeholder: "No limit, or 1TiB",
+    },
   ],
   request: (_, tenant) => [
     request("post", "/1.0/projects", {}, { name: tenant.name, config: projectConfig(tenant) }),
@@ -158,7 +174,7 @@ export const createTenant = actionsOn<Offering>()({
   ],
   before: (_, tenant) => [
     ["project", "create", tenant.name, ...configFlags(projectConfig(tenant))],
-    // One request for the keys and both devices.
+    // A raw query sets the keys and both devices in one request, as the console does.
     [
       "query",
       "-X",
@@ -170,7 +186,7 @@ export const createTenant = actionsOn<Offering>()({
   ],
   command: (_, tenant) => ["auth", "user", "create", userOf(tenant), flag("group", tenant.name)],
   done: (_, { name }) => `Created tenant ${name}`,
-  reveal: (link, _, tenant) => invitation(link, userOf(tenant)),
+  reveal: (link, _, tenant) => invitationSecret(link, userOf(tenant)),
   example: {
     target: { pools: ["default"], networks: ["basaltbr0"] },
     input: { name: "acme", memory: "16GiB", images: true },
@@ -189,7 +205,7 @@ export const renameProject = onProject({
   request: ({ name }, input) => request("post", "/1.0/projects/{name}", { name }, input),
   command: ({ name }, input) => ["project", "rename", name, input.name],
   done: (_, { name }) => `Renamed the project to ${name}`,
-  next: (_, { name }) => `${page(name)}?project=`,
+  next: (_, { name }) => `${projectHref(name)}?project=`,
   example: { target: { name: "lab" }, input: { name: "lab2" } },
 });
 
@@ -210,8 +226,8 @@ export const deleteProject = onProject({
     typed: true,
   }),
   request: ({ name }, { force }) => {
-    const plain = request("delete", "/1.0/projects/{name}", { name });
-    return force ? { ...plain, url: `${plain.url}?force=1` } : plain;
+    const deleteRequest = request("delete", "/1.0/projects/{name}", { name });
+    return force ? { ...deleteRequest, url: `${deleteRequest.url}?force=1` } : deleteRequest;
   },
   command: ({ name }, { force }) => ["project", "delete", name, flag("force", force)],
   done: ({ name }) => `Deleted project ${name}`,

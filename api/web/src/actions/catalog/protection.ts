@@ -1,18 +1,19 @@
+// Actions for data protection: standby copies, failover, scheduled backups and backup targets.
 import { CloudUpload, FlaskConical, History, Plus, ShieldCheck, Trash2 } from "lucide-react";
 import {
   type ApiRequest,
   actionsOn,
   Conflict,
-  filled,
   flag,
   href,
+  keyValueArgs,
   list,
   optionsFrom,
-  pairs,
   request,
+  withoutEmptyValues,
 } from "../define.ts";
 
-export interface Protected {
+export interface ProtectedInstance {
   name: string;
   project: string;
   wanted_standbys: number;
@@ -20,7 +21,7 @@ export interface Protected {
   backup: { target: string } | null;
 }
 
-const protectedOne: Protected = {
+const exampleInstance: ProtectedInstance = {
   name: "web1",
   project: "default",
   wanted_standbys: 0,
@@ -28,7 +29,7 @@ const protectedOne: Protected = {
   backup: { target: "nas" },
 };
 
-const initialProtection = ({ wanted_standbys, failover, backup }: Protected) => ({
+const initialProtection = ({ wanted_standbys, failover, backup }: ProtectedInstance) => ({
   copies: String(wanted_standbys),
   failover,
   target: backup?.target ?? "",
@@ -36,11 +37,14 @@ const initialProtection = ({ wanted_standbys, failover, backup }: Protected) => 
 
 type ProtectionInput = ReturnType<typeof initialProtection>;
 
-/** An instance in a shared pool fails over without copies. Otherwise, failover goes with the last copy. */
-const offersFailover = (instance: Protected, { copies }: ProtectionInput) =>
+/**
+ * An instance in a shared pool can fail over without standby copies. For other instances, removing the last copy also
+ * disables failover.
+ */
+const offersFailover = (instance: ProtectedInstance, { copies }: ProtectionInput) =>
   copies !== "0" || (instance.wanted_standbys === 0 && instance.failover);
 
-function keysOf(instance: Protected, input: ProtectionInput): Record<string, string> {
+function keysOf(instance: ProtectedInstance, input: ProtectionInput): Record<string, string> {
   return {
     "replication.targets": input.copies,
     "replication.failover": String(input.failover && offersFailover(instance, input)),
@@ -48,30 +52,35 @@ function keysOf(instance: Protected, input: ProtectionInput): Record<string, str
   };
 }
 
-/** Only what was changed, so that the other keys still follow the profiles. */
-function changedKeys(instance: Protected, input: ProtectionInput): Record<string, string> {
-  const before = keysOf(instance, initialProtection(instance));
-  return Object.fromEntries(Object.entries(keysOf(instance, input)).filter(([key, value]) => before[key] !== value));
+/** Returns only the keys that the user has changed, so that the other keys are still inherited from the profiles. */
+function changedKeys(instance: ProtectedInstance, input: ProtectionInput): Record<string, string> {
+  const originalKeys = keysOf(instance, initialProtection(instance));
+  return Object.fromEntries(
+    Object.entries(keysOf(instance, input)).filter(([key, value]) => originalKeys[key] !== value),
+  );
 }
 
-function protect(instance: Protected, input: ProtectionInput): ApiRequest {
+function protectRequest(instance: ProtectedInstance, input: ProtectionInput): ApiRequest {
   const config = changedKeys(instance, input);
-  const shown = keysOf(instance, initialProtection(instance));
-  const revise: ApiRequest["revise"] = ({ expanded_config: current = {} }) => {
-    const present: Record<string, string> = {
-      "replication.targets": current["replication.targets"] ?? "0",
-      "replication.failover": String(/^(true|1|yes|on)$/i.test(current["replication.failover"] ?? "")),
-      "backups.target": current["backups.target"] ?? "",
+  const originalKeys = keysOf(instance, initialProtection(instance));
+  const revise: ApiRequest["revise"] = ({ expanded_config: currentConfig = {} }) => {
+    const currentKeys: Record<string, string> = {
+      "replication.targets": currentConfig["replication.targets"] ?? "0",
+      "replication.failover": String(/^(true|1|yes|on)$/i.test(currentConfig["replication.failover"] ?? "")),
+      "backups.target": currentConfig["backups.target"] ?? "",
     };
-    const clash = Object.keys(config).find((key) => present[key] !== shown[key] && present[key] !== config[key]);
-    if (clash) throw new Conflict(`somebody has set ${clash} to “${present[clash]}” meanwhile`);
+    const conflictingKey = Object.keys(config).find(
+      (key) => currentKeys[key] !== originalKeys[key] && currentKeys[key] !== config[key],
+    );
+    if (conflictingKey)
+      throw new Conflict(`somebody has set ${conflictingKey} to “${currentKeys[conflictingKey]}” meanwhile`);
     return { config };
   };
   const { name, project } = instance;
   return { ...request("patch", "/1.0/instances/{name}", { name, project }, { config }), revise };
 }
 
-export const protectInstance = actionsOn<Protected>()({
+export const protectInstance = actionsOn<ProtectedInstance>()({
   label: "Protect",
   submit: "Save",
   icon: ShieldCheck,
@@ -100,16 +109,16 @@ export const protectInstance = actionsOn<Protected>()({
       help: "The target decides when backups are made and how long they are kept; the key backups.schedule overrides the times.",
     },
   ],
-  request: protect,
+  request: protectRequest,
   command: (instance, input) => {
-    const changes = pairs(changedKeys(instance, input));
+    const changes = keyValueArgs(changedKeys(instance, input));
     return ["config", "set", instance.name, ...(changes.length > 0 ? changes : ["KEY=VALUE"])];
   },
   done: ({ name }) => `Changed the protection of ${name}`,
-  example: { target: protectedOne, input: { copies: "1", failover: true } },
+  example: { target: exampleInstance, input: { copies: "1", failover: true } },
 });
 
-export const backUpInstance = actionsOn<Protected>()({
+export const backUpInstance = actionsOn<ProtectedInstance>()({
   label: "Back up now",
   icon: CloudUpload,
   need: "cluster",
@@ -118,32 +127,37 @@ export const backUpInstance = actionsOn<Protected>()({
     request("post", "/1.0/backup-targets/{name}/backups", { name: backup?.target ?? "", project }, { name }),
   command: ({ name, backup }) => ["backup", "run", backup?.target ?? "TARGET", name],
   done: ({ name }) => `Backed up ${name}`,
-  example: { target: protectedOne },
+  example: { target: exampleInstance },
 });
 
-export interface StoredTarget {
-  /** That of the instance or volume. */
+/** A backup in a backup target. */
+export interface StoredBackup {
+  /** The name of the instance or volume that was backed up. */
   name: string;
   project: string;
   id: string;
+  /** The name of the backup target. */
   store: string;
 }
 
-const stored: StoredTarget = {
+const exampleBackup: StoredBackup = {
   name: "web1",
   project: "default",
   id: "0199c82c-c000-7000-8000-000000000001",
   store: "nas",
 };
-const example = { target: stored, reads: { "/1.0/backup-targets/nas/backups": [{ ...stored, type: "container" }] } };
-const ONE = "/1.0/backup-targets/{name}/backups/{backup}";
+const example = {
+  target: exampleBackup,
+  reads: { "/1.0/backup-targets/nas/backups": [{ ...exampleBackup, type: "container" }] },
+};
+const BACKUP_ROUTE = "/1.0/backup-targets/{name}/backups/{backup}";
 
-export const restoreBackup = actionsOn<StoredTarget>()({
+export const restoreBackup = actionsOn<StoredBackup>()({
   label: "Restore",
   icon: History,
   need: "edit",
   title: ({ name }) => `Restore a backup of ${name}`,
-  initial: ({ name }: StoredTarget) => ({ name: `${name}-restored`, pool: "" }),
+  initial: ({ name }: StoredBackup) => ({ name: `${name}-restored`, pool: "" }),
   fields: () => [
     {
       name: "name",
@@ -158,13 +172,14 @@ export const restoreBackup = actionsOn<StoredTarget>()({
       options: optionsFrom(list("/1.0/storage-pools", {}), ({ name }) => name),
     },
   ],
-  request: ({ store, id, project }, input) => request("post", ONE, { name: store, backup: id, project }, input),
+  request: ({ store, id, project }, input) =>
+    request("post", BACKUP_ROUTE, { name: store, backup: id, project }, input),
   command: ({ store, id }, { name, pool }) => ["backup", "restore", store, id, name, flag("storage", pool)],
   done: (_, { name }) => `Restored ${name}`,
   example,
 });
 
-export const verifyBackup = actionsOn<StoredTarget>()({
+export const verifyBackup = actionsOn<StoredBackup>()({
   label: "Trial restore",
   icon: FlaskConical,
   need: "cluster",
@@ -176,7 +191,7 @@ export const verifyBackup = actionsOn<StoredTarget>()({
   example,
 });
 
-export const deleteBackup = actionsOn<StoredTarget>()({
+export const deleteBackup = actionsOn<StoredBackup>()({
   label: "Delete",
   icon: Trash2,
   need: "cluster",
@@ -187,22 +202,22 @@ export const deleteBackup = actionsOn<StoredTarget>()({
     lost: ["This backup"],
     typed: true,
   }),
-  request: ({ store, id }) => request("delete", ONE, { name: store, backup: id }),
+  request: ({ store, id }) => request("delete", BACKUP_ROUTE, { name: store, backup: id }),
   command: ({ store, id }) => ["backup", "delete", store, id],
   done: () => "Deleted the backup",
   example,
 });
 
-const S3: Record<string, string> = { "s3.endpoint": "", "s3.bucket": "", "s3.region": "" };
+const USUAL_S3_KEYS: Record<string, string> = { "s3.endpoint": "", "s3.bucket": "", "s3.region": "" };
 
 const targetKeys = ({ driver, path, s3 }: { driver: string; path: string; s3: Record<string, string> }) =>
-  filled(driver === "dir" ? { path } : s3);
+  withoutEmptyValues(driver === "dir" ? { path } : s3);
 
 export const createBackupTarget = actionsOn<object>()({
   label: "Create backup target",
   icon: Plus,
   need: "cluster",
-  initial: () => ({ name: "", driver: "dir", path: "", member: "", s3: S3 }),
+  initial: () => ({ name: "", driver: "dir", path: "", member: "", s3: USUAL_S3_KEYS }),
   confirm: (_, { name }) => ({
     text: `Backups are encrypted. First run “basalt backup key /etc/basalt/backup/${name || "NAME"}.key”, and copy that file to all members and to a safe place.`,
   }),
@@ -242,7 +257,7 @@ export const createBackupTarget = actionsOn<object>()({
     "create",
     input.name,
     input.driver,
-    ...pairs(targetKeys(input)),
+    ...keyValueArgs(targetKeys(input)),
     flag("target", input.driver === "dir" && input.member),
   ],
   done: (_, { name }) => `Created the backup target ${name}`,

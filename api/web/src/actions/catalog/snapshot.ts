@@ -1,3 +1,4 @@
+// Actions on the snapshots of an instance.
 import { Copy, History, Pencil, Trash2 } from "lucide-react";
 import { actionsOn, flag, href, request } from "../define.ts";
 
@@ -7,12 +8,12 @@ export interface SnapshotTarget {
   project: string;
   stateful: boolean;
   /** Whether the instance has storage volumes attached. */
-  volumes: boolean;
+  hasVolumes: boolean;
 }
 
 const action = actionsOn<SnapshotTarget>();
-const target = { name: "snap0", instance: "web1", project: "default", stateful: false, volumes: false };
-const ONE = "/1.0/instances/{name}/snapshots/{snapshot}";
+const exampleSnapshot = { name: "snap0", instance: "web1", project: "default", stateful: false, hasVolumes: false };
+const SNAPSHOT_ROUTE = "/1.0/instances/{name}/snapshots/{snapshot}";
 const params = ({ name, instance, project }: SnapshotTarget) => ({ name: instance, snapshot: name, project });
 
 export const restoreSnapshot = action({
@@ -23,9 +24,9 @@ export const restoreSnapshot = action({
   title: ({ name, instance }) => `Restore ${instance} from ${name}`,
   initial: ({ stateful }) => ({ stateful }),
   fields: ({ stateful }) => [stateful && { name: "stateful", label: "Resume the guest from the saved memory" }],
-  confirm: ({ volumes }) => ({
+  confirm: ({ hasVolumes }) => ({
     text: `A running instance is restarted.${
-      volumes ? " Attached volumes are not restored: to restore them too, run the command with --with-volumes." : ""
+      hasVolumes ? " Attached volumes are not restored: to restore them too, run the command with --with-volumes." : ""
     }`,
     lost: ["All changes to the root disk and the configuration since the snapshot"],
   }),
@@ -33,7 +34,7 @@ export const restoreSnapshot = action({
     request("put", "/1.0/instances/{name}", { name: instance, project }, { restore: name, stateful }),
   command: ({ name, instance }, { stateful }) => ["snapshot", "restore", instance, name, flag("stateful", stateful)],
   done: ({ name, instance }) => `Restored ${instance} from ${name}`,
-  example: { target },
+  example: { target: exampleSnapshot },
 });
 
 export const copySnapshot = action({
@@ -53,7 +54,7 @@ export const copySnapshot = action({
   command: ({ name, instance }, input) => ["copy", `${instance}/${name}`, input.name],
   done: (_, { name }) => `Created ${name}`,
   next: ({ project }, { name }) => href(["instances", name], { project }),
-  example: { target },
+  example: { target: exampleSnapshot },
 });
 
 export const renameSnapshot = action({
@@ -62,10 +63,10 @@ export const renameSnapshot = action({
   need: "protect",
   initial: ({ name }: SnapshotTarget) => ({ name }),
   fields: () => [{ name: "name", label: "New name", required: true }],
-  request: (snapshot, input) => request("post", ONE, params(snapshot), input),
+  request: (snapshot, input) => request("post", SNAPSHOT_ROUTE, params(snapshot), input),
   command: ({ name, instance }, input) => ["snapshot", "rename", instance, name, input.name],
   done: (_, { name }) => `Renamed the snapshot to ${name}`,
-  example: { target, input: { name: "before-upgrade" } },
+  example: { target: exampleSnapshot, input: { name: "before-upgrade" } },
 });
 
 export const deleteSnapshot = action({
@@ -74,8 +75,8 @@ export const deleteSnapshot = action({
   need: "protect",
   danger: true,
   confirm: () => ({ text: "The instance is not changed.", lost: ["The files and configuration in the snapshot"] }),
-  request: (snapshot) => request("delete", ONE, params(snapshot)),
+  request: (snapshot) => request("delete", SNAPSHOT_ROUTE, params(snapshot)),
   command: ({ name, instance }) => ["snapshot", "delete", instance, name],
   done: ({ name }) => `Deleted ${name}`,
-  example: { target },
+  example: { target: exampleSnapshot },
 });

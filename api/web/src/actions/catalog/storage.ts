@@ -1,11 +1,22 @@
+// Actions on storage pools, storage volumes and volume snapshots.
 import { Camera, Disc, History, Link2, Pencil, Plus, Trash2 } from "lucide-react";
-import { actionsOn, type Field, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
-import { kindOf, type Place } from "./kind.ts";
+import {
+  actionsOn,
+  type Field,
+  flag,
+  href,
+  keyValueArgs,
+  list,
+  optionsFrom,
+  request,
+  withoutEmptyValues,
+} from "../define.ts";
+import { defineKind, type ObjectScope } from "./kind.ts";
 
-const POOL_KEYS: Record<string, string> = { source: "", size: "" };
+const USUAL_POOL_KEYS: Record<string, string> = { source: "", size: "" };
 
 export const pools = {
-  ...kindOf({
+  ...defineKind({
     label: "pool",
     plural: "pools",
     noun: ["storage"],
@@ -16,11 +27,11 @@ export const pools = {
     list: () => "/storage",
     example: { name: "fast" },
   }),
-  create: actionsOn<Place>()({
+  create: actionsOn<ObjectScope>()({
     label: "Create pool",
     icon: Plus,
     need: "cluster",
-    initial: () => ({ name: "", driver: "btrfs", config: POOL_KEYS }),
+    initial: () => ({ name: "", driver: "btrfs", config: USUAL_POOL_KEYS }),
     fields: () => [
       { name: "name", label: "Name", required: true, help: "The pool is created on all members." },
       {
@@ -36,31 +47,38 @@ export const pools = {
       },
       { name: "config", label: "Keys", entity: "storage" },
     ],
-    request: (_, input) => request("post", "/1.0/storage-pools", {}, { ...input, config: filled(input.config) }),
-    command: (_, { name, driver, config }) => ["storage", "create", name, driver, ...pairs(filled(config))],
+    request: (_, input) =>
+      request("post", "/1.0/storage-pools", {}, { ...input, config: withoutEmptyValues(input.config) }),
+    command: (_, { name, driver, config }) => [
+      "storage",
+      "create",
+      name,
+      driver,
+      ...keyValueArgs(withoutEmptyValues(config)),
+    ],
     done: (_, { name }) => `Created the pool ${name}`,
     next: (_, { name }) => href(["storage", name]),
     example: { target: {}, input: { name: "fast", config: { size: "100GiB" } } },
   }),
 };
 
-interface InPool {
+interface VolumeScope {
   pool: string;
   project: string;
 }
 
-export interface VolumeTarget extends InPool {
+export interface VolumeTarget extends VolumeScope {
   name: string;
-  /** Its member. */
+  /** The member that holds the volume. It is "none" or empty if the volume is not tied to a member. */
   location: string;
   content_type: string;
 }
 
-const inPool = { pool: "default", project: "default" };
-const volume: VolumeTarget = { ...inPool, name: "data", location: "node1", content_type: "filesystem" };
-const VOLUMES = "/1.0/storage-pools/{name}/volumes/{kind}";
-const ONE = `${VOLUMES}/{volume}` as const;
-const NOUN = ["storage", "volume"];
+const exampleScope = { pool: "default", project: "default" };
+const exampleVolume: VolumeTarget = { ...exampleScope, name: "data", location: "node1", content_type: "filesystem" };
+const VOLUMES_ROUTE = "/1.0/storage-pools/{name}/volumes/{kind}";
+const VOLUME_ROUTE = `${VOLUMES_ROUTE}/{volume}` as const;
+const COMMAND_PREFIX = ["storage", "volume"];
 
 export const memberOf = ({ location }: { location: string }) => (location === "none" ? "" : location);
 
@@ -72,7 +90,7 @@ export function volumeHref(target: Omit<VolumeTarget, "content_type">): string {
   return href(["storage", target.pool, target.name], { project: target.project, member: memberOf(target) });
 }
 
-const member: Field<"target"> = {
+const memberField: Field<"target"> = {
   name: "target",
   label: "Member",
   need: "inspect",
@@ -80,7 +98,7 @@ const member: Field<"target"> = {
   options: optionsFrom(list("/1.0/cluster/members", {}), ({ server_name }) => server_name),
 };
 
-export const createVolume = actionsOn<InPool>()({
+export const createVolume = actionsOn<VolumeScope>()({
   label: "Create volume",
   icon: Plus,
   need: "edit",
@@ -96,32 +114,32 @@ export const createVolume = actionsOn<InPool>()({
       ],
     },
     { name: "size", label: "Size", placeholder: "The default of the pool", help: "Such as 10GiB" },
-    member,
+    memberField,
   ],
   request: ({ pool, project }, { name, content_type, size, target }) =>
     request(
       "post",
-      VOLUMES,
+      VOLUMES_ROUTE,
       { name: pool, kind: "custom", project, target },
-      { name, type: "custom", ...(content_type === "block" && { content_type }), config: filled({ size }) },
+      { name, type: "custom", ...(content_type === "block" && { content_type }), config: withoutEmptyValues({ size }) },
     ),
   command: ({ pool }, { name, content_type, size, target }) => [
-    ...NOUN,
+    ...COMMAND_PREFIX,
     "create",
     pool,
     name,
-    ...pairs(filled({ size })),
+    ...keyValueArgs(withoutEmptyValues({ size })),
     content_type === "block" && "--type=block",
     flag("target", target),
   ],
   done: (_, { name }) => `Created the volume ${name}`,
-  example: { target: inPool, input: { name: "data", size: "10GiB" } },
+  example: { target: exampleScope, input: { name: "data", size: "10GiB" } },
 });
 
 const isoName = (file: File | null, name: string) =>
   name || (file?.name.replace(/\.iso$/i, "").replace(/[^\w.-]+/g, "-") ?? "");
 
-export const uploadIso = actionsOn<InPool>()({
+export const uploadIso = actionsOn<VolumeScope>()({
   label: "Upload ISO",
   icon: Disc,
   need: "edit",
@@ -129,15 +147,15 @@ export const uploadIso = actionsOn<InPool>()({
   fields: () => [
     { name: "file", label: "ISO image", required: true },
     { name: "name", label: "Name of the volume", placeholder: "That of the file" },
-    member,
+    memberField,
   ],
   request: ({ pool, project }, { file, name, target }) =>
-    request("post", VOLUMES, { name: pool, kind: "custom", project, target }, file ?? new Blob(), {
+    request("post", VOLUMES_ROUTE, { name: pool, kind: "custom", project, target }, file ?? new Blob(), {
       "X-Incus-type": "iso",
       "X-Incus-name": isoName(file, name),
     }),
   command: ({ pool }, { file, name, target }) => [
-    ...NOUN,
+    ...COMMAND_PREFIX,
     "import",
     pool,
     file?.name ?? "FILE",
@@ -146,7 +164,7 @@ export const uploadIso = actionsOn<InPool>()({
     flag("target", target),
   ],
   done: (_, { file, name }) => `Uploaded ${isoName(file, name)}`,
-  example: { target: inPool, input: { name: "debian" } },
+  example: { target: exampleScope, input: { name: "debian" } },
 });
 
 const deviceOf = ({ pool, name, content_type }: VolumeTarget, path: string) => ({
@@ -168,10 +186,10 @@ export const attachVolume = actionsOn<VolumeTarget>()({
       help: "Only instances on the member of the volume can use it.",
       options: optionsFrom(
         list("/1.0/instances", { project }),
-        (one) =>
-          (content_type === "filesystem" || one.type !== "container") &&
-          [one.location, "none", ""].includes(location) &&
-          one.name,
+        (instance) =>
+          (content_type === "filesystem" || instance.type !== "container") &&
+          [instance.location, "none", ""].includes(location) &&
+          instance.name,
       ),
     },
     { name: "device", label: "Name of the device", required: true },
@@ -189,7 +207,7 @@ export const attachVolume = actionsOn<VolumeTarget>()({
     };
   },
   command: (target, { instance, device, path }) => [
-    ...NOUN,
+    ...COMMAND_PREFIX,
     "attach",
     target.pool,
     target.name,
@@ -198,7 +216,7 @@ export const attachVolume = actionsOn<VolumeTarget>()({
     target.content_type === "filesystem" && path,
   ],
   done: ({ name }, { instance }) => `Attached ${name} to ${instance}`,
-  example: { target: volume, input: { instance: "web1" } },
+  example: { target: exampleVolume, input: { instance: "web1" } },
 });
 
 export const snapshotVolume = actionsOn<VolumeTarget>()({
@@ -209,9 +227,9 @@ export const snapshotVolume = actionsOn<VolumeTarget>()({
   title: ({ name }) => `Take a snapshot of ${name}`,
   initial: () => ({ name: "" }),
   fields: () => [{ name: "name", label: "Name", placeholder: "Automatic" }],
-  request: (target, input) => request("post", `${ONE}/snapshots`, volumeParams(target), input),
+  request: (target, input) => request("post", `${VOLUME_ROUTE}/snapshots`, volumeParams(target), input),
   command: (target, { name }) => [
-    ...NOUN,
+    ...COMMAND_PREFIX,
     "snapshot",
     "create",
     target.pool,
@@ -220,7 +238,7 @@ export const snapshotVolume = actionsOn<VolumeTarget>()({
     flag("target", memberOf(target)),
   ],
   done: ({ name }) => `Took a snapshot of ${name}`,
-  example: { target: volume },
+  example: { target: exampleVolume },
 });
 
 export const renameVolume = actionsOn<VolumeTarget>()({
@@ -229,11 +247,18 @@ export const renameVolume = actionsOn<VolumeTarget>()({
   need: "edit",
   initial: ({ name }: VolumeTarget) => ({ name }),
   fields: () => [{ name: "name", label: "New name", required: true }],
-  request: (target, input) => request("post", ONE, volumeParams(target), input),
-  command: (target, { name }) => [...NOUN, "rename", target.pool, target.name, name, flag("target", memberOf(target))],
+  request: (target, input) => request("post", VOLUME_ROUTE, volumeParams(target), input),
+  command: (target, { name }) => [
+    ...COMMAND_PREFIX,
+    "rename",
+    target.pool,
+    target.name,
+    name,
+    flag("target", memberOf(target)),
+  ],
   done: (_, { name }) => `Renamed the volume to ${name}`,
   next: (target, { name }) => volumeHref({ ...target, name }),
-  example: { target: volume, input: { name: "records" } },
+  example: { target: exampleVolume, input: { name: "records" } },
 });
 
 export const deleteVolume = actionsOn<VolumeTarget>()({
@@ -246,28 +271,28 @@ export const deleteVolume = actionsOn<VolumeTarget>()({
     lost: ["All data in the volume", "All its snapshots"],
     typed: true,
   }),
-  request: (target) => request("delete", ONE, volumeParams(target)),
-  command: (target) => [...NOUN, "delete", target.pool, target.name, flag("target", memberOf(target))],
+  request: (target) => request("delete", VOLUME_ROUTE, volumeParams(target)),
+  command: (target) => [...COMMAND_PREFIX, "delete", target.pool, target.name, flag("target", memberOf(target))],
   done: ({ name }) => `Deleted ${name}`,
   next: ({ pool, project }) => href(["storage", pool], { project }),
-  example: { target: volume },
+  example: { target: exampleVolume },
 });
 
 interface VolumeSnapshot {
   name: string;
   project: string;
-  of: VolumeTarget;
+  volume: VolumeTarget;
 }
 
-const snapshot = { name: "snap0", project: "default", of: volume };
-const snapshotCommand = (verb: string, { name, of }: VolumeSnapshot) => [
-  ...NOUN,
+const exampleSnapshot = { name: "snap0", project: "default", volume: exampleVolume };
+const snapshotCommand = (verb: string, { name, volume }: VolumeSnapshot) => [
+  ...COMMAND_PREFIX,
   "snapshot",
   verb,
-  of.pool,
-  of.name,
+  volume.pool,
+  volume.name,
   name,
-  flag("target", memberOf(of)),
+  flag("target", memberOf(volume)),
 ];
 
 export const restoreVolume = actionsOn<VolumeSnapshot>()({
@@ -275,15 +300,15 @@ export const restoreVolume = actionsOn<VolumeSnapshot>()({
   icon: History,
   need: "protect",
   danger: true,
-  title: ({ name, of }) => `Restore ${of.name} from ${name}`,
+  title: ({ name, volume }) => `Restore ${volume.name} from ${name}`,
   confirm: () => ({
     text: "Stop the instances that use the volume first.",
     lost: ["All changes to the volume since the snapshot"],
   }),
-  request: ({ name, of }) => request("put", ONE, volumeParams(of), { restore: name }),
+  request: ({ name, volume }) => request("put", VOLUME_ROUTE, volumeParams(volume), { restore: name }),
   command: (target) => snapshotCommand("restore", target),
-  done: ({ name, of }) => `Restored ${of.name} from ${name}`,
-  example: { target: snapshot },
+  done: ({ name, volume }) => `Restored ${volume.name} from ${name}`,
+  example: { target: exampleSnapshot },
 });
 
 export const deleteVolumeSnapshot = actionsOn<VolumeSnapshot>()({
@@ -292,8 +317,9 @@ export const deleteVolumeSnapshot = actionsOn<VolumeSnapshot>()({
   need: "protect",
   danger: true,
   confirm: () => ({ text: "The volume is not changed.", lost: ["The data in the snapshot"] }),
-  request: ({ name, of }) => request("delete", `${ONE}/snapshots/{snapshot}`, { ...volumeParams(of), snapshot: name }),
+  request: ({ name, volume }) =>
+    request("delete", `${VOLUME_ROUTE}/snapshots/{snapshot}`, { ...volumeParams(volume), snapshot: name }),
   command: (target) => snapshotCommand("delete", target),
   done: ({ name }) => `Deleted ${name}`,
-  example: { target: snapshot },
+  example: { target: exampleSnapshot },
 });

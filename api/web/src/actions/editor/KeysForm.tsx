@@ -1,3 +1,4 @@
+// The form that edits an object's configuration keys.
 import { useState } from "react";
 import { compareText, messageOf, SearchField, Skeleton, Text } from "../../ui";
 import { fieldOf } from "../errors";
@@ -5,26 +6,29 @@ import { AddKey, KeyRow } from "./KeyList";
 import { type Config, type Inherited, useKeys } from "./keys";
 
 export interface KeysFormProps {
-  /** The kind of object in `/1.0/metadata/configuration`. */
+  /** The name under which `/1.0/metadata/configuration` lists the valid keys. */
   entity: string | undefined;
   /** A key that the user has cleared has an empty value. */
   value: Config;
   onChange: (config: Config) => void;
-  /** What is stored, to mark the changes. */
+  /** The configuration on the server. Keys that differ from it are marked as changed. */
   stored?: Config | undefined;
   inherited?: Inherited | undefined;
-  /** An instance's type: hides the keys of the other one. */
+  /** For an instance, its type. Keys that apply only to the other type are hidden. */
   instanceType?: string | undefined;
-  /** Shown at the key that it names, if `fieldOf` finds one. */
+  /** Shown at the key that the error message names, if `fieldOf` finds one. */
   error?: unknown;
   disabled?: boolean;
 }
 
-const [IN_USE, ALL, OTHER] = ["In use", "All keys", "other"];
+// Titles of the groups that are not named after a key prefix.
+const IN_USE = "In use";
+const ALL = "All keys";
+const OTHER = "other";
 /** Up to this many keys are shown as one list. */
-const FEW = 10;
-/** The server's own records: in view only in their group. */
-const RECORDS = /^(volatile|image)\./;
+const MAX_UNGROUPED_KEYS = 10;
+/** Keys that the server maintains. Unless the user has changed them, they appear only in the group of their prefix. */
+const SERVER_MANAGED_KEYS = /^(volatile|image)\./;
 
 /** All keys of a kind of object, by group, with their help, defaults and inherited values. */
 export function KeysForm({
@@ -38,49 +42,56 @@ export function KeysForm({
   disabled,
 }: KeysFormProps) {
   const { keys, describe, loading } = useKeys(entity);
-  const [chosen, setChosen] = useState<string>();
+  const [chosenGroup, setChosenGroup] = useState<string>();
   const [search, setSearch] = useState("");
-  const used = Object.keys({ ...inherited, ...stored, ...value });
-  const [startsEmpty] = useState(used.every((name) => RECORDS.test(name)));
+  const usedNames = Object.keys({ ...inherited, ...stored, ...value });
+  const [startsEmpty] = useState(usedNames.every((name) => SERVER_MANAGED_KEYS.test(name)));
   if (loading) return <Skeleton />;
-  const usable = keys.filter(
+  const applicableKeys = keys.filter(
     ({ condition }) => !instanceType || !condition || condition === instanceType.replace("-", " "),
   );
-  const names = [...new Set([...usable.map((key) => key.name).filter((name) => !name.endsWith("*")), ...used])].sort(
-    compareText,
-  );
+  const names = [
+    ...new Set([...applicableKeys.map((key) => key.name).filter((name) => !name.endsWith("*")), ...usedNames]),
+  ].sort(compareText);
   const prefixOf = (name: string) => name.replace(/\..*/, "");
-  const shared = new Set(names.map(prefixOf).filter((prefix, index, all) => prefix === all[index + 1]));
-  const groupOf = (name: string) => (shared.has(prefixOf(name)) ? prefixOf(name) : OTHER);
+  const sharedPrefixes = new Set(
+    names.map(prefixOf).filter((prefix, index, prefixes) => prefix === prefixes[index + 1]),
+  );
+  const groupOf = (name: string) => (sharedPrefixes.has(prefixOf(name)) ? prefixOf(name) : OTHER);
   const titles = [...new Set(names.map(groupOf))].sort((a, b) => Number(a === OTHER) - Number(b === OTHER));
   const groups = titles.map((title) => [title, names.filter((name) => groupOf(name) === title)] as const);
-  const own = (name: string) => !RECORDS.test(name) || (value[name] ?? "") !== (stored?.[name] ?? "");
-  const views = new Map([
-    [IN_USE, names.filter((name) => used.includes(name) && own(name))],
-    [ALL, names.filter(own)],
+  const isUserKey = (name: string) => !SERVER_MANAGED_KEYS.test(name) || (value[name] ?? "") !== (stored?.[name] ?? "");
+  const namesByGroup = new Map([
+    [IN_USE, names.filter((name) => usedNames.includes(name) && isUserKey(name))],
+    [ALL, names.filter(isUserKey)],
     ...groups,
   ]);
-  const group = names.length <= FEW ? ALL : (chosen ?? (startsEmpty ? ALL : IN_USE));
-  const matches = (name: string) =>
+  const group = names.length <= MAX_UNGROUPED_KEYS ? ALL : (chosenGroup ?? (startsEmpty ? ALL : IN_USE));
+  const matchesSearch = (name: string) =>
     `${name} ${describe(name).shortdesc ?? ""}`.toLowerCase().includes(search.trim().toLowerCase());
-  const listed = search ? names.filter(matches) : (views.get(group) ?? []);
-  const failed = fieldOf(error, Object.keys(value));
-  const shown = failed && !listed.includes(failed) ? [failed, ...listed] : listed;
-  const choose = (next: string) => {
-    setChosen(next);
+  const listedNames = search ? names.filter(matchesSearch) : (namesByGroup.get(group) ?? []);
+  const failedKey = fieldOf(error, Object.keys(value));
+  const shownNames = failedKey && !listedNames.includes(failedKey) ? [failedKey, ...listedNames] : listedNames;
+  const chooseGroup = (title: string) => {
+    setChosenGroup(title);
     setSearch("");
   };
   return (
     <div className="keys">
-      {names.length > FEW && (
+      {names.length > MAX_UNGROUPED_KEYS && (
         <div className="key-groups">
           <SearchField label="Find a key" value={search} onChange={setSearch} />
           <div>
-            {[...views].map(([title, members]) => (
-              <button key={title} type="button" aria-pressed={!search && title === group} onClick={() => choose(title)}>
+            {[...namesByGroup].map(([title, groupNames]) => (
+              <button
+                key={title}
+                type="button"
+                aria-pressed={!search && title === group}
+                onClick={() => chooseGroup(title)}
+              >
                 <Text>{title}</Text>
                 <span className="muted small">
-                  {(title !== ALL && members.filter((name) => used.includes(name)).length) || ""}
+                  {(title !== ALL && groupNames.filter((name) => usedNames.includes(name)).length) || ""}
                 </span>
               </button>
             ))}
@@ -88,8 +99,8 @@ export function KeysForm({
         </div>
       )}
       <div className="key-rows grow">
-        {shown.length === 0 && <p className="muted">{search ? "No key matches." : "No key is set."}</p>}
-        {shown.map((name) => (
+        {shownNames.length === 0 && <p className="muted">{search ? "No key matches." : "No key is set."}</p>}
+        {shownNames.map((name) => (
           <KeyRow
             key={name}
             entry={describe(name)}
@@ -98,15 +109,15 @@ export function KeysForm({
             inherited={inherited[name]}
             disabled={disabled}
             changed={Boolean(stored) && (stored?.[name] ?? "") !== (value[name] ?? "")}
-            error={name === failed ? messageOf(error) : undefined}
+            error={name === failedKey ? messageOf(error) : undefined}
           />
         ))}
         {!disabled && (
           <AddKey
-            keys={usable}
+            keys={applicableKeys}
             onAdd={(name) => {
               onChange({ ...value, [name]: value[name] ?? "" });
-              choose(IN_USE);
+              chooseGroup(IN_USE);
             }}
           />
         )}

@@ -1,3 +1,5 @@
+// The editor for an API object, with a form view and a YAML view. The user reviews a diff before saving, and can merge
+// the changes if another client has changed the object meanwhile.
 import { useBlocker } from "@tanstack/react-router";
 import { type ReactNode, useState } from "react";
 import { type ApiRequest, hasStatus, type Need, useAccess, useReadOnly, useRequest } from "../../api";
@@ -20,29 +22,32 @@ import { changedKeys, type Document, type Edit, saveObject, toYaml } from "../ca
 import { commandOf } from "../define";
 import { fieldOf } from "../errors";
 import { useRun } from "../run";
-import { complete, fromYaml, pick, rebase, tidy } from "./draft";
+import { dropClearedKeys, fillOmittedFields, fromYaml, pickFields, rebase } from "./draft";
 import { KeysForm, type KeysFormProps } from "./KeysForm";
 import { useKeys } from "./keys";
 
 export interface EditorProps extends Pick<KeysFormProps, "inherited" | "instanceType"> {
-  /** The `GET` of the object; it is saved with a `PUT` to the same URL. */
+  /** The request that reads the object. The editor saves it with a `PUT` to the same URL. */
   source: ApiRequest;
   name: string;
   project?: string | undefined;
-  /** Without it, the object is only shown. */
+  /** The permission for editing. Without it, the editor is read-only. */
   need: Need;
-  /** The kind of object in `/1.0/metadata/configuration`, if it has keys. */
+  /** The name under which `/1.0/metadata/configuration` lists the object's keys, if it has any. */
   entity?: string;
-  /** The fields that the `PUT` takes. Default: description and config. Others are edited as YAML, or by `extra`. */
+  /**
+   * The fields that the `PUT` accepts. Default: description and config. Other fields are edited as YAML or through
+   * `extra`.
+   */
   fields?: readonly string[];
-  /** The command is `basalt NOUN… set|edit WORDS…`. The words default to the name. */
+  /** The equivalent command is `basalt NOUN… set|edit WORDS…`. `words` defaults to the object's name. */
   noun: string[];
   words?: string[];
   /** False if the command has only `edit`. */
   settable?: boolean;
-  /** A guest is running, so keys that are not live need a restart. */
+  /** Whether the object is a running instance. Changes to keys without live update then need a restart. */
   running?: boolean;
-  /** More controls, above the keys. */
+  /** Renders additional controls above the keys. */
   extra?: (draft: Document, onChange: (draft: Document) => void, disabled: boolean) => ReactNode;
 }
 
@@ -51,53 +56,68 @@ interface Version {
   etag: string;
 }
 
-const FIELDS = ["description", "config"];
+const DEFAULT_FIELDS = ["description", "config"];
 
 export function ObjectEditor(props: EditorProps) {
   const query = useRequest(props.source);
-  const version = (data: unknown) => ({ document: pick(data, props.fields ?? FIELDS), etag: query.etag ?? "" });
-  return <Loaded query={query}>{(data) => <Editor {...props} stored={version(data)} reload={query.refetch} />}</Loaded>;
+  const versionOf = (data: unknown) => ({
+    document: pickFields(data, props.fields ?? DEFAULT_FIELDS),
+    etag: query.etag ?? "",
+  });
+  return (
+    <Loaded query={query}>{(data) => <Editor {...props} stored={versionOf(data)} reload={query.refetch} />}</Loaded>
+  );
 }
 
-/** The user's changes, and the version that they started from. Without changes, it follows the server. */
+/**
+ * Holds the user's unsaved changes (`draft`) and the version on which they are based (`base`). Without changes, the
+ * draft follows the server's version. `after` is the document to save, `text` is its YAML, and `invalid` is the error
+ * from parsing the YAML.
+ */
 function useDraft(stored: Version) {
-  const [begun, setWork] = useState<{ base: Version; draft: Document; text?: string; invalid?: unknown }>();
+  const [storedEdit, setStoredEdit] = useState<{ base: Version; draft: Document; text?: string; invalid?: unknown }>();
   const isUndone =
-    begun && !begun.invalid && toYaml(tidy(begun.draft, begun.base.document)) === toYaml(begun.base.document);
-  const work = isUndone && begun.base.etag !== stored.etag ? undefined : begun;
-  const { base, draft } = work ?? { base: stored, draft: stored.document };
-  const after = tidy(draft, base.document);
-  const dirty = Boolean(work?.invalid) || toYaml(after) !== toYaml(base.document);
+    storedEdit &&
+    !storedEdit.invalid &&
+    toYaml(dropClearedKeys(storedEdit.draft, storedEdit.base.document)) === toYaml(storedEdit.base.document);
+  const activeEdit = isUndone && storedEdit.base.etag !== stored.etag ? undefined : storedEdit;
+  const { base, draft } = activeEdit ?? { base: stored, draft: stored.document };
+  const after = dropClearedKeys(draft, base.document);
+  const isDirty = Boolean(activeEdit?.invalid) || toYaml(after) !== toYaml(base.document);
   useBlocker({
-    disabled: !dirty,
+    disabled: !isDirty,
     shouldBlockFn: ({ action }) => action !== "REPLACE" && !window.confirm("Discard the unsaved changes?"),
   });
-  const type = (text: string) => {
+  const changeYaml = (text: string) => {
     try {
-      setWork({ base, draft: complete(fromYaml(text, Object.keys(base.document)), base.document), text });
+      setStoredEdit({
+        base,
+        draft: fillOmittedFields(fromYaml(text, Object.keys(base.document)), base.document),
+        text,
+      });
     } catch (invalid) {
-      setWork({ base, draft, text, invalid });
+      setStoredEdit({ base, draft, text, invalid });
     }
   };
   return {
     base,
     draft,
     after,
-    dirty,
-    type,
-    text: work?.text ?? toYaml(after),
-    invalid: work?.invalid,
-    change: (draft: Document) => setWork({ base, draft }),
-    discard: () => setWork(undefined),
-    merge: () => setWork({ base: stored, draft: rebase(base.document, after, stored.document).merged }),
+    isDirty,
+    changeYaml,
+    text: activeEdit?.text ?? toYaml(after),
+    invalid: activeEdit?.invalid,
+    change: (draft: Document) => setStoredEdit({ base, draft }),
+    discard: () => setStoredEdit(undefined),
+    merge: () => setStoredEdit({ base: stored, draft: rebase(base.document, after, stored.document).merged }),
   };
 }
 
 function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; reload: () => Promise<unknown> }) {
   const { name, project, noun, words = [name], settable = true, entity, inherited, instanceType } = props;
-  const { base, draft, after, dirty, text, invalid, type, change, discard, merge } = useDraft(stored);
+  const { base, draft, after, isDirty, text, invalid, changeYaml, change, discard, merge } = useDraft(stored);
   const [view, setView] = useState(entity || props.extra ? "Form" : "YAML");
-  const [reviewing, setReviewing] = useState(false);
+  const [isReviewing, setIsReviewing] = useState(false);
   const { run, busy, error, clearError } = useRun(saveObject);
   const disabled = !useAccess().can(props.need, project);
   const blocked = useReadOnly() ?? (invalid ? "The YAML is not valid" : undefined);
@@ -113,16 +133,21 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
     after,
   };
   const save = async () => {
-    const saved = await run(edit, {});
+    const isSaved = await run(edit, {});
     await reload();
-    if (saved) discard();
-    setReviewing(false);
+    if (isSaved) discard();
+    setIsReviewing(false);
   };
-  const conflict = hasStatus(error, 412);
-  const atKey = view === "Form" && fieldOf(error, Object.keys(draft.config ?? {}));
+  const hasConflict = hasStatus(error, 412);
+  const failedKey = view === "Form" && fieldOf(error, Object.keys(draft.config ?? {}));
   return (
     <div className="editor stack">
-      <Segments label="View" options={["Form", "YAML"]} value={view} onChange={(next) => !invalid && setView(next)} />
+      <Segments
+        label="View"
+        options={["Form", "YAML"]}
+        value={view}
+        onChange={(newView) => !invalid && setView(newView)}
+      />
       {view === "YAML" && disabled && <TextBlock label="YAML">{text}</TextBlock>}
       {view === "YAML" && !disabled && (
         <TextField
@@ -131,7 +156,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
           mono
           rows={Math.min(32, Math.max(12, text.split("\n").length + 1))}
           value={text}
-          onChange={type}
+          onChange={changeYaml}
           error={invalid ? messageOf(invalid) : undefined}
         />
       )}
@@ -157,11 +182,11 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
           )}
         </>
       )}
-      {dirty && (
+      {isDirty && (
         <div className="editor-bar stack tight">
-          {!atKey && !conflict && <ErrorNotice error={error} onDismiss={clearError} />}
+          {!failedKey && !hasConflict && <ErrorNotice error={error} onDismiss={clearError} />}
           <div className="row wrap">
-            <strong className="grow">{atKey ? <Text>Not saved: see {atKey}</Text> : "Unsaved changes"}</strong>
+            <strong className="grow">{failedKey ? <Text>Not saved: see {failedKey}</Text> : "Unsaved changes"}</strong>
             <Button
               onPress={() => {
                 discard();
@@ -170,31 +195,31 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
             >
               Discard
             </Button>
-            <Button variant="primary" disabled={blocked} onPress={() => setReviewing(true)}>
+            <Button variant="primary" disabled={blocked} onPress={() => setIsReviewing(true)}>
               Review and save
             </Button>
           </div>
         </div>
       )}
-      {reviewing && (
-        <Review
+      {isReviewing && (
+        <ReviewDialog
           {...props}
           edit={edit}
           busy={Boolean(busy)}
           blocked={blocked}
           onSave={save}
-          onClose={() => setReviewing(false)}
+          onClose={() => setIsReviewing(false)}
         />
       )}
-      {conflict && !reviewing && (
-        <Conflict
+      {hasConflict && !isReviewing && (
+        <ConflictDialog
           edit={edit}
-          theirs={stored.document}
+          serverDocument={stored.document}
           onClose={clearError}
           onMerge={() => {
             merge();
             clearError();
-            setReviewing(true);
+            setIsReviewing(true);
           }}
         />
       )}
@@ -210,9 +235,9 @@ interface ReviewProps extends EditorProps {
   onClose: () => void;
 }
 
-function Review({ edit, entity, running, busy, blocked, onSave, onClose }: ReviewProps) {
+function ReviewDialog({ edit, entity, running, busy, blocked, onSave, onClose }: ReviewProps) {
   const { describe } = useKeys(entity);
-  const later = running
+  const keysNeedingRestart = running
     ? Object.keys(changedKeys(edit.before, edit.after)).filter((key) => describe(key).liveupdate === "no")
     : [];
   const buttons = (
@@ -233,9 +258,9 @@ function Review({ edit, entity, running, busy, blocked, onSave, onClose }: Revie
       foot={<Command text={commandOf(saveObject, edit)} />}
     >
       <Diff label="Changes" before={toYaml(edit.before)} after={toYaml(edit.after)} />
-      {later.length > 0 && (
+      {keysNeedingRestart.length > 0 && (
         <Notice tone="warning" title="Needs a restart">
-          The guest gets these at its next start: {later.join(", ")}
+          The guest gets these at its next start: {keysNeedingRestart.join(", ")}
         </Notice>
       )}
       {busy && <Progress text="Saving…" />}
@@ -243,19 +268,19 @@ function Review({ edit, entity, running, busy, blocked, onSave, onClose }: Revie
   );
 }
 
-function Conflict({
+function ConflictDialog({
   edit,
-  theirs,
+  serverDocument,
   onClose,
   onMerge,
 }: {
   edit: Edit;
-  theirs: Document;
+  serverDocument: Document;
   onClose: () => void;
   onMerge: () => void;
 }) {
-  const before = toYaml(edit.before);
-  const { overridden } = rebase(edit.before, edit.after, theirs);
+  const baseYaml = toYaml(edit.before);
+  const { overridden } = rebase(edit.before, edit.after, serverDocument);
   const buttons = (
     <>
       <Button onPress={onClose}>Back</Button>
@@ -274,11 +299,11 @@ function Conflict({
       )}
       <div className="stack tight">
         <h3>Changes on the server</h3>
-        <Diff label="Changes on the server" before={before} after={toYaml(theirs)} />
+        <Diff label="Changes on the server" before={baseYaml} after={toYaml(serverDocument)} />
       </div>
       <div className="stack tight">
         <h3>Your changes</h3>
-        <Diff label="Your changes" before={before} after={toYaml(edit.after)} />
+        <Diff label="Your changes" before={baseYaml} after={toYaml(edit.after)} />
       </div>
     </Dialog>
   );

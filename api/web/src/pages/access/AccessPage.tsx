@@ -1,3 +1,4 @@
+// The Access page, with tabs for identities, groups, API tokens, logins and identity provider groups.
 import { Link2, User, Users } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
 import {
@@ -10,11 +11,11 @@ import {
 } from "../../actions/catalog/access";
 import { useAccess, useList } from "../../api";
 import { Empty, Page, Table, Tabs } from "../../ui";
-import { describe, groupActions, groupHref } from "./common";
+import { describePermission, groupActions, groupHref } from "./common";
 import { Identities, Logins, Tokens } from "./tables";
 
 export default function AccessPage() {
-  const { can, has } = useAccess();
+  const { can, hasExtension } = useAccess();
   const actions = (
     <>
       <ActionButton action={createGroup} target={{}} />
@@ -29,10 +30,10 @@ export default function AccessPage() {
     >
       <Tabs
         tabs={[
-          { id: "identities", label: "Identities", content: <People /> },
+          { id: "identities", label: "Identities", content: <UsersAndClients /> },
           { id: "groups", label: "Groups", content: <Groups /> },
-          has("auth_api_tokens") && { id: "tokens", label: "API tokens", content: <Tokens /> },
-          has("auth_logins") && { id: "logins", label: "Logins", content: <Logins all={can("tenancy")} /> },
+          hasExtension("auth_api_tokens") && { id: "tokens", label: "API tokens", content: <Tokens /> },
+          hasExtension("auth_logins") && { id: "logins", label: "Logins", content: <Logins all={can("tenancy")} /> },
           can("inspect") && { id: "provider", label: "Provider groups", content: <ProviderGroups /> },
         ]}
       />
@@ -40,7 +41,7 @@ export default function AccessPage() {
   );
 }
 
-function People() {
+function UsersAndClients() {
   const query = useList("/1.0/auth/identities", {});
   const data = query.data?.filter((identity) => identity.authentication_method !== "bearer");
   return (
@@ -82,7 +83,12 @@ function Groups() {
       }
       columns={[
         { title: "Name", value: ({ name }) => name, grow: 1 },
-        { title: "Roles", value: ({ permissions }) => permissions.map(describe).join(", "), width: 160, grow: 3 },
+        {
+          title: "Roles",
+          value: ({ permissions }) => permissions.map(describePermission).join(", "),
+          width: 160,
+          grow: 3,
+        },
         {
           title: "Members",
           value: ({ identities }) => Object.values(identities).flat().length,
@@ -98,8 +104,8 @@ function Groups() {
 
 function ProviderGroups() {
   const query = useList("/1.0/auth/identity-provider-groups", {});
-  const some = Boolean(query.data?.length);
-  const create = <ActionButton action={mapProviderGroup} target={{}} withCommand={!some} />;
+  const hasMappings = Boolean(query.data?.length);
+  const createButton = <ActionButton action={mapProviderGroup} target={{}} withCommand={!hasMappings} />;
   return (
     <Table
       fill
@@ -107,10 +113,10 @@ function ProviderGroups() {
       rows={query}
       rowKey={({ name }) => name}
       sort="name"
-      toolbar={some && create}
+      toolbar={hasMappings && createButton}
       menu={(group) => <ActionMenu compact actions={[extendProviderGroup, deleteProviderGroup]} target={group} />}
       empty={
-        <Empty icon={Link2} title="No provider groups are mapped" action={create}>
+        <Empty icon={Link2} title="No provider groups are mapped" action={createButton}>
           With single sign-on, a user's groups at the identity provider can decide the groups here.
         </Empty>
       }

@@ -1,15 +1,16 @@
+// The page of an authorization group: its roles and the identities in it.
 import { ActionButton, ActionMenu } from "../../actions";
 import { grantRole, inviteUser, revokeRole } from "../../actions/catalog/access";
 import { useGet, useList } from "../../api";
 import { capitalize, Empty, Loaded, Page, Panel, Table, Text, useParam } from "../../ui";
-import { describe, groupActions, placeOf } from "./common";
+import { describePermission, groupActions, scopeLabelOf } from "./common";
 import { Identities } from "./tables";
 
 export default function GroupPage() {
   const name = useParam("name");
   const query = useGet("/1.0/auth/groups/{name}", { name });
   const identities = useList("/1.0/auth/identities", {});
-  const members = { ...identities, data: identities.data?.filter(({ groups }) => groups.includes(name)) };
+  const groupMembers = { ...identities, data: identities.data?.filter(({ groups }) => groups.includes(name)) };
   const actions = query.data && (
     <>
       <ActionButton action={grantRole} target={query.data} variant="primary" />
@@ -34,19 +35,19 @@ export default function GroupPage() {
                 id="roles"
                 label="roles"
                 rows={group.permissions}
-                rowKey={describe}
+                rowKey={describePermission}
                 empty={<Empty title="No roles">Its members get no rights from this group.</Empty>}
-                menu={(revoked) => (
+                menu={(permission) => (
                   <ActionMenu
                     compact
-                    name={describe(revoked)}
+                    name={describePermission(permission)}
                     actions={[revokeRole]}
-                    target={{ ...group, revoked, etag: query.etag }}
+                    target={{ ...group, revoked: permission, etag: query.etag }}
                   />
                 )}
                 columns={[
                   { title: "Role", value: ({ entitlement }) => entitlement },
-                  { title: "Applies to", value: (one) => capitalize(placeOf(one)) },
+                  { title: "Applies to", value: (permission) => capitalize(scopeLabelOf(permission)) },
                 ]}
               />
             </Panel>
@@ -56,7 +57,7 @@ export default function GroupPage() {
               actions={<ActionButton compact action={{ ...inviteUser, preset: { groups: [name] } }} target={{}} />}
             >
               <Identities
-                rows={members}
+                rows={groupMembers}
                 empty={
                   <Empty title="No members">Invite a user, or choose “Add to group” in the menu of an identity.</Empty>
                 }

@@ -1,16 +1,18 @@
+// The page of one identity: a user, a client certificate or an API token.
 import { ActionButton, ActionMenu } from "../../actions";
 import { deleteToken, identityUrl, joinGroup, leaveGroup } from "../../actions/catalog/access";
 import { useList, useRequest } from "../../api";
 import { Columns, Empty, Facts, Loaded, navigate, Page, Panel, Table, Tabs, Text, Time, useParam } from "../../ui";
 import { AuditLog } from "../audit/AuditLog";
-import { describe, groupHref, type Identity, IdentityStatus, identityActions, identityKey } from "./common";
+import { describePermission, groupHref, type Identity, IdentityStatus, identityActions, identityKey } from "./common";
 
-const MENU = identityActions.map((action) =>
+const MENU_ACTIONS = identityActions.map((action) =>
   action === deleteToken ? { ...action, onDone: () => navigate("/access?tab=tokens") } : action,
 );
 
 export default function IdentityPage() {
-  const [method, id] = [useParam("method"), useParam("id")];
+  const method = useParam("method");
+  const id = useParam("id");
   const query = useRequest<Identity>({ method: "get", url: identityUrl(method, id) });
   const identity = query.data;
   return (
@@ -22,7 +24,7 @@ export default function IdentityPage() {
         identity && (
           <>
             <ActionButton action={joinGroup} target={identity} variant="primary" />
-            <ActionMenu actions={MENU} target={identity} />
+            <ActionMenu actions={MENU_ACTIONS} target={identity} />
           </>
         )
       }
@@ -46,9 +48,9 @@ function Summary({ identity, etag }: { identity: Identity; etag: string | undefi
   const rolesOf = (group: string) =>
     groups.data
       ?.find(({ name }) => name === group)
-      ?.permissions.map(describe)
+      ?.permissions.map(describePermission)
       .join(", ");
-  const { type, id, created_at, expires_at, has_totp, maker, subnets, provider_groups } = identity;
+  const { type, id, created_at, expires_at, has_totp, maker: tokenCreator, subnets, provider_groups } = identity;
   return (
     <Columns>
       <Panel title="Identity">
@@ -64,7 +66,7 @@ function Summary({ identity, etag }: { identity: Identity; etag: string | undefi
             created_at && ["Created", <Time key="created" value={created_at} />],
             expires_at && ["Expires", <Time key="expires" value={expires_at} />],
             typeof has_totp === "boolean" && ["Second factor", has_totp ? "Yes" : "No"],
-            maker && ["Made by", maker],
+            tokenCreator && ["Made by", tokenCreator],
             subnets && ["Source subnets", subnets.join(", ") || "Any"],
             provider_groups && ["Groups at the provider", provider_groups.join(", ")],
           ]}

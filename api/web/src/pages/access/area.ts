@@ -1,24 +1,26 @@
+// Registers the routes, navigation entry and command palette entries of the Access pages.
 import { Users } from "lucide-react";
-import type { Area, Gate } from "../../shell";
+import type { Area, Requirements } from "../../shell";
 
-const gate: Gate = { need: ["tenancy", "inspect"], extension: "access_management" };
+/** The permissions (any one of them) and the API extension that the pages require. */
+const requirements: Requirements = { need: ["tenancy", "inspect"], extension: "access_management" };
 
 export default {
-  nav: [{ section: "Administration", label: "Access", to: "/access", icon: Users, ...gate }],
+  nav: [{ section: "Administration", label: "Access", to: "/access", icon: Users, ...requirements }],
   routes: [
     {
       path: "/access",
       load: () => import("./AccessPage"),
       manual: "access.md",
       manualByTab: { tokens: "logins.md#api-tokens", logins: "logins.md#logins", provider: "oidc.md" },
-      ...gate,
+      ...requirements,
     },
-    { path: "/access/groups/$name", load: () => import("./GroupPage"), manual: "access.md#roles", ...gate },
+    { path: "/access/groups/$name", load: () => import("./GroupPage"), manual: "access.md#roles", ...requirements },
     {
       path: "/access/identities/$method/$id",
       load: () => import("./IdentityPage"),
       manual: "access.md#identities",
-      ...gate,
+      ...requirements,
     },
   ],
   palette: () => import("./palette"),

@@ -1,3 +1,4 @@
+// Links, labels and action lists that the Access pages share.
 import * as actions from "../../actions/catalog/access";
 import type { Schema } from "../../api";
 import { href, Status } from "../../ui";
@@ -19,7 +20,7 @@ export const identityHref = ({ authentication_method, id }: Identity) =>
   href(["access", "identities", authentication_method, id]);
 export const identityKey = ({ authentication_method, id }: Identity) => `${authentication_method}/${id}`;
 
-const METHODS: Record<string, string> = {
+const METHOD_LABELS: Record<string, string> = {
   local: "Local user",
   oidc: "Single sign-on",
   tls: "Certificate",
@@ -27,17 +28,19 @@ const METHODS: Record<string, string> = {
   unix: "Unix socket",
 };
 
-export function methodOf({ authentication_method: method }: Pick<Identity, "authentication_method">): string {
-  return METHODS[method] ?? method;
+export function methodLabelOf({ authentication_method: method }: Pick<Identity, "authentication_method">): string {
+  return METHOD_LABELS[method] ?? method;
 }
 
-export function placeOf(permission: Schema<"Permission">): string {
+export function scopeLabelOf(permission: Schema<"Permission">): string {
   const project = actions.projectOf(permission);
   return project ? `project ${project}` : "the server";
 }
 
-export const describe = (permission: Schema<"Permission">) => `${permission.entitlement} on ${placeOf(permission)}`;
+export const describePermission = (permission: Schema<"Permission">) =>
+  `${permission.entitlement} on ${scopeLabelOf(permission)}`;
 
+/** Returns the status label of an identity. An API token also depends on the state of its creator (`maker`). */
 export function stateOf({ disabled, maker_disabled, maker_logged_out, has_password, type, expires_at }: Identity) {
   const expiry = Date.parse(expires_at ?? "");
   if (disabled || maker_disabled) return "Disabled";
@@ -58,7 +61,10 @@ export function IdentityStatus({ identity }: { identity: Identity }) {
   return <Status tone={TONES[stateOf(identity)]}>{stateOf(identity)}</Status>;
 }
 
-/** A certificate of the trust store has rights without being in a group. */
+/**
+ * Returns the text of the Groups column. A certificate in the trust store has rights without a group, so its type is
+ * shown instead.
+ */
 export function groupsOf({ groups, type }: Identity): string {
   return groups.join(", ") || (/\((un)?restricted\)|Metrics/.test(type) ? type : "");
 }

@@ -1,29 +1,35 @@
+// The command palette's entries for identities and groups.
 import { User, Users } from "lucide-react";
 import { addClient, createGroup, createToken, inviteUser } from "../../actions/catalog/access";
 import { useAccess, useList } from "../../api";
-import { offers, type PaletteEntry } from "../../shell";
-import { groupActions, groupHref, identityActions, identityHref, methodOf } from "./common";
+import { type PaletteEntry, paletteActions } from "../../shell";
+import { groupActions, groupHref, identityActions, identityHref, methodLabelOf } from "./common";
 
 export default function useEntries(): PaletteEntry[] {
-  const { can, has } = useAccess();
-  const options = { enabled: has("access_management") && (can("tenancy") || can("inspect")) };
+  const { can, hasExtension } = useAccess();
+  const options = { enabled: hasExtension("access_management") && (can("tenancy") || can("inspect")) };
   const identities = useList("/1.0/auth/identities", {}, options).data ?? [];
   const groups = useList("/1.0/auth/groups", {}, options).data ?? [];
   return [
-    ...identities.map((one) => ({
-      kind: methodOf(one),
+    ...identities.map((identity) => ({
+      kind: methodLabelOf(identity),
       icon: User,
-      label: one.name,
-      to: identityHref(one),
-      offers: offers(one, identityActions),
+      label: identity.name,
+      to: identityHref(identity),
+      offers: paletteActions(identity, identityActions),
     })),
-    ...groups.map((one) => ({
+    ...groups.map((group) => ({
       kind: "Group",
       icon: Users,
-      label: one.name,
-      to: groupHref(one),
-      offers: offers(one, groupActions),
+      label: group.name,
+      to: groupHref(group),
+      offers: paletteActions(group, groupActions),
     })),
-    { kind: "Access", icon: Users, label: "", offers: offers({}, [inviteUser, createGroup, createToken, addClient]) },
+    {
+      kind: "Access",
+      icon: Users,
+      label: "",
+      offers: paletteActions({}, [inviteUser, createGroup, createToken, addClient]),
+    },
   ];
 }

@@ -1,3 +1,4 @@
+// The tables of identities, API tokens and logins, for the Access pages and the account page.
 import { KeyRound, LogIn } from "lucide-react";
 import type { ReactNode } from "react";
 import { ActionButton, ActionMenu, BulkActions } from "../../actions";
@@ -11,12 +12,12 @@ import {
   identityActions,
   identityHref,
   identityKey,
-  methodOf,
+  methodLabelOf,
   stateOf,
 } from "./common";
 
-const menu = (identity: Identity) => <ActionMenu compact actions={identityActions} target={identity} />;
-const status = {
+const renderMenu = (identity: Identity) => <ActionMenu compact actions={identityActions} target={identity} />;
+const statusColumn = {
   title: "Status",
   value: stateOf,
   cell: (identity: Identity) => <IdentityStatus identity={identity} />,
@@ -31,11 +32,11 @@ export function Identities(props: Pick<TableProps<Identity>, "rows" | "toolbar" 
       rowKey={identityKey}
       sort="name"
       to={identityHref}
-      menu={menu}
+      menu={renderMenu}
       columns={[
         { title: "Name", value: ({ name, id }) => name || id, grow: 1 },
-        status,
-        { title: "Kind", value: methodOf, width: 130, optional: 2 },
+        statusColumn,
+        { title: "Kind", value: methodLabelOf, width: 130, optional: 2 },
         { title: "Groups", value: groupsOf, width: 160, grow: 2, optional: 1 },
         {
           title: "Second factor",
@@ -48,11 +49,11 @@ export function Identities(props: Pick<TableProps<Identity>, "rows" | "toolbar" 
   );
 }
 
-/** The tokens that the identity manages, or only those of one maker. */
+/** The API tokens that the current identity manages. With `maker`, only the tokens that this identity has created. */
 export function Tokens({ maker }: { maker?: string }) {
   const query = useList("/1.0/auth/identities/bearer", {});
   const data = query.data?.filter((token) => !maker || (token.maker ?? "") === maker.replace(/^unix\/.*/, ""));
-  const create: ReactNode = <ActionButton action={createToken} target={{}} withCommand={!data?.length} />;
+  const createButton: ReactNode = <ActionButton action={createToken} target={{}} withCommand={!data?.length} />;
   return (
     <Table
       fill
@@ -60,16 +61,16 @@ export function Tokens({ maker }: { maker?: string }) {
       rows={{ ...query, data }}
       rowKey={identityKey}
       sort="name"
-      menu={menu}
-      toolbar={Boolean(data?.length) && create}
+      menu={renderMenu}
+      toolbar={Boolean(data?.length) && createButton}
       empty={
-        <Empty icon={KeyRound} title="No API tokens" action={create}>
+        <Empty icon={KeyRound} title="No API tokens" action={createButton}>
           A token lets a program use the API, with at most the rights of its maker.
         </Empty>
       }
       columns={[
         { title: "Name", value: ({ name }) => name, grow: 1 },
-        status,
+        statusColumn,
         { title: "Groups", value: groupsOf, grow: 1, optional: 2 },
         { title: "Subnets", value: ({ subnets }) => subnets?.join(", ") || "Any", grow: 1, optional: 4 },
         !maker && { title: "Made by", value: (token) => token.maker, grow: 1, optional: 3 },
@@ -85,9 +86,9 @@ export function Tokens({ maker }: { maker?: string }) {
   );
 }
 
-const WAYS: Record<string, string> = { link: "Link", password: "Password", oidc: "Single sign-on" };
+const LOGIN_METHOD_LABELS: Record<string, string> = { link: "Link", password: "Password", oidc: "Single sign-on" };
 
-/** The identity's own logins, or those of everybody that it manages. */
+/** The current identity's logins or, with `all`, those of every identity that it manages. */
 export function Logins({ all = false }: { all?: boolean }) {
   return (
     <Table
@@ -116,7 +117,7 @@ export function Logins({ all = false }: { all?: boolean }) {
           width: 170,
           grow: 1,
         },
-        { title: "Method", value: ({ method }) => WAYS[method] ?? method, optional: 3 },
+        { title: "Method", value: ({ method }) => LOGIN_METHOD_LABELS[method] ?? method, optional: 3 },
         { title: "Address", value: ({ address }) => address, mono: true, width: 180, grow: 1, optional: 1 },
         {
           title: "Started",

@@ -1,10 +1,11 @@
+// The page on which users manage their own password, second factor, logins and API tokens.
 import { ShieldCheck } from "lucide-react";
 import { useState } from "react";
 import { ActionButton } from "../../actions";
 import { changePassword, disableTotp } from "../../actions/catalog/account";
 import { type Schema, useGet, useReadOnly, useSession } from "../../api";
 import { Button, Columns, count, Facts, Loaded, Page, Panel, Status, Tabs } from "../../ui";
-import { describe, identityKey, methodOf } from "../access/common";
+import { describePermission, identityKey, methodLabelOf } from "../access/common";
 import { Logins, Tokens } from "../access/tables";
 import { EnableTotp } from "./EnableTotp";
 
@@ -35,11 +36,11 @@ function Summary({ identity }: { identity: Schema<"IdentityInfo"> }) {
         <Facts
           items={[
             ["Name", identity.name || identity.id],
-            ["Kind", methodOf(identity)],
+            ["Kind", methodLabelOf(identity)],
             ["Groups", identity.effective_groups.join(", ")],
             [
               "Roles",
-              identity.effective_permissions.map(describe).join(", ") ||
+              identity.effective_permissions.map(describePermission).join(", ") ||
                 "None: ask an administrator to add you to a group",
             ],
           ]}
@@ -52,8 +53,8 @@ function Summary({ identity }: { identity: Schema<"IdentityInfo"> }) {
 
 function Credentials() {
   const query = useGet("/1.0/auth/account", {});
-  const [enrolling, setEnrolling] = useState(false);
-  const readOnly = useReadOnly();
+  const [isEnrolling, setIsEnrolling] = useState(false);
+  const readOnlyReason = useReadOnly();
   return (
     <Panel title="Password and second factor">
       <Loaded query={query}>
@@ -75,7 +76,7 @@ function Credentials() {
               {account.totp ? (
                 <ActionButton action={disableTotp} target={account} />
               ) : (
-                <Button icon={ShieldCheck} disabled={readOnly} onPress={() => setEnrolling(true)}>
+                <Button icon={ShieldCheck} disabled={readOnlyReason} onPress={() => setIsEnrolling(true)}>
                   Add second factor
                 </Button>
               )}
@@ -83,10 +84,10 @@ function Credentials() {
           </>
         )}
       </Loaded>
-      {enrolling && (
+      {isEnrolling && (
         <EnableTotp
           onClose={() => {
-            setEnrolling(false);
+            setIsEnrolling(false);
             query.refetch();
           }}
         />

@@ -4,15 +4,18 @@ import { request, type Schema, send } from "../../api";
 import { Button, Command, Dialog } from "../../ui";
 import { RecoveryCodes, TotpKey } from "../login/totp";
 
-/** Three steps: the password, the key with a first code, and the recovery codes. */
+/**
+ * The dialog that adds a second factor (TOTP). It asks for the password, then shows the key and asks for a first code,
+ * and finally shows the recovery codes.
+ */
 export function EnableTotp({ onClose }: { onClose: () => void }) {
   const [input, setInput] = useState({ password: "", code: "" });
   const [result, setResult] = useState<Schema<"TotpResult">>();
   const [{ busy, error }, setState] = useState<{ busy?: boolean; error?: unknown }>({});
   const totp = result?.totp;
-  const ended = result && !totp;
+  const isComplete = result && !totp;
   const submit = async () => {
-    if (ended) return onClose();
+    if (isComplete) return onClose();
     setState({ busy: true });
     const body = {
       password: input.password,
@@ -30,9 +33,9 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
     : ({ name: "password", label: "Password", type: "password" } as const);
   const buttons = (
     <>
-      {!ended && <Button onPress={onClose}>Cancel</Button>}
+      {!isComplete && <Button onPress={onClose}>Cancel</Button>}
       <Button submit variant="primary" disabled={busy}>
-        {ended ? "Done" : "Continue"}
+        {isComplete ? "Done" : "Continue"}
       </Button>
     </>
   );
@@ -45,7 +48,7 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
       foot={<Command text={shell(["auth", "user", "enable-totp"])} />}
     >
       {totp && <TotpKey totp={totp} />}
-      {ended ? (
+      {isComplete ? (
         <RecoveryCodes codes={result.recovery_codes} />
       ) : (
         <Fields fields={[{ ...field, required: true }]} input={input} onChange={setInput} error={error} />

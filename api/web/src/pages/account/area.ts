@@ -1,3 +1,4 @@
+// Registers the account page and its entry in the account menu.
 import { UserCog } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -1,3 +1,4 @@
+// The table of audit records, with search, details and CSV export.
 import { keepPreviousData, useInfiniteQuery } from "@tanstack/react-query";
 import { Download, ScrollText } from "lucide-react";
 import { useEffect, useMemo, useState } from "react";
@@ -18,20 +19,20 @@ import {
   useFilter,
   useSearchParam,
 } from "../../ui";
-import { type AuditRecord, commandFor, exportCsv, type Filter, missingOf, pageOf } from "./records";
-import { objectOf, what, who, withoutEndedStarts } from "./words";
+import { type AuditRecord, commandFor, exportCsv, type Filter, gapReasonsOf, pageRequest } from "./records";
+import { actorOf, descriptionOf, mergeOperationRecords, objectOf } from "./words";
 
-const PAGE = 200;
+const PAGE_SIZE = 200;
 function resultOf({ kind, status = 0, count }: AuditRecord) {
-  const times = count > 1 ? ` ×${count}` : "";
+  const repeatSuffix = count > 1 ? ` ×${count}` : "";
   if (kind === "operation" && status === 401) return { tone: "neutral", text: "Cancelled" } as const;
-  if ([401, 403, 429].includes(status)) return { tone: "warning", text: `Denied${times}` } as const;
-  if (status >= 400) return { tone: "bad", text: `Failed${times}` } as const;
+  if ([401, 403, 429].includes(status)) return { tone: "warning", text: `Denied${repeatSuffix}` } as const;
+  if (status >= 400) return { tone: "bad", text: `Failed${repeatSuffix}` } as const;
   if (status === 202) return { tone: "busy", text: "Started" } as const;
   return status ? ({ tone: "good", text: "Done" } as const) : ({ tone: "neutral", text: "Event" } as const);
 }
 
-function Result({ record }: { record: AuditRecord }) {
+function ResultStatus({ record }: { record: AuditRecord }) {
   const { tone, text } = resultOf(record);
   return (
     <Status tone={tone} title={record.error}>
@@ -40,48 +41,48 @@ function Result({ record }: { record: AuditRecord }) {
   );
 }
 
-/** The newest records that pass a filter, with older ones on request. */
+/** The newest audit records that match a filter. The user can load older ones. */
 export function AuditLog(scope: Filter) {
-  const [typed, setSearch] = useFilter("search");
+  const [searchText, setSearch] = useFilter("search");
   const [search] = useSearchParam("search");
   const filter = { ...scope, search };
   const query = useInfiniteQuery({
-    queryKey: [pageOf(filter, PAGE).url],
-    queryFn: async ({ pageParam, signal }) => (await send(pageOf(filter, PAGE, pageParam), signal)).data,
+    queryKey: [pageRequest(filter, PAGE_SIZE).url],
+    queryFn: async ({ pageParam, signal }) => (await send(pageRequest(filter, PAGE_SIZE, pageParam), signal)).data,
     initialPageParam: "",
     getNextPageParam: ({ cursor }) => cursor || undefined,
-    // The search field must stay while the next result loads.
+    // Keep the previous result while the next one loads, so that the search field stays mounted.
     placeholderData: keepPreviousData,
   });
-  // Members search for a limited time, so a page can be short although older records match.
-  const found = query.data?.pages.reduce((sum, page) => sum + page.records.length, 0) ?? 0;
-  const continues = query.hasNextPage && found < PAGE && !query.isError;
+  // Members limit the duration of a search, so a page can be short although older records match.
+  const recordCount = query.data?.pages.reduce((sum, page) => sum + page.records.length, 0) ?? 0;
+  const needsMorePages = query.hasNextPage && recordCount < PAGE_SIZE && !query.isError;
   const { isFetching, fetchNextPage } = query;
   useEffect(() => {
-    if (continues && !isFetching) void fetchNextPage();
-  }, [continues, isFetching, fetchNextPage]);
+    if (needsMorePages && !isFetching) void fetchNextPage();
+  }, [needsMorePages, isFetching, fetchNextPage]);
   const data = useMemo(
-    () => query.data && withoutEndedStarts(query.data.pages.flatMap((page) => page.records)),
+    () => query.data && mergeOperationRecords(query.data.pages.flatMap((page) => page.records)),
     [query.data],
   );
-  const missing = missingOf(query.data?.pages ?? []);
-  const [open, setOpen] = useState<AuditRecord>();
+  const gapReasons = gapReasonsOf(query.data?.pages ?? []);
+  const [openRecord, setOpenRecord] = useState<AuditRecord>();
   const toolbar = (
     <>
-      <SearchField label="Search the log" hint="All words must match." value={typed} onChange={setSearch} />
+      <SearchField label="Search the log" hint="All words must match." value={searchText} onChange={setSearch} />
       {query.hasNextPage && (
         <Button disabled={query.isFetchingNextPage} onPress={() => query.fetchNextPage()}>
           Load older records
         </Button>
       )}
-      {Boolean(data?.length) && <Export filter={filter} />}
+      {Boolean(data?.length) && <ExportButton filter={filter} />}
     </>
   );
   return (
     <>
-      {missing.length > 0 && (
+      {gapReasons.length > 0 && (
         <Notice tone="warning" title="Some records are missing">
-          {missing.join("\n")}
+          {gapReasons.join("\n")}
         </Notice>
       )}
       {data && <ErrorNotice error={query.error} />}
@@ -91,12 +92,12 @@ export function AuditLog(scope: Filter) {
         rows={{ data, error: query.error, refetch: query.refetch }}
         rowKey={({ id }) => id}
         filter={false}
-        onOpen={setOpen}
+        onOpen={setOpenRecord}
         toolbar={toolbar}
         empty={
           <Empty
             icon={ScrollText}
-            title={continues ? "Searching older records…" : "No records match"}
+            title={needsMorePages ? "Searching older records…" : "No records match"}
             action={<Command text={commandFor(filter)} />}
           >
             Changes, logins, refusals and the use of consoles are recorded.
@@ -104,31 +105,31 @@ export function AuditLog(scope: Filter) {
         }
         columns={[
           { title: "Time", cell: ({ time }) => <Time value={time} />, width: 96 },
-          !filter.identity && { title: "Identity", value: who, width: 110, grow: 1, optional: 1 },
-          { title: "Action", value: what, width: 140, grow: 3 },
+          !filter.identity && { title: "Identity", value: actorOf, width: 110, grow: 1, optional: 1 },
+          { title: "Action", value: descriptionOf, width: 140, grow: 3 },
           { title: "Object", value: objectOf, width: 160, grow: 3, mono: true, optional: 2 },
           !filter.project && { title: "Project", value: ({ project }) => project, width: 90, grow: 1, optional: 3 },
           {
             title: "Result",
             value: (record) => resultOf(record).text,
-            cell: (record) => <Result record={record} />,
+            cell: (record) => <ResultStatus record={record} />,
             width: 104,
           },
           { title: "Credential", value: ({ credential }) => credential, width: 130, grow: 1, optional: 5 },
           { title: "Address", value: ({ address }) => address, width: 130, mono: true, optional: 4 },
         ]}
       />
-      {open && <Details record={open} filter={filter} onClose={() => setOpen(undefined)} />}
+      {openRecord && <DetailsDialog record={openRecord} filter={filter} onClose={() => setOpenRecord(undefined)} />}
     </>
   );
 }
 
-function Export({ filter }: { filter: Filter }) {
+function ExportButton({ filter }: { filter: Filter }) {
   const [busy, setBusy] = useState(false);
   const save = async () => {
     setBusy(true);
     await exportCsv(filter).then(
-      (missing) => missing.length > 0 && notify("The export is incomplete", missing.join("\n")),
+      (gapReasons) => gapReasons.length > 0 && notify("The export is incomplete", gapReasons.join("\n")),
       (error) => notify("The export failed", error),
     );
     setBusy(false);
@@ -140,7 +141,7 @@ function Export({ filter }: { filter: Filter }) {
   );
 }
 
-function Details({ record, filter, onClose }: { record: AuditRecord; filter: Filter; onClose: () => void }) {
+function DetailsDialog({ record, filter, onClose }: { record: AuditRecord; filter: Filter; onClose: () => void }) {
   const {
     time,
     identity,
@@ -159,7 +160,7 @@ function Details({ record, filter, onClose }: { record: AuditRecord; filter: Fil
     operation,
     id,
   } = record;
-  const texts = {
+  const facts = {
     Time: time,
     Identity: identity,
     Credential: credential,
@@ -178,12 +179,12 @@ function Details({ record, filter, onClose }: { record: AuditRecord; filter: Fil
   };
   return (
     <Dialog
-      title={what(record)}
+      title={descriptionOf(record)}
       onClose={onClose}
       foot={<Command text={commandFor(filter)} />}
       buttons={<Button onPress={onClose}>Close</Button>}
     >
-      <Facts items={Object.entries(texts).filter(([, value]) => value)} />
+      <Facts items={Object.entries(facts).filter(([, value]) => value)} />
     </Dialog>
   );
 }

@@ -1,3 +1,4 @@
+// The audit log of the whole cluster, with filters.
 import { useAccess } from "../../api";
 import { Page, Select, TextField, useFilter, useSearchParam } from "../../ui";
 
@@ -6,17 +7,17 @@ import "./audit.css";
 
 export default function AuditPage() {
   const { projects } = useAccess();
-  // Not the top bar's project: many records belong to none.
+  // The filter is independent of the project in the top bar, because many records belong to no project.
   const [project, setProject] = useSearchParam("in");
   const [since, setSince] = useSearchParam("since");
   const [until, setUntil] = useSearchParam("until");
-  const [typed, setIdentity] = useFilter("identity");
+  const [identityText, setIdentity] = useFilter("identity");
   const [identity] = useSearchParam("identity");
   return (
     <Page title="Audit log">
       <div className="audit-filters">
         <Select label="Project" placeholder="All" options={projects} value={project} onChange={setProject} />
-        <TextField label="Identity" placeholder="Anybody" value={typed} onChange={setIdentity} />
+        <TextField label="Identity" placeholder="Anybody" value={identityText} onChange={setIdentity} />
         <TextField label="From (UTC)" type="date" value={since} onChange={setSince} />
         <TextField label="Before (UTC)" type="date" value={until} onChange={setUntil} />
       </div>

@@ -1,3 +1,4 @@
+// Requests for the audit log, and its export as CSV.
 import { flag, shell } from "../../actions/define";
 import { request, type Schema, send } from "../../api";
 
@@ -12,7 +13,7 @@ export interface Filter {
   search?: string;
 }
 
-export function pageOf({ instance, ...filter }: Filter, limit: number, cursor = "") {
+export function pageRequest({ instance, ...filter }: Filter, limit: number, cursor = "") {
   return request("get", "/1.0/audit", { ...filter, object: instance && `/1.0/instances/${instance}`, limit, cursor });
 }
 
@@ -25,7 +26,8 @@ export function commandFor(filter: Filter): string {
   ]);
 }
 
-export function missingOf(pages: Schema<"AuditPage">[]): string[] {
+/** Returns the distinct reasons why records are missing from these pages, each with the member that it concerns. */
+export function gapReasonsOf(pages: Schema<"AuditPage">[]): string[] {
   return [
     ...new Set(
       pages.flatMap((page) => page.missing).map(({ member, reason }) => (member ? `${member}: ${reason}` : reason)),
@@ -33,7 +35,7 @@ export function missingOf(pages: Schema<"AuditPage">[]): string[] {
   ];
 }
 
-const FIELDS = [
+const CSV_FIELDS = [
   "id",
   "time",
   "member",
@@ -60,11 +62,14 @@ const FIELDS = [
   "description",
 ] as const;
 
-/** The browser holds an export in memory. */
-const MAX_EXPORT = 100_000;
+/** The export is limited because the browser holds it in memory. */
+const MAX_EXPORT_RECORDS = 100_000;
 
-/** A spreadsheet would run a cell that starts like a formula. */
-function cell(value: string | number | string[] | null | undefined): string {
+/**
+ * Quotes a CSV cell. Text that starts like a formula gets a leading apostrophe, so that a spreadsheet does not evaluate
+ * it.
+ */
+function csvCell(value: string | number | string[] | null | undefined): string {
   const text = [value ?? ""].flat().join(" ");
   return `"${text.replace(/^(?=\s*[=+@-]|[\t\r])/, "'").replaceAll('"', '""')}"`;
 }
@@ -72,18 +77,18 @@ function cell(value: string | number | string[] | null | undefined): string {
 /** Saves all matching records as CSV, and returns the reasons why some are missing. */
 export async function exportCsv(filter: Filter): Promise<string[]> {
   const pages: Schema<"AuditPage">[] = [];
-  const lines = [FIELDS.join(",")];
+  const lines = [CSV_FIELDS.join(",")];
   do {
-    if (lines.length > MAX_EXPORT)
+    if (lines.length > MAX_EXPORT_RECORDS)
       throw new Error(
-        `More than ${MAX_EXPORT} records match: choose a shorter time, or run ${commandFor(filter)} --all --format csv`,
+        `More than ${MAX_EXPORT_RECORDS} records match: choose a shorter time, or run ${commandFor(filter)} --all --format csv`,
       );
-    const { data } = await send(pageOf(filter, 1000, pages.at(-1)?.cursor));
-    lines.push(...data.records.map((record) => FIELDS.map((field) => cell(record[field])).join(",")));
+    const { data } = await send(pageRequest(filter, 1000, pages.at(-1)?.cursor));
+    lines.push(...data.records.map((record) => CSV_FIELDS.map((field) => csvCell(record[field])).join(",")));
     pages.push({ ...data, records: [] });
   } while (pages.at(-1)?.cursor);
   const href = URL.createObjectURL(new Blob([`${lines.join("\r\n")}\r\n`], { type: "text/csv" }));
   Object.assign(document.createElement("a"), { href, download: "audit.csv" }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
-  return missingOf(pages);
+  return gapReasonsOf(pages);
 }

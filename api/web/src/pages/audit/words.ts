@@ -1,8 +1,11 @@
-// Prepares audit records for the table. The server describes them, so that its search finds what is shown.
+// Prepares audit records for the table. The descriptions come from the server, so that its search matches the displayed
+// text.
 import type { AuditRecord } from "./records";
 
-/** An API token may have the name of a user, so it is always marked. */
-export function who({ kind, name, identity, credential }: AuditRecord): string {
+/**
+ * Names the identity that made the request. An API token is always marked, because it may have the same name as a user.
+ */
+export function actorOf({ kind, name, identity, credential }: AuditRecord): string {
   if (identity?.startsWith("bearer/")) return `${name || identity} (${credential ?? "API token"})`;
   return name || identity || (kind === "cluster" ? "The cluster" : "Not logged in");
 }
@@ -11,20 +14,26 @@ export function objectOf({ object }: AuditRecord) {
   return object?.replace(/^\/1\.0\/?/, "") || (object && "server");
 }
 
-export function what({ description, action, verb }: AuditRecord): string {
+export function descriptionOf({ description, action, verb }: AuditRecord): string {
   return description || action || verb || "";
 }
 
-/** An operation has a record of its request and one of its end. Once both are known, they are one row. */
-export function withoutEndedStarts(records: AuditRecord[]): AuditRecord[] {
-  const of = (kind: string) =>
-    new Map(records.filter((one) => one.kind === kind && one.operation).map((one) => [one.operation, one]));
-  const [starts, ends] = [of("request"), of("operation")];
+/**
+ * An operation has one record for its request and one for its end. Where both are present, they are merged into one
+ * row.
+ */
+export function mergeOperationRecords(records: AuditRecord[]): AuditRecord[] {
+  const indexByOperation = (kind: string) =>
+    new Map(
+      records.filter((record) => record.kind === kind && record.operation).map((record) => [record.operation, record]),
+    );
+  const starts = indexByOperation("request");
+  const ends = indexByOperation("operation");
   return records.flatMap((record) => {
     if (record.kind === "operation") {
       const start = starts.get(record.operation);
-      // Only the request names the changed keys.
-      return [{ ...start, ...record, description: what(start ?? record) }];
+      // Only the request's record lists the changed keys.
+      return [{ ...start, ...record, description: descriptionOf(start ?? record) }];
     }
     return record.status === 202 && ends.has(record.operation) ? [] : [record];
   });

@@ -1,7 +1,8 @@
+// A time-series graph, drawn with uPlot.
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import { None, token, useTheme } from "../../ui";
+import { designToken, None, useTheme } from "../../ui";
 
 export interface Series {
   label: string;
@@ -14,8 +15,9 @@ export interface ChartProps {
   times: number[];
   series: Series[];
   format: (value: number) => string;
-  /** The least top of the axis, so that an idle guest's noise stays flat. */
+  /** The minimum for the top of the y axis, so that the noise of an idle guest looks flat. */
   floor: number;
+  /** Places the ticks of the y axis at powers of two, for byte values. */
   binary?: boolean;
 }
 
@@ -23,20 +25,22 @@ const HEIGHT = 132;
 const COLOURS = ["accent", "warning"];
 const POWERS_OF_TWO = Array.from({ length: 56 }, (_, power) => 2 ** power);
 
-function tick(seconds: number, step: number): string {
+function formatTick(seconds: number, stepSeconds: number): string {
   const options: Intl.DateTimeFormatOptions =
-    step >= 86400 ? { month: "short", day: "numeric" } : { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+    stepSeconds >= 86400
+      ? { month: "short", day: "numeric" }
+      : { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
   return new Date(seconds * 1000).toLocaleString("en", options);
 }
 
-function optionsOf({ series, format, floor, binary }: ChartProps, onPoint: (index: number | null) => void) {
-  const axis = { stroke: token("muted"), font: "11px system-ui, sans-serif", ticks: { show: false } };
-  const line = ({ label, values }: Series, index: number): uPlot.Series => ({
+function optionsOf({ series, format, floor, binary }: ChartProps, onHover: (index: number | null) => void) {
+  const axisStyle = { stroke: designToken("muted"), font: "11px system-ui, sans-serif", ticks: { show: false } };
+  const seriesOptions = ({ label, values }: Series, index: number): uPlot.Series => ({
     label,
-    stroke: token(COLOURS[index] ?? "text"),
+    stroke: designToken(COLOURS[index] ?? "text"),
     width: 1.5,
-    ...(index === 0 && { fill: `${token("accent")}1f` }),
-    // A sample between two gaps has no line.
+    ...(index === 0 && { fill: `${designToken("accent")}1f` }),
+    // A sample between two gaps draws no line, so a series with very few samples shows its points.
     points: { show: values.filter((value) => value !== null).length < 3 },
   });
   return {
@@ -47,37 +51,37 @@ function optionsOf({ series, format, floor, binary }: ChartProps, onPoint: (inde
     scales: { y: { range: (_plot, _min, max) => [0, Math.max((max ?? 0) * 1.1, floor)] } },
     axes: [
       {
-        ...axis,
+        ...axisStyle,
         size: 24,
         space: 64,
         grid: { show: false },
-        values: (_p, all, _a, _s, step) => all.map((at) => tick(at, step)),
+        values: (_plot, ticks, _axis, _space, stepSeconds) => ticks.map((seconds) => formatTick(seconds, stepSeconds)),
       },
       {
-        ...axis,
+        ...axisStyle,
         size: 72,
         space: 28,
-        grid: { stroke: token("line"), width: 1 },
-        values: (_plot, all) => all.map(format),
+        grid: { stroke: designToken("line"), width: 1 },
+        values: (_plot, ticks) => ticks.map(format),
         ...(binary && { incrs: POWERS_OF_TWO }),
       },
     ],
-    series: [{}, ...series.map(line)],
-    hooks: { setCursor: [(plot) => onPoint(plot.cursor.idx ?? null)] },
+    series: [{}, ...series.map(seriesOptions)],
+    hooks: { setCursor: [(plot) => onHover(plot.cursor.idx ?? null)] },
   } satisfies Omit<uPlot.Options, "width">;
 }
 
-/** A graph whose legend has the values under the pointer, or else the latest ones. */
+/** A graph whose legend shows the values under the pointer, or else the latest values. */
 export function Chart(props: ChartProps) {
   const { title, times, series, format } = props;
-  const holder = useRef<HTMLDivElement>(null);
-  const [point, setPoint] = useState<number | null>(null);
+  const container = useRef<HTMLDivElement>(null);
+  const [hoveredIndex, setHoveredIndex] = useState<number | null>(null);
   const { dark } = useTheme();
-  // The canvas has the colours of the theme, so it is drawn again when that changes.
+  // The theme's colours are painted into the canvas, so a change of the theme redraws it.
   useEffect(() => {
-    const element = holder.current;
+    const element = container.current;
     if (!element) return;
-    const options = { ...optionsOf(props, setPoint), width: element.clientWidth };
+    const options = { ...optionsOf(props, setHoveredIndex), width: element.clientWidth };
     const plot = new uPlot(options, [props.times, ...props.series.map(({ values }) => values)], element);
     const observer = new ResizeObserver(() => plot.setSize({ width: element.clientWidth, height: HEIGHT }));
     observer.observe(element);
@@ -86,26 +90,26 @@ export function Chart(props: ChartProps) {
       plot.destroy();
     };
   }, [props, dark]);
-  const shown = ({ values }: Series) =>
-    point === null ? values.filter((value) => value !== null).at(-1) : values[point];
-  const time = point === null ? undefined : times[point];
+  const legendValueOf = ({ values }: Series) =>
+    hoveredIndex === null ? values.filter((value) => value !== null).at(-1) : values[hoveredIndex];
+  const time = hoveredIndex === null ? undefined : times[hoveredIndex];
   return (
     <figure className="chart">
       <figcaption className="row wrap">
         <strong>{title}</strong>
         <span className="grow muted small">{time && new Date(time * 1000).toLocaleString("sv")}</span>
-        {series.map((one, index) => {
-          const value = shown(one);
+        {series.map((line, index) => {
+          const value = legendValueOf(line);
           return (
-            <span key={one.label} className="row small">
+            <span key={line.label} className="row small">
               <i style={{ background: `var(--${COLOURS[index]})` }} />
-              <span className="muted">{one.label}</span>
+              <span className="muted">{line.label}</span>
               {typeof value === "number" ? format(value) : <None />}
             </span>
           );
         })}
       </figcaption>
-      <div ref={holder} role="img" aria-label={`Graph of ${title}`} style={{ height: HEIGHT }} />
+      <div ref={container} role="img" aria-label={`Graph of ${title}`} style={{ height: HEIGHT }} />
     </figure>
   );
 }

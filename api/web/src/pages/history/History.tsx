@@ -1,3 +1,4 @@
+// Graphs of past resource usage.
 import { useMemo } from "react";
 import { type ApiRequest, type Schema, useAccess, useRequest } from "../../api";
 import { bytes, Columns, Empty, Loaded, Panel, percent, Segments, useSearchParam } from "../../ui";
@@ -16,9 +17,10 @@ export type Range = (typeof RANGES)[number]["value"];
 type Samples = Schema<"History">;
 type Column = Exclude<keyof Samples, "start" | "step">;
 
-const SIZE = { format: bytes, floor: 1 << 20, binary: true };
-const RATE = { format: (value: number) => `${bytes(value)}/s`, floor: 1 << 10, binary: true };
+const BYTES_AXIS = { format: bytes, floor: 1 << 20, binary: true };
+const BYTE_RATE_AXIS = { format: (value: number) => `${bytes(value)}/s`, floor: 1 << 10, binary: true };
 
+/** Each entry of `columns` is the label of a series and the column of the samples that it shows. */
 const GRAPHS: (Omit<ChartProps, "times" | "series"> & { columns: [string, Column][] })[] = [
   {
     title: "CPU",
@@ -29,10 +31,10 @@ const GRAPHS: (Omit<ChartProps, "times" | "series"> & { columns: [string, Column
       ["Peak", "cpu_peak"],
     ],
   },
-  { title: "Memory", ...SIZE, columns: [["Used", "memory"]] },
+  { title: "Memory", ...BYTES_AXIS, columns: [["Used", "memory"]] },
   {
     title: "Network",
-    ...RATE,
+    ...BYTE_RATE_AXIS,
     columns: [
       ["Received", "received"],
       ["Sent", "sent"],
@@ -40,13 +42,13 @@ const GRAPHS: (Omit<ChartProps, "times" | "series"> & { columns: [string, Column
   },
   {
     title: "Disk I/O",
-    ...RATE,
+    ...BYTE_RATE_AXIS,
     columns: [
       ["Read", "read"],
       ["Written", "written"],
     ],
   },
-  { title: "Disk space", ...SIZE, columns: [["Used", "disk"]] },
+  { title: "Disk space", ...BYTES_AXIS, columns: [["Used", "disk"]] },
 ];
 
 function chartsOf(samples: Samples, range: Range): ChartProps[] {
@@ -55,7 +57,7 @@ function chartsOf(samples: Samples, range: Range): ChartProps[] {
     ...graph,
     times,
     series: columns
-      // In the range of an hour, each point is one sample, and so its own peak.
+      // In the hour range, each point is a single sample, so the peak equals the average.
       .filter(([, column]) => range !== "hour" || column !== "cpu_peak")
       .map(([label, column]) => ({ label, values: samples[column] })),
   })).filter(({ series }) => series.some(({ values }) => values.some((value) => value !== null)));
@@ -74,7 +76,7 @@ function Charts({ samples, range }: { samples: Samples; range: Range }) {
   );
 }
 
-/** The graphs of an instance, a member or a pool. The range is in the URL. */
+/** The graphs of an instance, a member or a pool. The time range is stored in the URL. */
 export function History({
   source,
   title = "Usage",
@@ -82,9 +84,9 @@ export function History({
   source: (range: Range) => ApiRequest<Samples>;
   title?: string;
 }) {
-  const [chosen, setRange] = useSearchParam("range", "hour");
-  const range = RANGES.find(({ value }) => value === chosen)?.value ?? "hour";
-  const enabled = useAccess().has("usage_history");
+  const [rangeParam, setRange] = useSearchParam("range", "hour");
+  const range = RANGES.find(({ value }) => value === rangeParam)?.value ?? "hour";
+  const enabled = useAccess().hasExtension("usage_history");
   const query = useRequest(source(range), { enabled, every: range === "hour" ? 10_000 : 300_000 });
   if (!enabled) return null;
   return (

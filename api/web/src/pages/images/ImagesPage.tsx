@@ -1,3 +1,4 @@
+// The list of images.
 import { Disc, Plus } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
 import {
@@ -19,16 +20,17 @@ const nameOf = ({ aliases, fingerprint }: Schema<"Image">) => aliases[0]?.name ?
 const aliasesOf = (image: Schema<"Image">) => image.aliases.map(({ name }) => name).join(", ") || nameOf(image);
 
 export default function ImagesPage() {
-  const { project: chosen, all, scope } = useProject();
+  const { project: currentProject, allProjects, scope } = useProject();
   const { can } = useAccess();
   const images = useList("/1.0/images", scope);
-  const target = { project: chosen };
-  const menu = (image: Schema<"Image">) => {
-    const [name, project] = [nameOf(image), all ? image.project : chosen];
-    const create = () => navigate(href(["create-instance"], { project, image: name, type: image.type }));
+  const target = { project: currentProject };
+  const renderMenu = (image: Schema<"Image">) => {
+    const name = nameOf(image);
+    const project = allProjects ? image.project : currentProject;
+    const openCreatePage = () => navigate(href(["create-instance"], { project, image: name, type: image.type }));
     return (
       <ActionMenu compact actions={ACTIONS} target={{ ...image, name, project }}>
-        {can("edit", project) && <MenuItem label="Create instance" icon={Plus} onAction={create} />}
+        {can("edit", project) && <MenuItem label="Create instance" icon={Plus} onAction={openCreatePage} />}
       </ActionMenu>
     );
   };
@@ -46,10 +48,10 @@ export default function ImagesPage() {
         rows={images}
         rowKey={(row) => `${row.project}/${row.fingerprint}`}
         sort="name"
-        menu={menu}
+        menu={renderMenu}
         columns={[
           { title: "Name", value: aliasesOf, grow: 1 },
-          all && { title: "Project", value: (row) => row.project, width: 100, optional: 3 },
+          allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 3 },
           { title: "Type", value: (row) => kindOf(row).label, width: 96 },
           { title: "Description", value: (row) => row.properties.description, width: 160, grow: 2, optional: 2 },
           { title: "Fingerprint", value: (row) => row.fingerprint.slice(0, 12), mono: true, optional: 5 },

@@ -1,3 +1,4 @@
+// Registers the Images page and its navigation entry.
 import { Disc } from "lucide-react";
 import type { Area } from "../../shell";
 

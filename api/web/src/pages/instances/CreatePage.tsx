@@ -1,12 +1,13 @@
+// The form that creates an instance, with a preview of the member that the scheduler would choose.
 import { useEffect, useState } from "react";
 import { commandOf, Fields, fieldOf, useAvailability, useRun } from "../../actions";
 import {
-  baseOf,
-  type Creation,
   type CreationInput,
+  type CreationTarget,
   createInstance,
   creationBody,
   INITIAL,
+  parseBaseYaml,
   targetOf,
 } from "../../actions/catalog/create";
 import { request, useAccess, useList, useRequest } from "../../api";
@@ -25,12 +26,13 @@ import {
   Page,
   Panel,
   Progress,
-  present,
   useSearchParam,
+  withoutFalsy,
 } from "../../ui";
 import { instanceHref } from "./common";
 import "./create.css";
 
+/** The panels of the form, each with the names of its fields. */
 const SECTIONS = {
   Instance: ["name", "type", "source", "image", "iso"],
   Resources: ["cpu", "memory", "size", "pool", "network", "target"],
@@ -38,19 +40,24 @@ const SECTIONS = {
   Advanced: ["config", "yaml"],
 };
 
-/** Milliseconds without a change before the plan is computed again. */
-const SETTLE = 400;
+/** The placement is requested again once the form has been unchanged for this long. */
+const DEBOUNCE_MS = 400;
 
-function Placement({ target, input }: { target: Creation; input: CreationInput }) {
-  const [settled, setSettled] = useState(input);
+function Placement({ target, input }: { target: CreationTarget; input: CreationInput }) {
+  const [debouncedInput, setDebouncedInput] = useState(input);
   useEffect(() => {
-    const timer = setTimeout(() => setSettled(input), SETTLE);
+    const timer = setTimeout(() => setDebouncedInput(input), DEBOUNCE_MS);
     return () => clearTimeout(timer);
   }, [input]);
-  const body = creationBody(target, settled);
-  const enabled = Boolean(settled.name) && (body.source?.type === "none" || Boolean(settled.image));
-  const plan = request("post", "/1.0/instance-plan", { project: target.project, target: settled.target }, body);
-  const query = useRequest(plan, { enabled, every: false });
+  const body = creationBody(target, debouncedInput);
+  const enabled = Boolean(debouncedInput.name) && (body.source?.type === "none" || Boolean(debouncedInput.image));
+  const planRequest = request(
+    "post",
+    "/1.0/instance-plan",
+    { project: target.project, target: debouncedInput.target },
+    body,
+  );
+  const query = useRequest(planRequest, { enabled, every: false });
   if (!enabled) return <p className="muted">Enter a name and an image to see which member would run the instance.</p>;
   if (query.error) return <Notice tone="warning">{messageOf(query.error)}</Notice>;
   return (
@@ -58,7 +65,7 @@ function Placement({ target, input }: { target: Creation; input: CreationInput }
       {({ member, reason, obstacles }) => (
         <>
           {member && <Facts items={[["Member", member], reason && ["Reason", capitalize(reason)]]} />}
-          {member && !settled.target && (
+          {member && !debouncedInput.target && (
             <p className="muted">The scheduler chooses again when you create the instance.</p>
           )}
           {obstacles.map((obstacle) => (
@@ -74,7 +81,7 @@ function Placement({ target, input }: { target: Creation; input: CreationInput }
 
 function yamlError(yaml: string): Error | undefined {
   try {
-    baseOf(yaml);
+    parseBaseYaml(yaml);
     return undefined;
   } catch (error) {
     return new Error(`yaml: ${messageOf(error)}`);
@@ -83,34 +90,36 @@ function yamlError(yaml: string): Error | undefined {
 
 export default function CreatePage() {
   const { project } = useProject();
-  const { has } = useAccess();
-  const [[image], [type]] = [useSearchParam("image"), useSearchParam("type", INITIAL.type)];
+  const { hasExtension } = useAccess();
+  const [image] = useSearchParam("image");
+  const [type] = useSearchParam("type", INITIAL.type);
   const [input, setInput] = useState({ ...INITIAL, image, type });
   const { data: profiles } = useList("/1.0/profiles", { project });
   const target = targetOf(
     project,
-    input.profiles.flatMap((name) => profiles?.filter((one) => one.name === name) ?? []),
+    input.profiles.flatMap((name) => profiles?.filter((profile) => profile.name === name) ?? []),
   );
-  // This page stays until the next one has loaded, and a plan would then be refused: the name is taken.
-  const [created, setCreated] = useState(false);
+  // This page stays mounted until the next one has loaded. It must request no placement meanwhile, because the server
+  // would refuse the name as already in use.
+  const [isCreated, setIsCreated] = useState(false);
   const { run, busy, progress, ...outcome } = useRun({
     ...createInstance,
     onDone: () => {
-      setCreated(true);
+      setIsCreated(true);
       navigate(instanceHref({ name: input.name, project }));
     },
   });
-  const invalid = yamlError(input.yaml);
-  const error = invalid ?? outcome.error;
+  const invalidYamlError = yamlError(input.yaml);
+  const error = invalidYamlError ?? outcome.error;
   const { blocked } = useAvailability()(createInstance, target);
   const disabled =
-    busy || (blocked ?? (invalid ? "The YAML is not valid" : !profiles && "The profiles are not known yet"));
-  const fields = present(createInstance.fields?.(target, input) ?? []);
-  const keysOf = (names: string[]) =>
+    busy || (blocked ?? (invalidYamlError ? "The YAML is not valid" : !profiles && "The profiles are not known yet"));
+  const fields = withoutFalsy(createInstance.fields?.(target, input) ?? []);
+  const errorKeysOf = (names: string[]) =>
     fields
       .filter(({ name }) => names.includes(name))
       .flatMap(({ name, key }) => (name === "config" ? Object.keys(input.config) : [key ?? name]));
-  const failed = Object.entries(SECTIONS).find(([, names]) => fieldOf(error, keysOf(names)))?.[0];
+  const failedSection = Object.entries(SECTIONS).find(([, names]) => fieldOf(error, errorKeysOf(names)))?.[0];
   return (
     <Page
       title="Create instance"
@@ -125,14 +134,14 @@ export default function CreatePage() {
                 fields={fields.filter(({ name }) => names.includes(name))}
                 input={input}
                 onChange={setInput}
-                error={title === failed ? error : undefined}
+                error={title === failedSection ? error : undefined}
                 focus={index === 0}
               />
             </Panel>
           ))}
         </div>
         <div className="stack create-summary">
-          {has("instance_placement") && !invalid && !busy && !created && (
+          {hasExtension("instance_placement") && !invalidYamlError && !busy && !isCreated && (
             <Panel title="Placement">
               <Placement target={target} input={input} />
             </Panel>
@@ -144,8 +153,8 @@ export default function CreatePage() {
               image: input.image || "IMAGE",
             })}
           />
-          {failed ? (
-            <Notice tone="bad">{`Correct the marked field under “${failed}”.`}</Notice>
+          {failedSection ? (
+            <Notice tone="bad">{`Correct the marked field under “${failedSection}”.`}</Notice>
           ) : (
             <ErrorNotice error={error} />
           )}

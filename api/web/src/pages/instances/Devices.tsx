@@ -1,31 +1,37 @@
 import { Cable } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
-import { addDevice, type DeviceOwner, type DeviceTarget, editDevice, removeDevice } from "../../actions/catalog/device";
+import {
+  addDevice,
+  type DeviceParent,
+  type DeviceTarget,
+  editDevice,
+  removeDevice,
+} from "../../actions/catalog/device";
 import { Empty, Table } from "../../ui";
 
-const wide = { wide: true };
-const [ADD, ACTIONS] = [{ ...addDevice, ...wide }, [{ ...editDevice, ...wide }, removeDevice]];
+const ADD_ACTION = { ...addDevice, wide: true };
+const ROW_ACTIONS = [{ ...editDevice, wide: true }, removeDevice];
 
-/** Devices from profiles, each with the name of its profile. */
+/** The devices that an instance inherits, by name. `from` is the name of the profile. */
 export type InheritedDevices = Record<string, { keys: Record<string, string>; from: string }>;
 
 /** The devices of an instance or a profile. */
-export function Devices({ owner, inherited }: { owner: DeviceOwner; inherited?: InheritedDevices }) {
-  const own = owner.document.devices;
-  const adding = { ...owner, inheritedNames: Object.keys(inherited ?? {}) };
-  const rows: DeviceTarget[] = Object.keys({ ...inherited, ...own }).map((name) => ({
-    ...owner,
+export function Devices({ parent, inherited }: { parent: DeviceParent; inherited?: InheritedDevices }) {
+  const localDevices = parent.document.devices;
+  const addTarget = { ...parent, inheritedNames: Object.keys(inherited ?? {}) };
+  const rows: DeviceTarget[] = Object.keys({ ...inherited, ...localDevices }).map((name) => ({
+    ...parent,
     name,
-    keys: own[name] ?? inherited?.[name]?.keys ?? {},
-    inherited: !own[name],
+    keys: localDevices[name] ?? inherited?.[name]?.keys ?? {},
+    inherited: !localDevices[name],
   }));
-  const keysOf = ({ keys: { type: _, ...keys } }: DeviceTarget) =>
+  const formatKeys = ({ keys: { type: _, ...keys } }: DeviceTarget) =>
     Object.entries(keys)
       .map((pair) => pair.join("="))
       .join("  ");
   const originOf = (row: DeviceTarget) => {
-    const from = inherited?.[row.name]?.from;
-    return row.inherited ? `Profile ${from}` : from ? `Overrides ${from}` : "Instance";
+    const profileName = inherited?.[row.name]?.from;
+    return row.inherited ? `Profile ${profileName}` : profileName ? `Overrides ${profileName}` : "Instance";
   };
   return (
     <Table
@@ -38,16 +44,16 @@ export function Devices({ owner, inherited }: { owner: DeviceOwner; inherited?: 
       columns={[
         { title: "Name", value: (row) => row.name, width: 100 },
         { title: "Type", value: (row) => row.keys.type, width: 90, optional: 1 },
-        { title: "Keys", value: keysOf, mono: true, wrap: true, grow: 1, width: 160 },
+        { title: "Keys", value: formatKeys, mono: true, wrap: true, grow: 1, width: 160 },
         inherited && { title: "Defined by", value: originOf, width: 170, optional: 2 },
       ]}
-      toolbar={rows.length > 0 && <ActionButton action={ADD} target={adding} />}
-      menu={(row) => <ActionMenu compact actions={ACTIONS} target={row} />}
+      toolbar={rows.length > 0 && <ActionButton action={ADD_ACTION} target={addTarget} />}
+      menu={(row) => <ActionMenu compact actions={ROW_ACTIONS} target={row} />}
       empty={
         <Empty
           icon={Cable}
           title="No devices"
-          action={<ActionButton action={ADD} target={adding} variant="primary" withCommand />}
+          action={<ActionButton action={ADD_ACTION} target={addTarget} variant="primary" withCommand />}
         >
           Disks, network interfaces and port forwardings are devices.
         </Empty>

@@ -1,3 +1,4 @@
+// The page of one instance: its header and its tabs.
 import { ActionButton, ActionMenu } from "../../actions";
 import { deleteInstance, resumeInstance, startInstance, stopInstance } from "../../actions/catalog/instance";
 import { type InstanceRow, useAccess } from "../../api";
@@ -13,15 +14,16 @@ import { Snapshots } from "./tabs/Snapshots";
 import { Summary } from "./tabs/Summary";
 import { WithInstance } from "./WithInstance";
 
-const MENU = instanceActions.map((action) =>
+const MENU_ACTIONS = instanceActions.map((action) =>
   action === deleteInstance ? { ...action, onDone: () => navigate("/instances") } : action,
 );
 
 function Instance({ instance }: { instance: InstanceRow }) {
-  const { can, has } = useAccess();
-  const [guest, consoles] = [can("guest", instance.project), can("console", instance.project)];
+  const { can, hasExtension } = useAccess();
+  const canAccessGuest = can("guest", instance.project);
+  const canUseConsole = can("console", instance.project);
   const hasScreen = instance.type === "virtual-machine" && !instance.microvm;
-  const main =
+  const mainAction =
     instance.status === "Running" ? stopInstance : instance.status === "Frozen" ? resumeInstance : startInstance;
   return (
     <Page
@@ -37,19 +39,31 @@ function Instance({ instance }: { instance: InstanceRow }) {
       }
       actions={
         <>
-          <ActionButton action={main} target={instance} variant={main === stopInstance ? undefined : "primary"} />
-          <ActionMenu actions={MENU} target={instance} />
+          <ActionButton
+            action={mainAction}
+            target={instance}
+            variant={mainAction === stopInstance ? undefined : "primary"}
+          />
+          <ActionMenu actions={MENU_ACTIONS} target={instance} />
         </>
       }
     >
       <Tabs
         tabs={[
           { id: "summary", label: "Summary", content: <Summary instance={instance} /> },
-          guest && { id: "terminal", label: "Terminal", content: <Guest instance={instance} view="terminal" /> },
-          consoles &&
+          canAccessGuest && {
+            id: "terminal",
+            label: "Terminal",
+            content: <Guest instance={instance} view="terminal" />,
+          },
+          canUseConsole &&
             hasScreen && { id: "screen", label: "Screen", content: <Guest instance={instance} view="screen" /> },
-          consoles && { id: "console", label: "Text console", content: <Guest instance={instance} view="console" /> },
-          guest && { id: "files", label: "Files", content: <Files instance={instance} /> },
+          canUseConsole && {
+            id: "console",
+            label: "Text console",
+            content: <Guest instance={instance} view="console" />,
+          },
+          canAccessGuest && { id: "files", label: "Files", content: <Files instance={instance} /> },
           {
             id: "snapshots",
             label: "Snapshots",
@@ -59,8 +73,8 @@ function Instance({ instance }: { instance: InstanceRow }) {
           { id: "backups", label: "Backups", content: <Backups instance={instance} /> },
           { id: "devices", label: "Devices", content: <InstanceDevices instance={instance} /> },
           { id: "configuration", label: "Configuration", content: <Configuration instance={instance} /> },
-          guest && { id: "logs", label: "Logs", content: <Logs instance={instance} /> },
-          has("audit_log") && {
+          canAccessGuest && { id: "logs", label: "Logs", content: <Logs instance={instance} /> },
+          hasExtension("audit_log") && {
             id: "activity",
             label: "Activity",
             content: <AuditLog project={instance.project} instance={instance.name} />,

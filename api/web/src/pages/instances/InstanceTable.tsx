@@ -1,3 +1,4 @@
+// The table of instances, with their current resource usage.
 import { type ReactNode, useMemo } from "react";
 import { ActionMenu, BulkActions } from "../../actions";
 import { deleteInstance, powerActions, snapshotInstance } from "../../actions/catalog/instance";
@@ -6,23 +7,23 @@ import {
   bytes,
   type Column,
   duration,
+  escapeInvisible,
   Meter,
   percent,
   setSearch,
   Table,
   type TableProps,
   Text,
-  visible,
 } from "../../ui";
 import { VerdictStatus } from "../protection/VerdictStatus";
 import { InstanceStatus, instanceActions, instanceHref, kindOf, statusOf } from "./common";
 
-const BULK = [...powerActions, snapshotInstance, deleteInstance];
+const BULK_ACTIONS = [...powerActions, snapshotInstance, deleteInstance];
 const rowKey = (row: InstanceRow) => row.id;
 
-const menu = (row: InstanceRow) => <ActionMenu compact actions={instanceActions} target={row} />;
+const renderMenu = (row: InstanceRow) => <ActionMenu compact actions={instanceActions} target={row} />;
 
-function Kind({ row }: { row: InstanceRow }) {
+function KindCell({ row }: { row: InstanceRow }) {
   const { icon: Icon, label } = kindOf(row);
   return (
     <span className="row muted">
@@ -32,21 +33,21 @@ function Kind({ row }: { row: InstanceRow }) {
   );
 }
 
-function addresses({ addresses: [first, ...more] }: InstanceRow): ReactNode {
+function renderAddresses({ addresses: [firstAddress, ...otherAddresses] }: InstanceRow): ReactNode {
   return (
-    first && (
+    firstAddress && (
       <span className="row">
         <span className="truncate">
-          <Text mono>{first}</Text>
+          <Text mono>{firstAddress}</Text>
         </span>
-        {more.length > 0 && <span className="muted small">+{more.length}</span>}
+        {otherAddresses.length > 0 && <span className="muted small">+{otherAddresses.length}</span>}
       </span>
     )
   );
 }
 
-function tags(row: InstanceRow): ReactNode {
-  const tag = (name: string) => (
+function renderTags(row: InstanceRow): ReactNode {
+  const renderTag = (name: string) => (
     <button
       key={name}
       type="button"
@@ -55,13 +56,13 @@ function tags(row: InstanceRow): ReactNode {
       tabIndex={-1}
       onClick={() => setSearch({ q: `tags=${name}` })}
     >
-      {visible(name)}
+      {escapeInvisible(name)}
     </button>
   );
-  return row.tags.length > 0 && <span className="tags">{row.tags.map(tag)}</span>;
+  return row.tags.length > 0 && <span className="tags">{row.tags.map(renderTag)}</span>;
 }
 
-function memory({ usage }: InstanceRow): ReactNode {
+function renderMemory({ usage }: InstanceRow): ReactNode {
   return (
     typeof usage?.memory === "number" && (
       <Meter inline label="Memory" value={usage.memory} max={usage.memory_total} format={bytes} />
@@ -69,24 +70,42 @@ function memory({ usage }: InstanceRow): ReactNode {
   );
 }
 
-/** What a failover would lose now. */
-function standby({ protection, usage }: InstanceRow): ReactNode {
-  const age = usage?.standby_age;
-  if (protection.standby.level === "good" && typeof age === "number") return `${duration(age)} old`;
+/** Shows the age of the standby copy, which is the amount of work that a failover would lose. */
+function renderStandby({ protection, usage }: InstanceRow): ReactNode {
+  const ageSeconds = usage?.standby_age;
+  if (protection.standby.level === "good" && typeof ageSeconds === "number") return `${duration(ageSeconds)} old`;
   return protection.standby.level !== "off" && <VerdictStatus verdict={protection.standby} />;
 }
 
-const member = ({ location, moving_to }: InstanceRow) => (moving_to ? `${location} → ${moving_to}` : location);
+const memberLabel = ({ location, moving_to }: InstanceRow) => (moving_to ? `${location} → ${moving_to}` : location);
 
-/** Columns that would be empty or the same in all rows are left out, but can still be filtered by. */
-function columnsFor(projects: boolean, members: boolean, tagged: boolean, standbys: boolean): Column<InstanceRow>[] {
+/** Columns that would be empty or equal in all rows are hidden, but filters can still use them. */
+function columnsFor(
+  showProject: boolean,
+  showMember: boolean,
+  showTags: boolean,
+  showStandby: boolean,
+): Column<InstanceRow>[] {
   return [
     { title: "Name", value: (row) => row.name, width: 130, grow: 3 },
     { title: "Status", value: statusOf, cell: (row) => <InstanceStatus instance={row} />, width: 104 },
-    { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 1, hidden: !projects },
-    { title: "Type", value: (row) => kindOf(row).label, cell: (row) => <Kind row={row} />, width: 108, optional: 7 },
-    { title: "Address", value: (row) => row.addresses.join(" "), cell: addresses, width: 150, grow: 1, optional: 2 },
-    { title: "Member", value: member, width: 84, grow: 1, optional: 3, hidden: !members },
+    { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 1, hidden: !showProject },
+    {
+      title: "Type",
+      value: (row) => kindOf(row).label,
+      cell: (row) => <KindCell row={row} />,
+      width: 108,
+      optional: 7,
+    },
+    {
+      title: "Address",
+      value: (row) => row.addresses.join(" "),
+      cell: renderAddresses,
+      width: 150,
+      grow: 1,
+      optional: 2,
+    },
+    { title: "Member", value: memberLabel, width: 84, grow: 1, optional: 3, hidden: !showMember },
     {
       title: "CPU",
       value: (row) => row.usage?.cpu,
@@ -95,7 +114,7 @@ function columnsFor(projects: boolean, members: boolean, tagged: boolean, standb
       align: "end",
       optional: 4,
     },
-    { title: "Memory", value: (row) => row.usage?.memory, cell: memory, width: 128, align: "end", optional: 4 },
+    { title: "Memory", value: (row) => row.usage?.memory, cell: renderMemory, width: 128, align: "end", optional: 4 },
     {
       title: "Disk",
       value: (row) => row.usage?.disk,
@@ -107,20 +126,20 @@ function columnsFor(projects: boolean, members: boolean, tagged: boolean, standb
     {
       title: "Standby",
       value: (row) => row.usage?.standby_age,
-      cell: standby,
+      cell: renderStandby,
       width: 108,
       align: "end",
       optional: 6,
-      hidden: !standbys,
+      hidden: !showStandby,
     },
     {
       title: "Tags",
       value: (row) => row.tags.join(" "),
-      cell: tags,
+      cell: renderTags,
       width: 150,
       grow: 3,
       optional: 5,
-      hidden: !tagged,
+      hidden: !showTags,
     },
     { title: "Image", value: (row) => row.image, width: 160, grow: 2, optional: 9 },
     { title: "Description", value: (row) => row.description, width: 180, grow: 3, optional: 10 },
@@ -129,16 +148,19 @@ function columnsFor(projects: boolean, members: boolean, tagged: boolean, standb
 
 type Props = { rows: InstanceRow[] | undefined } & Pick<TableProps<InstanceRow>, "empty" | "toolbar" | "fill">;
 
-/** The live table, for any part of `useInstances()`. */
+/** Shows any subset of the rows from `useInstances()`. */
 export function InstanceTable({ rows, ...rest }: Props) {
-  const some = (test: (row: InstanceRow) => boolean) => rows?.some(test) ?? false;
-  const projects = some((row) => row.project !== rows?.[0]?.project);
-  const members = some((row) => row.location !== "none");
-  const tagged = some((row) => row.tags.length > 0);
-  const standbys = some((row) => row.wanted_standbys > 0);
-  const columns = useMemo(() => columnsFor(projects, members, tagged, standbys), [projects, members, tagged, standbys]);
-  const bulk = useAccess().canAnywhere("power")
-    ? (selected: InstanceRow[]) => <BulkActions actions={BULK} targets={selected} />
+  const anyRow = (test: (row: InstanceRow) => boolean) => rows?.some(test) ?? false;
+  const showProject = anyRow((row) => row.project !== rows?.[0]?.project);
+  const showMember = anyRow((row) => row.location !== "none");
+  const showTags = anyRow((row) => row.tags.length > 0);
+  const showStandby = anyRow((row) => row.wanted_standbys > 0);
+  const columns = useMemo(
+    () => columnsFor(showProject, showMember, showTags, showStandby),
+    [showProject, showMember, showTags, showStandby],
+  );
+  const renderBulkActions = useAccess().canAnywhere("power")
+    ? (selectedRows: InstanceRow[]) => <BulkActions actions={BULK_ACTIONS} targets={selectedRows} />
     : undefined;
   return (
     <Table
@@ -149,8 +171,8 @@ export function InstanceTable({ rows, ...rest }: Props) {
       rowKey={rowKey}
       sort="name"
       to={instanceHref}
-      bulk={bulk}
-      menu={menu}
+      bulk={renderBulkActions}
+      menu={renderMenu}
     />
   );
 }

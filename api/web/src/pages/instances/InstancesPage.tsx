@@ -1,3 +1,4 @@
+// The list of instances, with a filter by state.
 import { Box, Plus } from "lucide-react";
 import { useMemo } from "react";
 import { ActionButton, shell } from "../../actions";
@@ -7,7 +8,7 @@ import { useProject } from "../../shell";
 import { Button, Command, count, Empty, Page, Segments, useSearchParam } from "../../ui";
 import { InstanceTable } from "./InstanceTable";
 
-const STATES: Record<string, (row: InstanceRow) => boolean> = {
+const STATE_FILTERS: Record<string, (row: InstanceRow) => boolean> = {
   All: () => true,
   Running: (row) => row.status === "Running",
   Stopped: (row) => row.status === "Stopped",
@@ -15,33 +16,33 @@ const STATES: Record<string, (row: InstanceRow) => boolean> = {
 };
 
 export default function InstancesPage() {
-  const { project, all } = useProject();
+  const { project, allProjects } = useProject();
   const instances = useInstances();
   const [state, setState] = useSearchParam("state", "all");
   const groups = useMemo(() => {
-    const rows = instances?.filter((row) => all || row.project === project);
-    return Object.entries(STATES).map(([label, test]) => ({
+    const rows = instances?.filter((row) => allProjects || row.project === project);
+    return Object.entries(STATE_FILTERS).map(([label, test]) => ({
       label,
       value: label.toLowerCase(),
       rows: rows?.filter(test),
     }));
-  }, [instances, all, project]);
-  const none = groups[0]?.rows?.length === 0;
-  const readOnly = useReadOnly();
-  const create = useAccess().can("edit", project) && (
-    <Button variant="primary" icon={Plus} to="/create-instance" disabled={readOnly}>
+  }, [instances, allProjects, project]);
+  const hasNoInstances = groups[0]?.rows?.length === 0;
+  const readOnlyReason = useReadOnly();
+  const createButton = useAccess().can("edit", project) && (
+    <Button variant="primary" icon={Plus} to="/create-instance" disabled={readOnlyReason}>
       Create instance
     </Button>
   );
   const options = groups.map(({ label, value, rows }) => ({ value, label: `${label} ${count(rows?.length ?? 0)}` }));
-  const empty = none ? (
+  const emptyNotice = hasNoInstances ? (
     <Empty
       icon={Box}
-      title={all ? "No instances yet" : `No instances in project ${project}`}
+      title={allProjects ? "No instances yet" : `No instances in project ${project}`}
       action={
-        create && (
+        createButton && (
           <>
-            {create}
+            {createButton}
             <Command text={shell(["launch", "images:debian/12", "web1", "--project", project])} />
           </>
         )
@@ -58,15 +59,15 @@ export default function InstancesPage() {
       actions={
         <>
           <ActionButton action={importInstance} target={{ project }} />
-          {!none && create}
+          {!hasNoInstances && createButton}
         </>
       }
     >
       <InstanceTable
         fill
         rows={(groups.find(({ value }) => value === state) ?? groups[0])?.rows}
-        empty={empty}
-        toolbar={!none && <Segments label="State" options={options} value={state} onChange={setState} />}
+        empty={emptyNotice}
+        toolbar={!hasNoInstances && <Segments label="State" options={options} value={state} onChange={setState} />}
       />
     </Page>
   );

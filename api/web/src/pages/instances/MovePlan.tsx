@@ -1,12 +1,14 @@
+// The preview in the dialog that migrates an instance.
 import { useEffect } from "react";
 import type { PreviewProps } from "../../actions";
-import { type Movable, type MoveInput, moveBody } from "../../actions/catalog/move";
+import { type MovableInstance, type MoveInput, moveBody } from "../../actions/catalog/move";
 import { request, type Schema, useRequest } from "../../api";
 import { bytes, capitalize, Facts, Loaded, messageOf, Notice, Panel, Text } from "../../ui";
 
 type Plan = Schema<"MigrationPlan">;
 
-const GUEST: Record<string, string> = {
+/** Descriptions of what happens to the guest, by the plan's `guest` value. */
+const GUEST_EFFECTS: Record<string, string> = {
   runs: "Keeps running (live migration)",
   restarts: "Runs during the copy, then restarts on the target",
   stops: "Must be stopped first",
@@ -25,8 +27,8 @@ function sizeOf({ size, size_is_fallback }: Plan): string {
   return size_is_fallback ? `At least ${bytes(size)} (root disk only)` : `About ${bytes(size)}`;
 }
 
-/** What a migration would do. The dialog cannot be submitted before it is shown. */
-export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<Movable, MoveInput>) {
+/** Shows what the migration would do. The dialog cannot be submitted until the plan is displayed. */
+export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<MovableInstance, MoveInput>) {
   const params = { name: target.name, project: target.project, target: input.target };
   const enabled = Boolean(input.target || input.pool);
   const query = useRequest(request("post", "/1.0/instances/{name}/plan", params, moveBody(target, input)), {
@@ -34,13 +36,18 @@ export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<Movabl
     every: false,
   });
   const { data: plan, error } = query;
-  const stays = plan && (plan.guest === "stops" || (!plan.to && !input.pool));
-  const waiting = error ? messageOf(error) : enabled ? "The plan is being computed" : "Choose a storage pool";
-  const blocked = plan ? (stays ? (plan.obstacles?.[0] ?? "The instance would not move") : undefined) : waiting;
-  useEffect(() => onBlock(blocked), [onBlock, blocked]);
-  const planned = input.target.startsWith("@") ? (plan?.to ?? "") : "";
+  const wouldNotMove = plan && (plan.guest === "stops" || (!plan.to && !input.pool));
+  const noPlanReason = error ? messageOf(error) : enabled ? "The plan is being computed" : "Choose a storage pool";
+  const blockedReason = plan
+    ? wouldNotMove
+      ? (plan.obstacles?.[0] ?? "The instance would not move")
+      : undefined
+    : noPlanReason;
+  useEffect(() => onBlock(blockedReason), [onBlock, blockedReason]);
+  // A target that starts with `@` is a member group, from which the plan has chosen one member.
+  const plannedMember = input.target.startsWith("@") ? (plan?.to ?? "") : "";
   const { refetch } = query;
-  useEffect(() => onPlan({ input: { planned }, renew: refetch }), [onPlan, planned, refetch]);
+  useEffect(() => onPlan({ input: { planned: plannedMember }, renew: refetch }), [onPlan, plannedMember, refetch]);
   if (!enabled) return null;
   return (
     <Panel title="Plan">
@@ -51,9 +58,9 @@ export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<Movabl
               items={[
                 ["Member", plan.to ? `${plan.from} → ${plan.to}` : `Stays on ${plan.from}`],
                 plan.reason && ["Reason", capitalize(plan.reason)],
-                ["Guest", GUEST[plan.guest] ?? plan.guest],
-                !stays && ["Expected downtime", downtimeOf(plan)],
-                !stays && ["Data to send", sizeOf(plan)],
+                ["Guest", GUEST_EFFECTS[plan.guest] ?? plan.guest],
+                !wouldNotMove && ["Expected downtime", downtimeOf(plan)],
+                !wouldNotMove && ["Data to send", sizeOf(plan)],
               ]}
             />
             {plan.obstacles?.map((obstacle) => (

@@ -4,11 +4,12 @@ import { type InstanceRow, useGet, useInstance } from "../../api";
 import { useProject } from "../../shell";
 import { Button, Empty, messageOf, Page, Skeleton, useParam } from "../../ui";
 
-/** Renders the instance that the URL names. */
+/** Looks up the instance that the URL names, and passes it to `children`. */
 export function WithInstance({ children }: { children: (instance: InstanceRow) => ReactNode }) {
-  const [name, { project }] = [useParam("name"), useProject()];
+  const name = useParam("name");
+  const { project } = useProject();
   const instance = useInstance(project, name);
-  // The row of a new instance may still be on its way, so only the server can say that there is none.
+  // A new instance may not be in the watch stream yet, so only a direct request can establish that it does not exist.
   const { error } = useGet("/1.0/instances/{name}", { name, project }, { enabled: !instance });
   if (instance) return <Fragment key={instance.id}>{children(instance)}</Fragment>;
   return (

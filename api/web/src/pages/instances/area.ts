@@ -1,3 +1,4 @@
+// Registers the routes, navigation entry and command palette entries of the instance pages.
 import { Box } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -1,5 +1,6 @@
+// Links, labels and the action list that the instance pages share.
 import { Box, Monitor, Zap } from "lucide-react";
-import { type Offer, withPreview } from "../../actions";
+import { type OfferedAction, withPreview } from "../../actions";
 import { deleteInstance, powerActions, snapshotInstance } from "../../actions/catalog/instance";
 import { copyInstance, exportInstance, publishInstance, reinstallInstance } from "../../actions/catalog/instance-data";
 import { moveInstance, renameInstance } from "../../actions/catalog/move";
@@ -8,8 +9,8 @@ import type { InstanceRow } from "../../api";
 import { capitalize, href, Status, type Tone } from "../../ui";
 import { MovePlan } from "./MovePlan";
 
-/** The menu of an instance, in the table and in the palette. */
-export const instanceActions: Offer<InstanceRow>[] = [
+/** The actions on an instance, for its menu and for the command palette. */
+export const instanceActions: OfferedAction<InstanceRow>[] = [
   ...powerActions,
   snapshotInstance,
   withPreview(moveInstance, MovePlan),
@@ -33,6 +34,7 @@ export function kindOf({ type, microvm }: { type: string; microvm?: boolean }) {
 
 const TONES: Record<string, Tone> = { Running: "good", Frozen: "info", Error: "bad", Unknown: "warning" };
 
+/** Returns the activity in progress, such as "Moving", or else the status. */
 export function statusOf({ status, activity }: Pick<InstanceRow, "status" | "activity">): string {
   return capitalize(activity) || status;
 }

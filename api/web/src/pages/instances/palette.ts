@@ -1,6 +1,7 @@
+// The command palette's entries for instances.
 import { useMemo } from "react";
 import { useInstances } from "../../api";
-import { offers, type PaletteEntry } from "../../shell";
+import { type PaletteEntry, paletteActions } from "../../shell";
 import { instanceActions, instanceHref, kindOf } from "./common";
 
 export default function useEntries(): PaletteEntry[] {
@@ -13,7 +14,7 @@ export default function useEntries(): PaletteEntry[] {
         label: instance.name,
         detail: [instance.project, ...instance.addresses, ...instance.tags].join(" · "),
         to: instanceHref(instance),
-        offers: offers(instance, instanceActions),
+        offers: paletteActions(instance, instanceActions),
       })),
     [instances],
   );

@@ -7,14 +7,22 @@ import { RecoveryCodes, TotpKey } from "./totp";
 
 interface Props {
   mode: "password" | "link" | "invitation";
+  /** The secret of a login link or an invitation link. */
   link?: string;
   user: string;
-  /** Submits without a click. */
+  /** Submits the form at once, without a click. */
   automatic?: boolean;
+  /**
+   * Called after a successful login with the "proof", the secret that later requests must send in addition to the
+   * cookie.
+   */
   onProof: (proof: string) => unknown;
 }
 
-/** The steps of a login. The server says which one is next; each request repeats the earlier answers. */
+/**
+ * The form for all steps of a login. The server names the next step, and each request repeats the values of the earlier
+ * steps.
+ */
 export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) {
   const [input, setInput] = useState({ name: user, password: "", repeated: "", code: "" });
   const [step, setStep] = useState<Schema<"LoginResult">>();
@@ -23,9 +31,9 @@ export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) 
     const { name, password, repeated, code } = input;
     if (busy) return;
     if (mode === "invitation" && password !== repeated) return setState({ error: "repeated: the passwords differ" });
-    const first = { password: { name, password }, link: { link }, invitation: { link, password } }[mode];
+    const credentials = { password: { name, password }, link: { link }, invitation: { link, password } }[mode];
     const body = {
-      ...first,
+      ...credentials,
       ...(step && { code: code.replaceAll(" ", "") }),
       ...(step?.totp && { totp_secret: step.totp.secret }),
     };
@@ -39,8 +47,8 @@ export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) 
       setState({ error });
     }
   };
-  const begin = useEffectEvent(() => automatic && submit());
-  useEffect(() => void begin(), []);
+  const submitIfAutomatic = useEffectEvent(() => automatic && submit());
+  useEffect(() => void submitIfAutomatic(), []);
   if (step?.proof) {
     return (
       <Form onSubmit={() => onProof(step.proof)}>
@@ -51,20 +59,20 @@ export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) 
       </Form>
     );
   }
-  const failed = fieldOf(error, step ? ["code"] : ["password", "repeated"]);
-  const bind = (name: keyof typeof input) => ({
+  const failedField = fieldOf(error, step ? ["code"] : ["password", "repeated"]);
+  const fieldProps = (name: keyof typeof input) => ({
     required: true,
     value: input[name],
     onChange: (value: string) => setInput({ ...input, [name]: value }),
-    error: failed === name ? messageOf(error).replace(`${name}: `, "") : undefined,
+    error: failedField === name ? messageOf(error).replace(`${name}: `, "") : undefined,
   });
   return (
     <Form onSubmit={submit}>
       {!step && mode === "password" && (
         <>
-          <TextField {...bind("name")} label="User name" autoComplete="username" autoFocus={!user} />
+          <TextField {...fieldProps("name")} label="User name" autoComplete="username" autoFocus={!user} />
           <TextField
-            {...bind("password")}
+            {...fieldProps("password")}
             label="Password"
             type="password"
             autoComplete="current-password"
@@ -75,27 +83,32 @@ export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) 
       {!step && mode === "invitation" && (
         <>
           <TextField
-            {...bind("password")}
+            {...fieldProps("password")}
             label="New password"
             type="password"
             autoComplete="new-password"
             help="At least 12 characters."
             autoFocus
           />
-          <TextField {...bind("repeated")} label="Repeat the password" type="password" autoComplete="new-password" />
+          <TextField
+            {...fieldProps("repeated")}
+            label="Repeat the password"
+            type="password"
+            autoComplete="new-password"
+          />
         </>
       )}
       {step?.totp && <TotpKey totp={step.totp} />}
       {step && (
         <TextField
-          {...bind("code")}
+          {...fieldProps("code")}
           label="Code"
           autoComplete="one-time-code"
           autoFocus
           help={`Six digits from your authenticator app${step.totp ? "" : ", or a recovery code"}.`}
         />
       )}
-      {!failed && <ErrorNotice error={error} />}
+      {!failedField && <ErrorNotice error={error} />}
       <Button submit variant="primary" disabled={busy} autoFocus={mode === "link"}>
         Log in
       </Button>

@@ -1,9 +1,11 @@
+// The login page: by password, by single sign-on, or through a link. It is also shown as a dialog when a login has
+// ended.
 import { useEffect, useState } from "react";
-import { recheck, request, storeProof, useRequest, useSession } from "../../api";
+import { recheckSession, request, storeProof, useRequest, useSession } from "../../api";
 
 import { Logo } from "../../shell";
 import {
-  BASE,
+  BASE_PATH,
   Button,
   Command,
   currentPath,
@@ -18,44 +20,45 @@ import {
 import { LoginForm } from "./LoginForm";
 import "./login.css";
 
-/** Set while this tab is at the provider; its value is the page to return to. */
-const AT_PROVIDER = "basalt.oidc";
+/** A session storage key that is set while this tab is at the identity provider. Its value is the page to return to. */
+const RETURN_PATH_KEY = "basalt.oidc";
 
-/** Takes the secret of a link out of the address bar and the history. */
-function useLink(): string {
+/** Returns the secret in the URL's fragment, and removes it from the address bar and the history. */
+function useLinkSecret(): string {
   const [link, setLink] = useState(location.hash.slice(1));
   useEffect(() => {
-    const take = () => {
+    const takeFromUrl = () => {
       if (!location.hash) return;
       setLink(location.hash.slice(1));
       history.replace(location.pathname + location.search);
     };
-    take();
-    window.addEventListener("hashchange", take);
-    return () => window.removeEventListener("hashchange", take);
+    takeFromUrl();
+    window.addEventListener("hashchange", takeFromUrl);
+    return () => window.removeEventListener("hashchange", takeFromUrl);
   }, []);
   return link;
 }
 
-async function enter(proof: string, again?: boolean) {
+/** `proof` is the secret that later requests must send in addition to the login cookie. */
+async function completeLogin(proof: string, isRelogin?: boolean) {
   storeProof(proof);
-  if (again || currentPath() !== "/login") return recheck();
-  const wanted = sessionStorage.getItem(AT_PROVIDER);
-  sessionStorage.removeItem(AT_PROVIDER);
-  // A new document keeps nothing of an earlier identity.
-  location.replace(wanted?.startsWith(`${BASE}/`) ? wanted : `${BASE}/`);
+  if (isRelogin || currentPath() !== "/login") return recheckSession();
+  const returnPath = sessionStorage.getItem(RETURN_PATH_KEY);
+  sessionStorage.removeItem(RETURN_PATH_KEY);
+  // Loading a new document discards all data of an earlier identity.
+  location.replace(returnPath?.startsWith(`${BASE_PATH}/`) ? returnPath : `${BASE_PATH}/`);
 }
 
-export default function LoginPage({ again }: { again?: boolean }) {
-  const link = useLink();
+export default function LoginPage({ isRelogin }: { isRelogin?: boolean }) {
+  const link = useLinkSecret();
   useEffect(() => {
-    if (!again) document.title = "Log in · Basalt";
-  }, [again]);
-  if (again) {
+    if (!isRelogin) document.title = "Log in · Basalt";
+  }, [isRelogin]);
+  if (isRelogin) {
     return (
       <Dialog title="Your login has ended">
         <p>Log in again, here or in another tab. The page behind this dialog keeps what you have entered.</p>
-        <Methods again />
+        <LoginMethods isRelogin />
       </Dialog>
     );
   }
@@ -64,11 +67,11 @@ export default function LoginPage({ again }: { again?: boolean }) {
       <Logo />
       <div className="login-card stack">
         {link ? (
-          <ByLink key={link} link={link} />
+          <LinkLogin key={link} link={link} />
         ) : (
           <>
             <h1>Log in</h1>
-            <Methods />
+            <LoginMethods />
           </>
         )}
       </div>
@@ -79,19 +82,21 @@ export default function LoginPage({ again }: { again?: boolean }) {
   );
 }
 
-function Methods({ again = false }: { again?: boolean }) {
+function LoginMethods({ isRelogin = false }: { isRelogin?: boolean }) {
   const { server, identity } = useSession();
   const [error] = useSearchParam("error");
-  const leave = () =>
-    sessionStorage.setItem(AT_PROVIDER, currentPath() === "/login" ? `${BASE}/` : history.location.href);
-  // In another tab, the provider's pages leave this one as it is.
-  const provider = again ? { href: `${BASE}/login`, target: "_blank" } : { href: "/oidc/login", onClick: leave };
+  const rememberReturnPath = () =>
+    sessionStorage.setItem(RETURN_PATH_KEY, currentPath() === "/login" ? `${BASE_PATH}/` : history.location.href);
+  // After a login has ended, single sign-on opens in another tab, so that this tab keeps its page and input.
+  const providerLinkProps = isRelogin
+    ? { href: `${BASE_PATH}/login`, target: "_blank" }
+    : { href: "/oidc/login", onClick: rememberReturnPath };
   return (
     <>
-      {!again && <ErrorNotice title="The login with the provider failed" error={error} />}
+      {!isRelogin && <ErrorNotice title="The login with the provider failed" error={error} />}
       {server?.auth_methods.includes("oidc") && (
         <>
-          <a className="button" {...provider}>
+          <a className="button" {...providerLinkProps}>
             Log in with single sign-on
           </a>
           <p className="login-or">or</p>
@@ -99,8 +104,8 @@ function Methods({ again = false }: { again?: boolean }) {
       )}
       <LoginForm
         mode="password"
-        user={again && identity?.authentication_method === "local" ? identity.name : ""}
-        onProof={(proof) => enter(proof, again)}
+        user={isRelogin && identity?.authentication_method === "local" ? identity.name : ""}
+        onProof={(proof) => completeLogin(proof, isRelogin)}
       />
       <div className="login-hint stack tight">
         <p className="muted small">No password? Ask your administrator for a link. Administrators get theirs with:</p>
@@ -110,27 +115,28 @@ function Methods({ again = false }: { again?: boolean }) {
   );
 }
 
-function ByLink({ link }: { link: string }) {
+function LinkLogin({ link }: { link: string }) {
   const { data, error } = useRequest(request("post", "/1.0/auth/links/inspect", {}, { link }), { every: false });
-  // Only a login that this tab began is completed without a click; else any site could log the user in as somebody else.
-  const automatic = useSearchParam("via")[0] === "oidc" && sessionStorage.getItem(AT_PROVIDER) !== null;
+  // Only a login that this tab has started is completed without a click. Otherwise any site could log the user in as
+  // somebody else.
+  const isAutomatic = useSearchParam("via")[0] === "oidc" && sessionStorage.getItem(RETURN_PATH_KEY) !== null;
   if (error) {
     return (
       <>
         <h1>This link does not work</h1>
         <ErrorNotice error={error} />
-        <Button onPress={() => location.replace(`${BASE}/login`)}>Log in another way</Button>
+        <Button onPress={() => location.replace(`${BASE_PATH}/login`)}>Log in another way</Button>
       </>
     );
   }
   if (!data) return <Skeleton />;
-  const invited = data.purpose === "password";
+  const isInvitation = data.purpose === "password";
   return (
     <>
       <div>
-        <h1>{invited ? "Choose a password" : "Log in"}</h1>
+        <h1>{isInvitation ? "Choose a password" : "Log in"}</h1>
         <p className="muted">
-          {invited ? "You will log in as " : "This link works once, and logs you in as "}
+          {isInvitation ? "You will log in as " : "This link works once, and logs you in as "}
           <strong>
             <Text>{data.name}</Text>
           </strong>
@@ -138,11 +144,11 @@ function ByLink({ link }: { link: string }) {
         </p>
       </div>
       <LoginForm
-        mode={invited ? "invitation" : "link"}
+        mode={isInvitation ? "invitation" : "link"}
         link={link}
         user={data.name}
-        automatic={automatic && !invited}
-        onProof={enter}
+        automatic={isAutomatic && !isInvitation}
+        onProof={completeLogin}
       />
     </>
   );

@@ -1,3 +1,4 @@
+// Displays the key and the recovery codes of a new second factor (TOTP).
 import { encode } from "uqr";
 import type { Schema } from "../../api";
 import { Copyable } from "../../ui";
@@ -5,12 +6,12 @@ import "./login.css";
 
 export function TotpKey({ totp }: { totp: Schema<"TotpSecret"> }) {
   const { data, size } = encode(totp.uri, { border: 4 });
-  const modules = data.flatMap((row, y) => row.map((dark, x) => (dark ? `M${x} ${y}h1v1h-1z` : ""))).join("");
+  const qrPath = data.flatMap((row, y) => row.map((isDark, x) => (isDark ? `M${x} ${y}h1v1h-1z` : ""))).join("");
   return (
     <>
       <p>Scan this code with an authenticator app, or enter the key there.</p>
       <svg className="qr-code" viewBox={`0 0 ${size} ${size}`} role="img" aria-label="QR code of the key">
-        <path d={modules} />
+        <path d={qrPath} />
       </svg>
       <Copyable text={totp.secret} label="key" />
     </>

@@ -1,3 +1,4 @@
+// The page of one cluster member.
 import { Box } from "lucide-react";
 import { ActionButton, ActionMenu, ObjectEditor } from "../../actions";
 import { request, useList } from "../../api";
@@ -22,13 +23,13 @@ import {
 import { History } from "../history/History";
 import { InstanceTable } from "../instances/InstanceTable";
 import { evacuateWithPlan, fenceWithPlan, MemberStatus, memberActions, restoreWithPlan } from "./common";
-import { type MemberRow, promisedMemory, usedMemory, useMembers } from "./members";
+import { committedMemory, type MemberRow, usedMemory, useMembers } from "./members";
 
 const CRUMBS = [{ label: "Members", to: "/members" }];
 
 function Summary({ member }: { member: MemberRow }) {
   const { name, state, status, message } = member;
-  const system = state?.sysinfo;
+  const sysinfo = state?.sysinfo;
   return (
     <>
       {status !== "Online" && <Notice tone={status === "Offline" ? "bad" : "info"}>{capitalize(message)}</Notice>}
@@ -41,10 +42,10 @@ function Summary({ member }: { member: MemberRow }) {
               ["Roles", member.roles.join(", ")],
               ["Groups", member.groups.join(", ")],
               ["Failure domain", member.failure_domain],
-              system && ["Uptime", duration(system.uptime)],
-              system && [
+              sysinfo && ["Uptime", duration(sysinfo.uptime)],
+              sysinfo && [
                 "Load",
-                `${system.load_averages.map((load) => load.toFixed(2)).join(", ")} on ${system.logical_cpus} CPUs`,
+                `${sysinfo.load_averages.map((load) => load.toFixed(2)).join(", ")} on ${sysinfo.logical_cpus} CPUs`,
               ],
             ]}
           />
@@ -54,7 +55,7 @@ function Summary({ member }: { member: MemberRow }) {
             <Meter label="Memory used" value={usedMemory(state)} max={state.sysinfo.total_ram} format={bytes} />
             <Meter
               label="Memory promised to running guests"
-              value={promisedMemory(member)}
+              value={committedMemory(member)}
               max={state.sysinfo.total_ram}
               format={bytes}
             />
@@ -105,10 +106,10 @@ function Configuration({ name }: { name: string }) {
 
 function Member({ member }: { member: MemberRow }) {
   const { name, status, instances } = member;
-  const main = status === "Offline" ? fenceWithPlan : status === "Evacuated" ? restoreWithPlan : evacuateWithPlan;
+  const mainAction = status === "Offline" ? fenceWithPlan : status === "Evacuated" ? restoreWithPlan : evacuateWithPlan;
   const actions = (
     <>
-      <ActionButton action={main} target={member} />
+      <ActionButton action={mainAction} target={member} />
       <ActionMenu actions={memberActions} target={member} />
     </>
   );
@@ -137,7 +138,7 @@ export default function MemberPage() {
   return (
     <Loaded query={useMembers()}>
       {(members) => {
-        const member = members.find((one) => one.name === name);
+        const member = members.find((candidate) => candidate.name === name);
         return member ? <Member member={member} /> : <NotFound />;
       }}
     </Loaded>

@@ -1,18 +1,19 @@
+// The table of cluster members, with their load and memory usage.
 import { ActionMenu } from "../../actions";
 import { bytes, href, type Loadable, Meter, Table } from "../../ui";
 import { MemberStatus, memberActions } from "./common";
-import { type MemberRow, promisedMemory, usedMemory } from "./members";
+import { committedMemory, type MemberRow, usedMemory } from "./members";
 
 function roleOf({ roles, database }: MemberRow): string {
   return roles.includes("database-leader") ? "Leader" : database ? "Voter" : "No vote";
 }
 
-function memory(label: string, { state }: MemberRow, value: number | undefined) {
+function renderMemory(label: string, { state }: MemberRow, value: number | undefined) {
   return state && <Meter inline label={label} value={value ?? 0} max={state.sysinfo.total_ram} format={bytes} />;
 }
 
-const used = ({ state }: MemberRow) => state && usedMemory(state);
-const load = ({ state }: MemberRow) => state?.sysinfo.load_averages[0];
+const usedMemoryOf = ({ state }: MemberRow) => state && usedMemory(state);
+const loadAverageOf = ({ state }: MemberRow) => state?.sysinfo.load_averages[0];
 
 export function MemberTable({ members, fill = false }: { members: Loadable<MemberRow[]>; fill?: boolean }) {
   return (
@@ -40,24 +41,24 @@ export function MemberTable({ members, fill = false }: { members: Loadable<Membe
         { title: "Instances", value: (row) => row.instances.length, width: 88, align: "end", optional: 1 },
         {
           title: "Load",
-          value: load,
-          cell: (row) => row.state && `${load(row)?.toFixed(1)} of ${row.state.sysinfo.logical_cpus}`,
+          value: loadAverageOf,
+          cell: (row) => row.state && `${loadAverageOf(row)?.toFixed(1)} of ${row.state.sysinfo.logical_cpus}`,
           width: 88,
           align: "end",
           optional: 4,
         },
         {
           title: "Memory used",
-          value: used,
-          cell: (row) => memory("Memory used", row, used(row)),
+          value: usedMemoryOf,
+          cell: (row) => renderMemory("Memory used", row, usedMemoryOf(row)),
           width: 136,
           align: "end",
           optional: 2,
         },
         {
           title: "Promised",
-          value: promisedMemory,
-          cell: (row) => memory("Memory promised", row, promisedMemory(row)),
+          value: committedMemory,
+          cell: (row) => renderMemory("Memory promised", row, committedMemory(row)),
           width: 136,
           align: "end",
           optional: 3,

@@ -1,3 +1,4 @@
+// The Members page, with tabs for the cluster's members and member groups.
 import { ActionButton, ActionMenu } from "../../actions";
 import { addMember, createMemberGroup, deleteMemberGroup } from "../../actions/catalog/member";
 import { useList } from "../../api";

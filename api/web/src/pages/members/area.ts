@@ -1,3 +1,4 @@
+// Registers the routes, navigation entry and command palette entries of the member pages.
 import { Server } from "lucide-react";
 import type { Area } from "../../shell";
 

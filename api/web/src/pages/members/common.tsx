@@ -1,5 +1,6 @@
+// The member actions with previews of their migration plans, and the status of a member.
 import { useEffect } from "react";
-import { type Offer, type PreviewProps, withPreview } from "../../actions";
+import { type OfferedAction, type PreviewProps, withPreview } from "../../actions";
 import {
   evacuateMember,
   fenceMember,
@@ -14,35 +15,40 @@ import { bytes, duration, Empty, Panel, Status, Table, type Tone } from "../../u
 
 type Plan = Schema<"MigrationPlan">;
 
-const MOVES: Record<string, string> = {
+/** Descriptions of what happens to an instance that has a target member, by the plan's `guest` value. */
+const GUEST_EFFECTS: Record<string, string> = {
   runs: "Live migration",
   restarts: "Restarts",
   stops: "Is stopped",
   down: "Is moved",
 };
 
-function fateOf({ to, guest }: Plan, fencing: boolean): string {
+function guestEffectOf({ to, guest }: Plan, fencing: boolean): string {
   if (fencing) return to ? (guest === "down" ? "Stays stopped" : "Starts") : "Stays down";
-  return to ? (MOVES[guest] ?? guest) : guest === "stops" ? "Is stopped" : "Stays";
+  return to ? (GUEST_EFFECTS[guest] ?? guest) : guest === "stops" ? "Is stopped" : "Stays";
 }
 
-interface PlansProps extends Pick<PreviewProps<unknown>, "onBlock" | "onPlan"> {
+interface PlanTableProps extends Pick<PreviewProps<unknown>, "onBlock" | "onPlan"> {
   source: ApiRequest<Plan[]>;
+  /** Whether the plan is for fencing a member, which fails its instances over instead of migrating them. */
   fencing?: boolean;
-  /** Without instances in the plan, the action would do nothing. */
+  /** Blocks the action if the plan is empty, because the action would then do nothing. */
   needsInstances?: boolean;
 }
 
-/** What would happen to each instance. The dialog cannot be submitted before it is shown, and sends it as the input `plan`. */
-function Plans({ source, fencing = false, needsInstances = false, onBlock, onPlan }: PlansProps) {
+/**
+ * Shows what would happen to each instance. The dialog cannot be submitted until the plan is displayed, and sends it as
+ * the input `plan`.
+ */
+function PlanTable({ source, fencing = false, needsInstances = false, onBlock, onPlan }: PlanTableProps) {
   const query = useRequest(source, { every: false });
   const { data, refetch } = query;
-  const blocked = data
+  const blockedReason = data
     ? needsInstances && data.length === 0
       ? "There is nothing to move"
       : undefined
     : "The plan is not known yet";
-  useEffect(() => onBlock(blocked), [onBlock, blocked]);
+  useEffect(() => onBlock(blockedReason), [onBlock, blockedReason]);
   useEffect(() => onPlan({ input: { plan: JSON.stringify(data ?? []) }, renew: refetch }), [onPlan, data, refetch]);
   return (
     <Panel flush title="Plan">
@@ -57,7 +63,7 @@ function Plans({ source, fencing = false, needsInstances = false, onBlock, onPla
             value: (row) => (row.project === "default" ? row.instance : `${row.project}/${row.instance}`),
             width: 100,
           },
-          { title: "Guest", value: (row) => fateOf(row, fencing), width: 110 },
+          { title: "Guest", value: (row) => guestEffectOf(row, fencing), width: 110 },
           { title: "Target", value: (row) => row.to, width: 80 },
           !fencing && {
             title: "Downtime",
@@ -88,28 +94,32 @@ function Plans({ source, fencing = false, needsInstances = false, onBlock, onPla
   );
 }
 
-const planOf = ({ name }: MemberTarget, action: string, mode = "") =>
+const planRequest = ({ name }: MemberTarget, action: string, mode = "") =>
   request("post", "/1.0/cluster/members/{name}/plan", { name }, { action, mode });
-const wide = <T,>(offer: Offer<T>): Offer<T> => ({ ...offer, wide: true });
+const withWideDialog = <T,>(action: OfferedAction<T>): OfferedAction<T> => ({ ...action, wide: true });
 
-export const evacuateWithPlan = wide(
-  withPreview(evacuateMember, ({ target, input, ...report }) => (
-    <Plans source={planOf(target, "evacuate", input.mode)} {...report} />
+export const evacuateWithPlan = withWideDialog(
+  withPreview(evacuateMember, ({ target, input, ...callbacks }) => (
+    <PlanTable source={planRequest(target, "evacuate", input.mode)} {...callbacks} />
   )),
 );
-export const restoreWithPlan = wide(
-  withPreview(restoreMember, ({ target, ...report }) => <Plans source={planOf(target, "restore")} {...report} />),
+export const restoreWithPlan = withWideDialog(
+  withPreview(restoreMember, ({ target, ...callbacks }) => (
+    <PlanTable source={planRequest(target, "restore")} {...callbacks} />
+  )),
 );
-export const fenceWithPlan = wide(
-  withPreview(fenceMember, ({ target, ...report }) => <Plans fencing source={planOf(target, "fence")} {...report} />),
+export const fenceWithPlan = withWideDialog(
+  withPreview(fenceMember, ({ target, ...callbacks }) => (
+    <PlanTable fencing source={planRequest(target, "fence")} {...callbacks} />
+  )),
 );
-export const rebalanceWithPlan = wide(
+export const rebalanceWithPlan = withWideDialog(
   withPreview(rebalance, ({ onBlock, onPlan }) => (
-    <Plans needsInstances source={request("get", "/1.0/cluster/rebalance", {})} {...{ onBlock, onPlan }} />
+    <PlanTable needsInstances source={request("get", "/1.0/cluster/rebalance", {})} {...{ onBlock, onPlan }} />
   )),
 );
 
-export const memberActions: Offer<MemberTarget>[] = [
+export const memberActions: OfferedAction<MemberTarget>[] = [
   evacuateWithPlan,
   restoreWithPlan,
   renameMember,

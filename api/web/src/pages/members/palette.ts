@@ -1,7 +1,8 @@
+// The command palette's entries for members and for the cluster.
 import { Server } from "lucide-react";
 import { addMember } from "../../actions/catalog/member";
 import { useAccess } from "../../api";
-import { offers, type PaletteEntry } from "../../shell";
+import { type PaletteEntry, paletteActions } from "../../shell";
 import { href } from "../../ui";
 import { memberActions, rebalanceWithPlan } from "./common";
 import { useMembers } from "./members";
@@ -14,10 +15,10 @@ export default function useEntries(): PaletteEntry[] {
     label: member.name,
     detail: member.url,
     to: href(["members", member.name]),
-    offers: offers(member, memberActions),
+    offers: paletteActions(member, memberActions),
   }));
   return [
     ...entries,
-    { kind: "Cluster", icon: Server, label: "Cluster", offers: offers({}, [addMember, rebalanceWithPlan]) },
+    { kind: "Cluster", icon: Server, label: "Cluster", offers: paletteActions({}, [addMember, rebalanceWithPlan]) },
   ];
 }

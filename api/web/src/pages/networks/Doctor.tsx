@@ -3,10 +3,13 @@ import { shell } from "../../actions";
 import { useGet } from "../../api";
 import { Button, Command, capitalize, count, Loaded, Notice } from "../../ui";
 
-/** Compares the cluster's state, the databases of OVN and the switch of each member. */
+/**
+ * Shows the server's consistency check of an OVN network, which compares the cluster's state, the OVN databases and
+ * each member's switch.
+ */
 export function Doctor({ name, project }: { name: string; project: string }) {
   const query = useGet("/1.0/networks/{name}/doctor", { name, project }, { every: false });
-  const again = (
+  const recheckButton = (
     <Button compact icon={RefreshCw} onPress={() => query.refetch()}>
       Check again
     </Button>
@@ -18,15 +21,15 @@ export function Doctor({ name, project }: { name: string; project: string }) {
           <Notice
             tone={healthy ? "good" : "bad"}
             title={`${name} is ${healthy ? "healthy" : "not healthy"}`}
-            action={again}
+            action={recheckButton}
           >
             {`Compared the state of the cluster, the databases of OVN, and ${count(Object.keys(hosts).length, "switch", "switches")}.`}
           </Notice>
-          {findings.map(({ severity, location, what, remedy }) => (
+          {findings.map(({ severity, location, what: problem, remedy }) => (
             <Notice
-              key={location + what}
+              key={location + problem}
               tone={severity === "error" ? "warning" : "info"}
-              title={location ? `${location}: ${what}` : capitalize(what)}
+              title={location ? `${location}: ${problem}` : capitalize(problem)}
             >
               {capitalize(remedy)}
             </Notice>

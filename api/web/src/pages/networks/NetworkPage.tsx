@@ -1,3 +1,4 @@
+// The page of one network, with the tabs that apply to its type.
 import { ArrowRightLeft, Forward, List, Split } from "lucide-react";
 import { balancers, forwards, networks, peers } from "../../actions/catalog/network";
 import { type Schema, useAccess, useGet } from "../../api";
@@ -6,7 +7,7 @@ import { Badge, Empty, type Maybe, Table, type TabSpec, useParam } from "../../u
 import { ObjectPage } from "../objects/ObjectPage";
 import { ObjectTable } from "../objects/ObjectTable";
 import { Doctor } from "./Doctor";
-import { typeOf } from "./type";
+import { typeLabelOf } from "./type";
 
 function Leases({ name, project }: { name: string; project: string }) {
   return (
@@ -28,38 +29,38 @@ function Leases({ name, project }: { name: string; project: string }) {
   );
 }
 
-const ports = ({ ports }: { ports: { protocol: string; listen_port: string }[] }) =>
+const formatPorts = ({ ports }: { ports: { protocol: string; listen_port: string }[] }) =>
   ports.map(({ protocol, listen_port }) => `${listen_port}/${protocol}`).join(", ");
 
-function tabsOf({ name, type }: Schema<"Network">, project: string, inspects: boolean): Maybe<TabSpec>[] {
-  const place = { project, parent: name };
-  const forwarded = (
+function tabsOf({ name, type }: Schema<"Network">, project: string, canInspect: boolean): Maybe<TabSpec>[] {
+  const scope = { project, parent: name };
+  const forwardsTable = (
     <ObjectTable<Schema<"NetworkForward">>
       kind={forwards}
-      place={place}
+      scope={scope}
       icon={Forward}
-      columns={[{ title: "Ports", value: ports, mono: true, grow: 1 }]}
+      columns={[{ title: "Ports", value: formatPorts, mono: true, grow: 1 }]}
     >
       A forward sends traffic for an external address to instances.
     </ObjectTable>
   );
-  const balanced = (
+  const balancersTable = (
     <ObjectTable<Schema<"NetworkLoadBalancer">>
       kind={balancers}
-      place={place}
+      scope={scope}
       icon={Split}
       columns={[
-        { title: "Ports", value: ports, mono: true, grow: 1 },
+        { title: "Ports", value: formatPorts, mono: true, grow: 1 },
         { title: "Backends", value: (row) => row.backends.length, width: 90, align: "end", optional: 1 },
       ]}
     >
       A load balancer distributes the connections to an external address among instances.
     </ObjectTable>
   );
-  const peered = (
+  const peersTable = (
     <ObjectTable<Schema<"NetworkPeer">>
       kind={peers}
-      place={place}
+      scope={scope}
       icon={ArrowRightLeft}
       columns={[
         { title: "Other network", value: (row) => `${row.target_project}/${row.target_network}`, grow: 1 },
@@ -69,23 +70,25 @@ function tabsOf({ name, type }: Schema<"Network">, project: string, inspects: bo
       A peering routes directly between two OVN networks.
     </ObjectTable>
   );
-  const ovn = type === "ovn";
+  const isOvn = type === "ovn";
   return [
     type !== "physical" && { id: "leases", label: "Addresses", content: <Leases name={name} project={project} /> },
-    type !== "physical" && { id: "forwards", label: "Forwards", content: forwarded },
-    ovn && { id: "balancers", label: "Load balancers", content: balanced },
-    ovn && { id: "peers", label: "Peerings", content: peered },
-    ovn && inspects && { id: "doctor", label: "Doctor", content: <Doctor name={name} project={project} /> },
+    type !== "physical" && { id: "forwards", label: "Forwards", content: forwardsTable },
+    isOvn && { id: "balancers", label: "Load balancers", content: balancersTable },
+    isOvn && { id: "peers", label: "Peerings", content: peersTable },
+    isOvn && canInspect && { id: "doctor", label: "Doctor", content: <Doctor name={name} project={project} /> },
   ];
 }
 
 export default function NetworkPage() {
-  const [name, { project }, { can }] = [useParam("name"), useProject(), useAccess()];
+  const name = useParam("name");
+  const { project } = useProject();
+  const { can } = useAccess();
   return (
     <ObjectPage<Schema<"Network">>
       kind={networks}
       object={{ name, project }}
-      status={(network) => <Badge>{typeOf(network)}</Badge>}
+      status={(network) => <Badge>{typeLabelOf(network)}</Badge>}
       tabs={(network) => tabsOf(network, project, can("inspect"))}
       editor={({ type }) => ({ entity: `network_${type}` })}
     />

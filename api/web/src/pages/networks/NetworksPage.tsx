@@ -1,3 +1,4 @@
+// The Networks page, with tabs for networks, ACLs, address sets, DNS zones and packet tracing.
 import { Globe, ListTree, Network, Shield } from "lucide-react";
 import { acls, addressSets, networks, zones } from "../../actions/catalog/network";
 import type { Schema } from "../../api";
@@ -5,18 +6,18 @@ import { useProject } from "../../shell";
 import { Page, Tabs } from "../../ui";
 import { ObjectTable } from "../objects/ObjectTable";
 import { Trace } from "./Trace";
-import { typeOf } from "./type";
+import { typeLabelOf } from "./type";
 
 export default function NetworksPage() {
-  const place = { project: useProject().project };
-  const managed = (
+  const scope = { project: useProject().project };
+  const networksTable = (
     <ObjectTable<Schema<"Network">>
       kind={networks}
-      place={place}
+      scope={scope}
       icon={Network}
       keep={(row) => row.managed}
       columns={[
-        { title: "Type", value: typeOf, width: 90 },
+        { title: "Type", value: typeLabelOf, width: 90 },
         {
           title: "IPv4",
           value: (row) => row.config["ipv4.address"] ?? row.config["ipv4.gateway"],
@@ -37,10 +38,10 @@ export default function NetworksPage() {
       A network connects instances to each other and to the outside.
     </ObjectTable>
   );
-  const rules = (
+  const aclsTable = (
     <ObjectTable<Schema<"NetworkAcl">>
       kind={acls}
-      place={place}
+      scope={scope}
       icon={Shield}
       columns={[
         { title: "Ingress rules", value: (row) => row.ingress.length, align: "end", optional: 2 },
@@ -50,18 +51,18 @@ export default function NetworksPage() {
       An ACL is a set of firewall rules. The key security.acls applies it to a network or an interface.
     </ObjectTable>
   );
-  const sets = (
+  const addressSetsTable = (
     <ObjectTable<Schema<"NetworkAddressSet">>
       kind={addressSets}
-      place={place}
+      scope={scope}
       icon={ListTree}
       columns={[{ title: "Addresses", value: (row) => row.addresses.join(", "), mono: true, grow: 2 }]}
     >
       Rules refer to an address set as $NAME.
     </ObjectTable>
   );
-  const names = (
-    <ObjectTable kind={zones} place={place} icon={Globe}>
+  const zonesTable = (
+    <ObjectTable kind={zones} scope={scope} icon={Globe}>
       A zone has the names of the instances on a network, and records of your own.
     </ObjectTable>
   );
@@ -69,10 +70,10 @@ export default function NetworksPage() {
     <Page title="Networks">
       <Tabs
         tabs={[
-          { id: "networks", label: "Networks", content: managed },
-          { id: "acls", label: "ACLs", content: rules },
-          { id: "address-sets", label: "Address sets", content: sets },
-          { id: "zones", label: "DNS zones", content: names },
+          { id: "networks", label: "Networks", content: networksTable },
+          { id: "acls", label: "ACLs", content: aclsTable },
+          { id: "address-sets", label: "Address sets", content: addressSetsTable },
+          { id: "zones", label: "DNS zones", content: zonesTable },
           { id: "trace", label: "Trace a packet", content: <Trace /> },
         ]}
       />

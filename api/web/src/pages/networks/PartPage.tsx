@@ -7,13 +7,13 @@ import { acls, addressSets, balancers, forwards, networks, peers, records, zones
 import type { Schema } from "../../api";
 import { NotFound, useProject } from "../../shell";
 import { TextField, useParam, useSearchParam } from "../../ui";
-import { ListField, type ListSpec, type Part } from "../objects/ListField";
+import { type EntryField, ListField, type ListSpec } from "../objects/ListField";
 import { ObjectPage } from "../objects/ObjectPage";
 import { ObjectTable } from "../objects/ObjectTable";
 
-type Editor = Partial<ComponentProps<typeof ObjectEditor>>;
+type EditorOptions = Partial<ComponentProps<typeof ObjectEditor>>;
 
-const RULE: Part[] = [
+const ACL_RULE_FIELDS: EntryField[] = [
   { name: "action", label: "Action", options: ["allow", "allow-stateless", "drop", "reject"] },
   { name: "protocol", label: "Protocol", options: ["", "tcp", "udp", "icmp4", "icmp6"] },
   { name: "source", label: "Source", placeholder: "any" },
@@ -25,15 +25,15 @@ const RULE: Part[] = [
   { name: "state", label: "State", options: ["enabled", "logged", "disabled"] },
   { name: "description", label: "Description" },
 ];
-const LISTEN: Part[] = [
+const LISTEN_FIELDS: EntryField[] = [
   { name: "protocol", label: "Protocol", options: ["tcp", "udp"] },
   { name: "listen_port", label: "Listen ports", placeholder: "80,443" },
 ];
-const TARGET: Part[] = [
+const TARGET_FIELDS: EntryField[] = [
   { name: "target_address", label: "Target address" },
   { name: "target_port", label: "Target ports", placeholder: "The same" },
 ];
-const ENTRY: Part[] = [
+const DNS_ENTRY_FIELDS: EntryField[] = [
   {
     name: "type",
     label: "Type",
@@ -43,7 +43,7 @@ const ENTRY: Part[] = [
   { name: "ttl", label: "TTL in seconds", placeholder: "Default", as: "number" },
 ];
 
-function lists(...specs: ListSpec[]): Editor {
+function editorWithLists(...specs: ListSpec[]): EditorOptions {
   return {
     fields: ["description", "config", ...specs.map(({ name }) => name)],
     extra: (draft, onChange, disabled) =>
@@ -59,7 +59,7 @@ function lists(...specs: ListSpec[]): Editor {
   };
 }
 
-const ADDRESSES: Editor = {
+const ADDRESS_SET_EDITOR: EditorOptions = {
   fields: ["description", "config", "addresses"],
   extra: (draft, onChange, disabled) => (
     <TextField
@@ -74,57 +74,68 @@ const ADDRESSES: Editor = {
   ),
 };
 
-const PARTS: Record<string, { kind: Kind; editor?: Editor; parents?: Kind }> = {
+/** The kinds of object that this page shows, by the `$kind` segment of the URL. */
+const KINDS_BY_ID: Record<string, { kind: Kind; editor?: EditorOptions; parentKind?: Kind }> = {
   acls: {
     kind: acls,
-    editor: lists(
+    editor: editorWithLists(
       {
         name: "ingress",
         label: "Ingress rules",
         entry: "ingress rule",
-        parts: RULE,
+        parts: ACL_RULE_FIELDS,
         help: "Where an ACL is applied, traffic that no rule allows is rejected by default. Drop and reject rules apply before allow rules.",
       },
-      { name: "egress", label: "Egress rules", entry: "egress rule", parts: RULE },
+      { name: "egress", label: "Egress rules", entry: "egress rule", parts: ACL_RULE_FIELDS },
     ),
   },
-  "address-sets": { kind: addressSets, editor: ADDRESSES },
+  "address-sets": { kind: addressSets, editor: ADDRESS_SET_EDITOR },
   zones: { kind: zones },
   records: {
     kind: records,
-    parents: zones,
-    editor: lists({ name: "entries", label: "Entries", entry: "entry", parts: ENTRY }),
+    parentKind: zones,
+    editor: editorWithLists({ name: "entries", label: "Entries", entry: "entry", parts: DNS_ENTRY_FIELDS }),
   },
   forwards: {
     kind: forwards,
-    parents: networks,
-    editor: lists({ name: "ports", label: "Ports", entry: "port", parts: [...LISTEN, ...TARGET] }),
+    parentKind: networks,
+    editor: editorWithLists({
+      name: "ports",
+      label: "Ports",
+      entry: "port",
+      parts: [...LISTEN_FIELDS, ...TARGET_FIELDS],
+    }),
   },
   balancers: {
     kind: balancers,
-    parents: networks,
-    editor: lists(
-      { name: "backends", label: "Backends", entry: "backend", parts: [{ name: "name", label: "Name" }, ...TARGET] },
+    parentKind: networks,
+    editor: editorWithLists(
+      {
+        name: "backends",
+        label: "Backends",
+        entry: "backend",
+        parts: [{ name: "name", label: "Name" }, ...TARGET_FIELDS],
+      },
       {
         name: "ports",
         label: "Ports",
         entry: "port",
-        parts: [...LISTEN, { name: "target_backend", label: "Backends", placeholder: "web1,web2", as: "list" }],
+        parts: [...LISTEN_FIELDS, { name: "target_backend", label: "Backends", placeholder: "web1,web2", as: "list" }],
       },
     ),
   },
-  peers: { kind: peers, parents: networks },
+  peers: { kind: peers, parentKind: networks },
 };
 
 function Records({ zone, project }: { zone: string; project: string }) {
-  const entries = (row: Schema<"NetworkZoneRecord">) =>
+  const formatEntries = (row: Schema<"NetworkZoneRecord">) =>
     row.entries.map(({ type, value }) => `${type} ${value}`).join(", ");
   return (
     <ObjectTable
       kind={records}
-      place={{ project, parent: zone }}
+      scope={{ project, parent: zone }}
       icon={List}
-      columns={[{ title: "Entries", value: entries, mono: true, grow: 2 }]}
+      columns={[{ title: "Entries", value: formatEntries, mono: true, grow: 2 }]}
     >
       The names of instances need no records.
     </ObjectTable>
@@ -132,20 +143,28 @@ function Records({ zone, project }: { zone: string; project: string }) {
 }
 
 export default function PartPage() {
-  const [id, name, [parent], { project }] = [useParam("kind"), useParam("name"), useSearchParam("in"), useProject()];
-  const part = Object.hasOwn(PARTS, id) ? PARTS[id] : undefined;
-  if (!part || Boolean(part.parents) !== Boolean(parent)) return <NotFound />;
-  const above = [{ label: "Networks", to: "/networks" }];
-  if (part.parents) above.push({ label: parent, to: part.parents.page({ name: parent, project }) });
+  const id = useParam("kind");
+  const name = useParam("name");
+  const [parent] = useSearchParam("in");
+  const { project } = useProject();
+  const kindPage = Object.hasOwn(KINDS_BY_ID, id) ? KINDS_BY_ID[id] : undefined;
+  if (!kindPage || Boolean(kindPage.parentKind) !== Boolean(parent)) return <NotFound />;
+  const parentCrumbs = [{ label: "Networks", to: "/networks" }];
+  if (kindPage.parentKind)
+    parentCrumbs.push({ label: parent, to: kindPage.parentKind.page({ name: parent, project }) });
   return (
     <ObjectPage
-      kind={part.kind}
+      kind={kindPage.kind}
       object={{ name, project, parent }}
-      above={above}
+      parentCrumbs={parentCrumbs}
       tabs={() => [
-        part.kind === zones && { id: "records", label: "Records", content: <Records zone={name} project={project} /> },
+        kindPage.kind === zones && {
+          id: "records",
+          label: "Records",
+          content: <Records zone={name} project={project} />,
+        },
       ]}
-      editor={() => part.editor ?? {}}
+      editor={() => kindPage.editor ?? {}}
     />
   );
 }

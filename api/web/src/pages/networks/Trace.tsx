@@ -6,9 +6,9 @@ import { useProject } from "../../shell";
 import { Button, Columns, Command, capitalize, Facts, Form, Link, Notice, Panel, Skeleton, Text } from "../../ui";
 import "./trace.css";
 
-const INITIAL = { instance: "", address: "", protocol: "icmp", port: "" };
+const INITIAL_INPUT = { instance: "", address: "", protocol: "icmp", port: "" };
 
-/** The rule that the end of a trace names by its position. */
+/** Shows the ACL rule that decided a trace. The trace identifies it by its direction and index. */
 function Rule({ acl, direction, index }: { acl: string; direction: string; index: number }) {
   const { project } = useProject();
   const { data } = useGet("/1.0/network-acls/{name}", { name: acl, project });
@@ -20,46 +20,53 @@ function Rule({ acl, direction, index }: { acl: string; direction: string; index
   return rule && <Facts items={[["ACL", link], ...fields]} />;
 }
 
-function Path({ trace: { steps, outcome, end } }: { trace: Schema<"NetworkTrace"> }) {
+function TracePath({ trace: { steps, outcome, end } }: { trace: Schema<"NetworkTrace"> }) {
   const [, acl, direction = "", index] = /ACL (\S+), (ingress|egress) rule (\d+)/.exec(end) ?? [];
-  const stopped = outcome === "dropped" || outcome === "rejected";
+  const isBlocked = outcome === "dropped" || outcome === "rejected";
   return (
     <>
       <ol className="trace">
-        {steps.map(({ at, what }, index) => (
-          <li key={index} data-tone={stopped && index === steps.length - 1 ? "bad" : "good"}>
+        {steps.map(({ at: location, what: description }, index) => (
+          <li key={index} data-tone={isBlocked && index === steps.length - 1 ? "bad" : "good"}>
             <strong>
-              <Text>{capitalize(at)}</Text>
+              <Text>{capitalize(location)}</Text>
             </strong>
-            <Text muted>{capitalize(what)}</Text>
+            <Text muted>{capitalize(description)}</Text>
           </li>
         ))}
       </ol>
-      <Notice tone={stopped ? "bad" : "good"}>{capitalize(end)}</Notice>
+      <Notice tone={isBlocked ? "bad" : "good"}>{capitalize(end)}</Notice>
       {acl && <Rule acl={acl} direction={direction} index={Number(index)} />}
     </>
   );
 }
 
-/** Follows a packet through the logical networks, without sending one. */
+/** Traces the path of a packet through the OVN networks, without sending a packet. */
 export function Trace() {
   const { project } = useProject();
   const instances = useInstances()?.filter((row) => row.project === project && row.status === "Running") ?? [];
-  const [input, setInput] = useState(INITIAL);
-  const [asked, setAsked] = useState<typeof INITIAL>();
-  const portOf = ({ protocol, port }: typeof INITIAL) => (protocol === "icmp" ? "" : port);
-  const { instance, address, protocol } = asked ?? INITIAL;
-  const url = urlOf("/1.0/network-trace", { project, instance, address, protocol, port: portOf(asked ?? INITIAL) });
+  const [input, setInput] = useState(INITIAL_INPUT);
+  const [submittedInput, setSubmittedInput] = useState<typeof INITIAL_INPUT>();
+  const portOf = ({ protocol, port }: typeof INITIAL_INPUT) => (protocol === "icmp" ? "" : port);
+  const { instance, address, protocol } = submittedInput ?? INITIAL_INPUT;
+  const url = urlOf("/1.0/network-trace", {
+    project,
+    instance,
+    address,
+    protocol,
+    port: portOf(submittedInput ?? INITIAL_INPUT),
+  });
   const { data, error, refetch } = useRequest<Schema<"NetworkTrace">>(
     { method: "get", url },
-    { enabled: Boolean(asked), every: false },
+    { enabled: Boolean(submittedInput), every: false },
   );
   const addresses = instances.flatMap((row) => row.addresses.map((value) => ({ value, label: row.name })));
-  const options = input.protocol === "icmp" ? [] : [`--protocol=${input.protocol}`, `--port=${input.port || "PORT"}`];
+  const protocolArgs =
+    input.protocol === "icmp" ? [] : [`--protocol=${input.protocol}`, `--port=${input.port || "PORT"}`];
   return (
     <Columns>
       <Panel title="Packet">
-        <Form onSubmit={() => (asked === input ? refetch() : setAsked(input))}>
+        <Form onSubmit={() => (submittedInput === input ? refetch() : setSubmittedInput(input))}>
           <Fields
             focus={false}
             input={input}
@@ -84,7 +91,7 @@ export function Trace() {
               "trace",
               input.instance || "INSTANCE",
               input.address || "ADDRESS",
-              ...options,
+              ...protocolArgs,
               "--project",
               project,
             ])}
@@ -97,9 +104,9 @@ export function Trace() {
         </Form>
       </Panel>
       <Panel title="Path">
-        {data && <Path trace={data} />}
+        {data && <TracePath trace={data} />}
         {!data &&
-          (asked && !error ? (
+          (submittedInput && !error ? (
             <Skeleton />
           ) : (
             <p className="muted">

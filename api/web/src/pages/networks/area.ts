@@ -1,7 +1,8 @@
+// Registers the routes, navigation entry and command palette entries of the network pages.
 import { Network } from "lucide-react";
 import type { Area } from "../../shell";
 
-const common = {
+const routeDefaults = {
   need: "view",
   manual: "networks.md",
   manualByTab: {
@@ -20,9 +21,9 @@ const common = {
 export default {
   nav: [{ section: "Resources", label: "Networks", to: "/networks", icon: Network, need: "view" }],
   routes: [
-    { path: "/networks", load: () => import("./NetworksPage"), ...common },
-    { path: "/networks/$name", load: () => import("./NetworkPage"), ...common },
-    { path: "/networks/$kind/$name", load: () => import("./PartPage"), ...common },
+    { path: "/networks", load: () => import("./NetworksPage"), ...routeDefaults },
+    { path: "/networks/$name", load: () => import("./NetworkPage"), ...routeDefaults },
+    { path: "/networks/$kind/$name", load: () => import("./PartPage"), ...routeDefaults },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

@@ -1,3 +1,4 @@
+// The command palette's entries for networks and ACLs.
 import { Network, Shield } from "lucide-react";
 import { acls, networks } from "../../actions/catalog/network";
 import { useProject } from "../../shell";

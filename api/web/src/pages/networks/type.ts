@@ -1,5 +1,6 @@
 import { capitalize } from "../../ui";
 
-export function typeOf({ type }: { type: string }): string {
+/** Returns the display name of a network's type. */
+export function typeLabelOf({ type }: { type: string }): string {
   return type === "ovn" ? "OVN" : capitalize(type);
 }

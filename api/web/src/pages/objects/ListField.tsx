@@ -1,32 +1,35 @@
+// A form control for an object's field that is a list of records, such as the rules of an ACL.
 import { Plus, X } from "lucide-react";
 import { Button, Select, TextField } from "../../ui";
 import "./list-field.css";
 
 type Entry = Record<string, unknown>;
 
-export interface Part {
+/** One field of a list entry. */
+export interface EntryField {
   name: string;
   label: string;
-  /** The first one is the default. */
+  /** The allowed values. The first one is the default. */
   options?: string[];
   placeholder?: string;
-  /** Shown only in entries that have it; the YAML view can add it. */
+  /** Shows the field only in entries that already have it. It can be added in the YAML view. */
   rare?: boolean;
-  /** The value is a number, or a list that is typed with commas. */
+  /** Parses the text as a number, or as a comma-separated list. */
   as?: "number" | "list";
 }
 
 export interface ListSpec {
-  /** The field of the object. */
+  /** The name of the object's field that holds the list. */
   name: string;
   label: string;
-  /** What one entry is called. */
+  /** The noun for one entry, such as "ingress rule". */
   entry: string;
   help?: string;
-  parts: Part[];
+  /** The fields of each entry. */
+  parts: EntryField[];
 }
 
-function parsed(text: string, { as }: Part): unknown {
+function parseValue(text: string, { as }: EntryField): unknown {
   if (as === "number") return Number(text.replace(/\D/g, ""));
   return as === "list" ? text.split(",").map((item) => item.trim()) : text;
 }
@@ -38,45 +41,60 @@ interface ListFieldProps {
   disabled: boolean;
 }
 
-/** Edits a list of records, such as the rules of an ACL. Fields that the spec does not name are kept. */
-export function ListField({ spec: { label, entry, help, parts }, value, onChange, disabled }: ListFieldProps) {
+/** Edits the list. Fields of an entry that the spec does not name are preserved. */
+export function ListField({
+  spec: { label, entry: entryNoun, help, parts: entryFields },
+  value,
+  onChange,
+  disabled,
+}: ListFieldProps) {
   const entries: Entry[] = Array.isArray(value) ? value : [];
-  const control = (one: Entry, index: number, part: Part) => {
-    const shared = {
-      label: part.label,
+  const renderControl = (item: Entry, index: number, field: EntryField) => {
+    const commonProps = {
+      label: field.label,
       disabled,
-      value: String(one[part.name] || ""),
+      value: String(item[field.name] || ""),
       onChange: (text: string) =>
-        onChange(entries.map((other, at) => (at === index ? { ...one, [part.name]: parsed(text, part) } : other))),
+        onChange(
+          entries.map((otherItem, position) =>
+            position === index ? { ...item, [field.name]: parseValue(text, field) } : otherItem,
+          ),
+        ),
     };
-    const options = part.options?.map((value) => ({ value, label: value || "any" }));
+    const options = field.options?.map((value) => ({ value, label: value || "any" }));
     return options ? (
-      <Select key={part.name} {...shared} options={options} />
+      <Select key={field.name} {...commonProps} options={options} />
     ) : (
-      <TextField key={part.name} {...shared} placeholder={part.placeholder} />
+      <TextField key={field.name} {...commonProps} placeholder={field.placeholder} />
     );
   };
-  const fresh = Object.fromEntries(parts.flatMap(({ name, options }) => (options?.[0] ? [[name, options[0]]] : [])));
+  const newEntry = Object.fromEntries(
+    entryFields.flatMap(({ name, options }) => (options?.[0] ? [[name, options[0]]] : [])),
+  );
   return (
     <fieldset className="field list-field">
       <legend>{label}</legend>
       {help && <p className="field-help">{help}</p>}
-      {entries.map((one, index) => (
+      {entries.map((item, index) => (
         <div key={index} className="list-entry">
-          <div>{parts.filter(({ name, rare }) => !rare || name in one).map((part) => control(one, index, part))}</div>
+          <div>
+            {entryFields
+              .filter(({ name, rare }) => !rare || name in item)
+              .map((field) => renderControl(item, index, field))}
+          </div>
           {!disabled && (
             <Button
               icon={X}
               variant="quiet"
-              label={`Remove ${entry} ${index + 1}`}
-              onPress={() => onChange(entries.filter((other) => other !== one))}
+              label={`Remove ${entryNoun} ${index + 1}`}
+              onPress={() => onChange(entries.filter((otherItem) => otherItem !== item))}
             />
           )}
         </div>
       ))}
       {!disabled && (
         <div>
-          <Button icon={Plus} onPress={() => onChange([...entries, fresh])}>{`Add ${entry}`}</Button>
+          <Button icon={Plus} onPress={() => onChange([...entries, newEntry])}>{`Add ${entryNoun}`}</Button>
         </div>
       )}
     </fieldset>

@@ -1,6 +1,6 @@
 import type { ComponentProps, ReactNode } from "react";
 import { ActionMenu, ObjectEditor } from "../../actions";
-import type { Kind, Named } from "../../actions/catalog/kind";
+import type { Kind, ObjectRef } from "../../actions/catalog/kind";
 import { useRequest } from "../../api";
 import { Badge, capitalize, Loaded, type Maybe, Page, type TabSpec, Tabs } from "../../ui";
 import { UsedBy } from "./UsedBy";
@@ -9,22 +9,22 @@ type EditorOptions = Partial<ComponentProps<typeof ObjectEditor>>;
 
 interface ObjectPageProps<T> {
   kind: Kind;
-  object: Named;
-  /** The pages above the list of the kind. */
-  above?: { label: string; to: string }[];
+  object: ObjectRef;
+  /** The breadcrumbs before the one for the list of this kind. */
+  parentCrumbs?: { label: string; to: string }[];
   status?: (data: T) => ReactNode;
-  /** Before the configuration. */
+  /** Additional tabs, shown before the Configuration tab. */
   tabs?: (data: T) => Maybe<TabSpec>[];
   editor?: (data: T) => EditorOptions;
 }
 
-/** The page of an object, with its own tabs, its configuration, and what uses it. */
+/** The generic page of an API object, with tabs for its configuration and for the objects that use it. */
 export function ObjectPage<T extends { description: string; used_by?: string[] }>(props: ObjectPageProps<T>) {
-  const { kind, object, above = [], status, tabs, editor } = props;
+  const { kind, object, parentCrumbs = [], status, tabs, editor } = props;
   const source = { method: "get", url: kind.url(object) } as const;
   const query = useRequest<T>(source);
   const { name, project } = object;
-  const shared = {
+  const editorProps = {
     source,
     name,
     project,
@@ -36,7 +36,7 @@ export function ObjectPage<T extends { description: string; used_by?: string[] }
   return (
     <Page
       title={name}
-      crumbs={[...above, { label: capitalize(kind.plural), to: kind.list(object) }]}
+      crumbs={[...parentCrumbs, { label: capitalize(kind.plural), to: kind.list(object) }]}
       description={query.data?.description}
       status={query.data && (status?.(query.data) ?? <Badge>{capitalize(kind.label)}</Badge>)}
       actions={query.data && <ActionMenu actions={kind.actions} target={object} />}
@@ -50,7 +50,7 @@ export function ObjectPage<T extends { description: string; used_by?: string[] }
               {
                 id: "configuration",
                 label: "Configuration",
-                content: <ObjectEditor {...shared} {...editor?.(data)} />,
+                content: <ObjectEditor {...editorProps} {...editor?.(data)} />,
               },
               data.used_by && {
                 id: "users",

@@ -1,11 +1,12 @@
+// The generic table of the API objects of one kind, such as profiles or networks.
 import type { LucideIcon } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
-import type { Kind, Named, Place } from "../../actions/catalog/kind";
+import type { Kind, ObjectRef, ObjectScope } from "../../actions/catalog/kind";
 import { useRequest } from "../../api";
 import { useProject } from "../../shell";
 import { type Column, Empty, type Maybe, Table } from "../../ui";
 
-interface Listed {
+interface ListedObject {
   name?: string;
   listen_address?: string;
   description: string;
@@ -13,55 +14,61 @@ interface Listed {
   used_by?: string[];
 }
 
-/** The objects of a kind: in the chosen projects, or in a parent. */
-export function useObjects<T extends Listed>(kind: Kind, place: Place) {
-  const { all } = useProject();
-  const everywhere = all && place.project && !place.parent;
-  const url = kind.collection(everywhere ? {} : place, { recursion: 1, "all-projects": Boolean(everywhere) });
-  // A project without the feature shares the objects of the default project, so their own project is not used.
-  const named = (row: T): Named => ({
-    ...place,
-    ...(everywhere && { project: row.project }),
+/** Reads the objects of a kind: those of the selected project or all projects, or those of one parent object. */
+export function useObjects<T extends ListedObject>(kind: Kind, scope: ObjectScope) {
+  const { allProjects } = useProject();
+  const spansProjects = allProjects && scope.project && !scope.parent;
+  const url = kind.collection(spansProjects ? {} : scope, { recursion: 1, "all-projects": Boolean(spansProjects) });
+  // A project without the corresponding `features.*` key lists the default project's objects. A row's own project is
+  // therefore used only in the list of all projects.
+  const refOf = (row: T): ObjectRef => ({
+    ...scope,
+    ...(spansProjects && { project: row.project }),
     name: row.name ?? row.listen_address ?? "",
   });
-  return { query: useRequest<T[]>({ method: "get", url }), named, everywhere };
+  return { query: useRequest<T[]>({ method: "get", url }), refOf, spansProjects };
 }
 
 interface ObjectTableProps<T> {
   kind: Kind;
-  place: Place;
+  scope: ObjectScope;
   icon: LucideIcon;
-  /** Between the name and the description. */
+  /** Additional columns, shown between the name and the description. */
   columns?: Maybe<Column<T>>[];
+  /** Selects the rows to show. */
   keep?: (row: T) => boolean;
-  /** Says in an empty list what such an object is for. */
+  /** Explains the purpose of such objects. It is shown when the list is empty. */
   children: string;
 }
 
-export function ObjectTable<T extends Listed>({
+export function ObjectTable<T extends ListedObject>({
   kind,
-  place,
+  scope,
   icon,
   columns = [],
   keep,
   children,
 }: ObjectTableProps<T>) {
-  const { query, named, everywhere } = useObjects<T>(kind, place);
+  const { query, refOf, spansProjects } = useObjects<T>(kind, scope);
   const data = keep ? query.data?.filter(keep) : query.data;
-  const create = { action: { ...kind.create, wide: Boolean(kind.entity) }, target: place, variant: "primary" } as const;
+  const createButtonProps = {
+    action: { ...kind.create, wide: Boolean(kind.entity) },
+    target: scope,
+    variant: "primary",
+  } as const;
   return (
     <Table
       fill
       label={kind.plural}
       rows={{ ...query, data }}
-      rowKey={(row) => kind.url(named(row))}
+      rowKey={(row) => kind.url(refOf(row))}
       sort="name"
-      to={(row) => kind.page(named(row))}
-      toolbar={Boolean(data?.length) && <ActionButton {...create} />}
-      menu={(row) => <ActionMenu compact actions={kind.actions} target={named(row)} />}
+      to={(row) => kind.page(refOf(row))}
+      toolbar={Boolean(data?.length) && <ActionButton {...createButtonProps} />}
+      menu={(row) => <ActionMenu compact actions={kind.actions} target={refOf(row)} />}
       columns={[
-        { title: kind.key?.label ?? "Name", id: "name", value: (row) => named(row).name, grow: 1 },
-        everywhere && { title: "Project", value: (row) => row.project, width: 100, optional: 1 },
+        { title: kind.key?.label ?? "Name", id: "name", value: (row) => refOf(row).name, grow: 1 },
+        spansProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 1 },
         ...columns,
         data?.[0]?.used_by && {
           title: "Used by",
@@ -73,7 +80,7 @@ export function ObjectTable<T extends Listed>({
         { title: "Description", value: (row) => row.description, width: 160, grow: 2, optional: 9 },
       ]}
       empty={
-        <Empty icon={icon} title={`No ${kind.plural}`} action={<ActionButton {...create} withCommand />}>
+        <Empty icon={icon} title={`No ${kind.plural}`} action={<ActionButton {...createButtonProps} withCommand />}>
           {children}
         </Empty>
       }

@@ -1,7 +1,7 @@
 import { Unlink } from "lucide-react";
 import { capitalize, Empty, href, Link, Table } from "../../ui";
 
-/** Collections of the API, each with what its objects are called and their page. */
+/** For each API collection: the label of its objects, and the console path of their pages, if they have any. */
 const KINDS: Record<string, [string, string[]?]> = {
   instances: ["Instance", ["instances"]],
   profiles: ["Profile", ["profiles"]],
@@ -11,22 +11,22 @@ const KINDS: Record<string, [string, string[]?]> = {
   images: ["Image"],
 };
 
-function describe(url: string) {
+function parseUrl(url: string) {
   const { pathname, searchParams } = new URL(url, location.origin);
-  const [collection = "", ...rest] = pathname.split("/").slice(2).map(decodeURIComponent);
-  const [kind, page] = KINDS[collection] ?? [capitalize(collection)];
+  const [collection = "", ...segments] = pathname.split("/").slice(2).map(decodeURIComponent);
+  const [kind, pagePath] = KINDS[collection] ?? [capitalize(collection)];
   const project = searchParams.get("project") ?? "default";
-  const name = (collection === "storage-pools" ? rest.slice(3) : rest).join("/");
-  return { url, kind, name, project, to: page && href([...page, rest[0] ?? ""], { project }) };
+  const name = (collection === "storage-pools" ? segments.slice(3) : segments).join("/");
+  return { url, kind, name, project, to: pagePath && href([...pagePath, segments[0] ?? ""], { project }) };
 }
 
-/** The `used_by` of an object. */
+/** Lists the objects in another object's `used_by` field. */
 export function UsedBy({ urls }: { urls: string[] }) {
   return (
     <Table
       fill
       label="objects"
-      rows={urls.map(describe)}
+      rows={urls.map(parseUrl)}
       rowKey={(row) => row.url}
       sort="name"
       columns={[

@@ -1,21 +1,21 @@
 import type { LucideIcon } from "lucide-react";
-import type { Kind, Place } from "../../actions/catalog/kind";
-import { offers, type PaletteEntry } from "../../shell";
+import type { Kind, ObjectScope } from "../../actions/catalog/kind";
+import { type PaletteEntry, paletteActions } from "../../shell";
 import { capitalize } from "../../ui";
 import { useObjects } from "./ObjectTable";
 
-/** The palette's entries for the objects of a kind, and for creating one. */
-export function useKindEntries(kind: Kind, place: Place, icon: LucideIcon): PaletteEntry[] {
-  const { query, named } = useObjects<{ name: string; description: string; managed?: boolean }>(kind, place);
-  const shared = { kind: capitalize(kind.label), icon };
-  const objects = (query.data ?? []).filter(({ managed }) => managed !== false).map(named);
+/** Returns the command palette's entries for the objects of a kind, and for creating such an object. */
+export function useKindEntries(kind: Kind, scope: ObjectScope, icon: LucideIcon): PaletteEntry[] {
+  const { query, refOf } = useObjects<{ name: string; description: string; managed?: boolean }>(kind, scope);
+  const commonFields = { kind: capitalize(kind.label), icon };
+  const objects = (query.data ?? []).filter(({ managed }) => managed !== false).map(refOf);
   return [
     ...objects.map((object) => ({
-      ...shared,
+      ...commonFields,
       label: object.name,
       to: kind.page(object),
-      offers: offers(object, kind.actions),
+      offers: paletteActions(object, kind.actions),
     })),
-    { ...shared, label: capitalize(kind.plural), offers: offers(place, [kind.create]) },
+    { ...commonFields, label: capitalize(kind.plural), offers: paletteActions(scope, [kind.create]) },
   ];
 }

@@ -1,3 +1,4 @@
+// The Overview page: the cluster's key figures, the problems that need attention, and the members.
 import { useState } from "react";
 import { type InstanceRow, useAccess, useConnection, useInstances, useList } from "../../api";
 import { Button, bytes, Columns, count, Link, Loaded, Notice, Page, Panel, Stat } from "../../ui";
@@ -5,8 +6,8 @@ import { MemberTable } from "../members/MemberTable";
 import { distinctSpaces, type MemberRow, usedMemory, useMembers } from "../members/members";
 import { type Finding, findingsOf } from "./findings";
 
-/** Findings that are shown at first. */
-const FEW = 5;
+/** The number of findings that are shown until the user expands the list. */
+const COLLAPSED_FINDINGS = 5;
 
 const sum = (values: number[]) => values.reduce((total, value) => total + value, 0);
 
@@ -14,53 +15,53 @@ function Figures({ members, instances }: { members: MemberRow[]; instances: Inst
   const hasQuorum = useConnection().state !== "no-quorum";
   const states = members.flatMap(({ state }) => state ?? []);
   const spaces = distinctSpaces(states.flatMap((state) => Object.values(state.storage_pools)));
-  const unknown = (rows: { status: string }[]) => {
-    const found = rows.filter(({ status }) => status === "Unknown").length;
-    return found > 0 ? `, ${count(found)} unknown` : "";
+  const unknownSuffix = (rows: { status: string }[]) => {
+    const unknownCount = rows.filter(({ status }) => status === "Unknown").length;
+    return unknownCount > 0 ? `, ${count(unknownCount)} unknown` : "";
   };
-  const share = (test: (row: InstanceRow) => unknown) => count(instances.filter(test).length);
-  const note = (text: string) => <span className="muted small">{text}</span>;
+  const countInstances = (test: (row: InstanceRow) => unknown) => count(instances.filter(test).length);
+  const renderNote = (text: string) => <span className="muted small">{text}</span>;
   return (
     <Columns min={160}>
       <Stat
         label={<Link to="/instances?all=1">Instances</Link>}
-        value={`${share(({ status }) => status === "Running")} running`}
+        value={`${countInstances(({ status }) => status === "Running")} running`}
       >
-        {note(`of ${count(instances.length)} in all projects${unknown(instances)}`)}
+        {renderNote(`of ${count(instances.length)} in all projects${unknownSuffix(instances)}`)}
       </Stat>
       <Stat
         label={<Link to="/members">Members</Link>}
         value={`${members.filter(({ status, state }) => (hasQuorum ? ["Online", "Evacuated"].includes(status) : state)).length} online`}
       >
-        {note(`of ${members.length}${unknown(members)}`)}
+        {renderNote(`of ${members.length}${unknownSuffix(members)}`)}
       </Stat>
       <Stat label="Memory used" value={bytes(sum(states.map(usedMemory)))}>
-        {note(`of ${bytes(sum(states.map(({ sysinfo }) => sysinfo.total_ram)))}`)}
+        {renderNote(`of ${bytes(sum(states.map(({ sysinfo }) => sysinfo.total_ram)))}`)}
       </Stat>
       <Stat label={<Link to="/storage">Storage used</Link>} value={bytes(sum(spaces.map(({ used }) => used)))}>
-        {note(`of ${bytes(sum(spaces.map(({ total }) => total)))}`)}
+        {renderNote(`of ${bytes(sum(spaces.map(({ total }) => total)))}`)}
       </Stat>
       <Stat
         label={<Link to="/protection?all=1">Protection</Link>}
-        value={`${share(({ protection }) => protection.backup.level === "good")} backed up`}
+        value={`${countInstances(({ protection }) => protection.backup.level === "good")} backed up`}
       >
-        {note(`${share(({ protection }) => protection.failover.level === "good")} can fail over`)}
+        {renderNote(`${countInstances(({ protection }) => protection.failover.level === "good")} can fail over`)}
       </Stat>
     </Columns>
   );
 }
 
-function Attention({ findings }: { findings: Finding[] }) {
-  const [all, setAll] = useState(false);
+function FindingsPanel({ findings }: { findings: Finding[] }) {
+  const [isExpanded, setIsExpanded] = useState(false);
   if (findings.length === 0) return <Notice tone="good">Nothing needs attention.</Notice>;
-  const more = findings.length > FEW && (
-    <Button compact onPress={() => setAll(!all)}>
-      {all ? "Show fewer" : `Show all ${findings.length}`}
+  const expandButton = findings.length > COLLAPSED_FINDINGS && (
+    <Button compact onPress={() => setIsExpanded(!isExpanded)}>
+      {isExpanded ? "Show fewer" : `Show all ${findings.length}`}
     </Button>
   );
   return (
-    <Panel title="Needs attention" actions={more}>
-      {findings.slice(0, all ? undefined : FEW).map(({ key, tone, title, text, remedy }) => (
+    <Panel title="Needs attention" actions={expandButton}>
+      {findings.slice(0, isExpanded ? undefined : COLLAPSED_FINDINGS).map(({ key, tone, title, text, remedy }) => (
         <Notice key={key} tone={tone} title={title} action={remedy}>
           {text}
         </Notice>
@@ -69,7 +70,7 @@ function Attention({ findings }: { findings: Finding[] }) {
   );
 }
 
-function FirstUser() {
+function FirstUserHint() {
   const enabled = useAccess().can("cluster");
   const { data } = useList("/1.0/auth/identities", {}, { enabled });
   if (!data || data.some(({ authentication_method }) => ["local", "oidc"].includes(authentication_method))) return null;
@@ -100,19 +101,19 @@ export default function OverviewPage() {
           <>
             <Figures members={rows} instances={instances ?? []} />
             <Loaded query={{ ...warnings, data: instances && warnings.data }}>
-              {(all) => (
-                <Attention
+              {(warningList) => (
+                <FindingsPanel
                   findings={findingsOf({
                     members: rows,
                     instances: instances ?? [],
-                    warnings: all,
+                    warnings: warningList,
                     targets: targets.data ?? [],
                     connection,
                   })}
                 />
               )}
             </Loaded>
-            <FirstUser />
+            <FirstUserHint />
             <Panel flush title="Members">
               <MemberTable members={members} />
             </Panel>

@@ -1,3 +1,4 @@
+// Registers the Overview page and its navigation entry.
 import { LayoutDashboard } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -1,4 +1,5 @@
-// What needs attention: one finding for each cause, with its remedy.
+// Computes the findings on the Overview page. A finding is a problem that needs attention; there is one for each cause,
+// with its remedy.
 import type { ReactNode } from "react";
 import { ActionButton } from "../../actions";
 import { acknowledgeWarning } from "../../actions/catalog/warning";
@@ -16,6 +17,7 @@ export interface Finding {
   remedy: ReactNode;
 }
 
+/** The data from which the findings are computed. */
 export interface Situation {
   members: MemberRow[];
   instances: InstanceRow[];
@@ -24,73 +26,81 @@ export interface Situation {
   connection: ReturnType<typeof useConnection>["state"];
 }
 
-const FULL = 0.85;
-/** Beyond this many, instances with the same problem are one finding. */
-const LISTED = 3;
+const FULL_DISK_RATIO = 0.85;
+/** If more instances than this have the same problem, they are combined into one finding. */
+const MAX_LISTED_NAMES = 3;
 
-const link = (to: string, label: string) => (
+const linkButton = (to: string, label: string) => (
   <Button compact to={to}>
     {label}
   </Button>
 );
 
 function namesOf(rows: { name: string }[]): string {
-  const listed = rows.slice(0, LISTED).map(({ name }) => name);
-  return listed.join(", ") + (rows.length > LISTED ? ` and ${count(rows.length - LISTED)} more` : "");
+  const listedNames = rows.slice(0, MAX_LISTED_NAMES).map(({ name }) => name);
+  return (
+    listedNames.join(", ") +
+    (rows.length > MAX_LISTED_NAMES ? ` and ${count(rows.length - MAX_LISTED_NAMES)} more` : "")
+  );
 }
 
 const isOffline = ({ status }: MemberRow) => status === "Offline";
 
-function ofLostMember(member: MemberRow, { members, instances }: Situation): Finding {
+function lostMemberFinding(member: MemberRow, { members, instances }: Situation): Finding {
   const { name, fenced } = member;
-  const takenOver = instances.filter(({ taken_over_from }) => taken_over_from === name);
-  const down = member.instances;
-  const mayBeFenced = !fenced && down.some(({ protection }) => protection.failover.level !== "off");
+  const failedOverInstances = instances.filter(({ taken_over_from }) => taken_over_from === name);
+  const unavailableInstances = member.instances;
+  const shouldOfferFence =
+    !fenced && unavailableInstances.some(({ protection }) => protection.failover.level !== "off");
   const sentences = [
-    takenOver.length > 0 && `Other members have taken over ${namesOf(takenOver)}.`,
-    down.length > 0 ? `Unavailable until it returns: ${namesOf(down)}.` : "No instance is left on it.",
+    failedOverInstances.length > 0 && `Other members have taken over ${namesOf(failedOverInstances)}.`,
+    unavailableInstances.length > 0
+      ? `Unavailable until it returns: ${namesOf(unavailableInstances)}.`
+      : "No instance is left on it.",
     !survivesAnotherLoss(members) && "The loss of one more voter would stop all changes.",
-    mayBeFenced
+    shouldOfferFence
       ? "Start the host again, or power it off and fence it to start the standby copies."
       : "Start the host again, or remove the member if it will not return.",
   ];
   return {
     key: name,
-    tone: down.length > 0 ? "bad" : "warning",
+    tone: unavailableInstances.length > 0 ? "bad" : "warning",
     title: `${name} is offline${fenced ? " and fenced" : ""}`,
     text: sentences.filter(Boolean).join(" "),
-    remedy: mayBeFenced ? (
+    remedy: shouldOfferFence ? (
       <ActionButton compact action={fenceWithPlan} target={member} />
     ) : (
-      link(href(["members", name]), "Show member")
+      linkButton(href(["members", name]), "Show member")
     ),
   };
 }
 
-/** Pools on one disk fill up together. */
-function ofFullDisks({ name, state }: MemberRow): Finding[] {
+/** Pools on the same disk fill up together, so they share one finding. */
+function fullDiskFindings({ name, state }: MemberRow): Finding[] {
   const pools = Object.entries(state?.storage_pools ?? {});
-  const full = pools.filter(([, { space }]) => space.total > 0 && space.used / space.total >= FULL);
-  const disks = new Map(full.map(([pool, { disk, space }]) => [disk || `${name}/${pool}`, { pool, space }]));
+  const fullPools = pools.filter(([, { space }]) => space.total > 0 && space.used / space.total >= FULL_DISK_RATIO);
+  const disks = new Map(fullPools.map(([pool, { disk, space }]) => [disk || `${name}/${pool}`, { pool, space }]));
   return [...disks].map(([key, { pool, space }]) => {
-    const names = full.filter(([other, { disk }]) => other === pool || disk === key).map(([other]) => other);
+    const names = fullPools
+      .filter(([poolName, { disk }]) => poolName === pool || disk === key)
+      .map(([poolName]) => poolName);
     return {
       key,
       tone: "warning",
       title: `The disk of pool ${names.join(" and ")} on ${name} is ${percent(space.used / space.total)} full`,
       text: `${bytes(space.total - space.used)} are free. Delete snapshots or images, migrate instances, or enlarge the pool.`,
-      remedy: link(href(["storage", pool]), "Show pool"),
+      remedy: linkButton(href(["storage", pool]), "Show pool"),
     };
   });
 }
 
-function ofMember(member: MemberRow, situation: Situation): Finding[] {
+function memberFindings(member: MemberRow, situation: Situation): Finding[] {
   const { name, status } = member;
-  if (isOffline(member)) return [ofLostMember(member, situation)];
-  const findings = ofFullDisks(member);
+  if (isOffline(member)) return [lostMemberFinding(member, situation)];
+  const findings = fullDiskFindings(member);
   if (member.silent) {
     const text = "It counts as offline if it stays silent. On its host, run systemctl status basaltd.";
-    const remedy = link(href(["members", name]), "Show member");
+    const remedy = linkButton(href(["members", name]), "Show member");
     findings.push({ key: `${name}/silent`, tone: "warning", title: `${name} does not answer`, text, remedy });
   }
   if (status !== "Evacuated") return findings;
@@ -112,22 +122,22 @@ function survivesAnotherLoss(members: MemberRow[]): boolean {
   return 2 * (voters.filter((voter) => !isOffline(voter)).length - 1) > voters.length;
 }
 
-function ofFewVoters(members: MemberRow[]): Finding[] {
+function fewVotersFindings(members: MemberRow[]): Finding[] {
   if (members.length < 2 || survivesAnotherLoss(members) || members.some(isOffline)) return [];
   const title = "The loss of one voter would stop all changes";
   const text = "Three members tolerate the loss of one.";
-  return [{ key: "quorum", tone: "info", title, text, remedy: link("/members", "Show members") }];
+  return [{ key: "quorum", tone: "info", title, text, remedy: linkButton("/members", "Show members") }];
 }
 
-/** Nothing else that this member knows is current, so this is the only finding. */
-function ofLostQuorum({ members, instances }: Situation): Finding {
-  const missing = members.filter(({ silent }) => silent);
-  const stopped = instances.filter(({ status, error }) => status === "Stopped" && error);
-  const unknown = instances.filter(({ status }) => status === "Unknown");
+/** Without quorum, the member's other data may be out of date, so this is the only finding shown. */
+function lostQuorumFinding({ members, instances }: Situation): Finding {
+  const silentMembers = members.filter(({ silent }) => silent);
+  const stoppedInstances = instances.filter(({ status, error }) => status === "Stopped" && error);
+  const unknownInstances = instances.filter(({ status }) => status === "Unknown");
   const sentences = [
-    missing.length > 0 && `No answer from ${missing.map(({ name }) => name).join(", ")}.`,
-    stopped.length > 0 && `Stopped: ${namesOf(stopped)}.`,
-    unknown.length > 0 && `State unknown: ${namesOf(unknown)}.`,
+    silentMembers.length > 0 && `No answer from ${silentMembers.map(({ name }) => name).join(", ")}.`,
+    stoppedInstances.length > 0 && `Stopped: ${namesOf(stoppedInstances)}.`,
+    unknownInstances.length > 0 && `State unknown: ${namesOf(unknownInstances)}.`,
     `Nothing can be changed, started or taken over until a majority of the voters is back: start their hosts, and check the network between them. If they are lost for good, see ${MANUAL_DIRECTORY}/state.md.`,
   ];
   const text = sentences.filter(Boolean).join(" ");
@@ -136,47 +146,55 @@ function ofLostQuorum({ members, instances }: Situation): Finding {
     tone: "bad",
     title: "The cluster has no quorum",
     text,
-    remedy: link("/members", "Show members"),
+    remedy: linkButton("/members", "Show members"),
   };
 }
 
-function ofInstances({ members, instances }: Situation): Finding[] {
-  const lost = members.filter(isOffline).map(({ name }) => name);
-  const failing = (verdict: Schema<"Verdict">) => verdict.level === "bad" && `${verdict.summary}: ${verdict.reason}`;
-  const kinds = [
-    { what: "an error", why: (row: InstanceRow) => row.error, tab: "", all: "/instances?all=1&state=failing" },
+function instanceFindings({ members, instances }: Situation): Finding[] {
+  const offlineNames = members.filter(isOffline).map(({ name }) => name);
+  const failureText = (verdict: Schema<"Verdict">) =>
+    verdict.level === "bad" && `${verdict.summary}: ${verdict.reason}`;
+  const problemKinds = [
     {
-      what: "no good backup",
-      why: (row: InstanceRow) => row.backup?.error || failing(row.protection.backup),
-      tab: "backups",
-      all: "/protection?all=1",
+      problem: "an error",
+      reasonOf: (row: InstanceRow) => row.error,
+      tab: "",
+      listPath: "/instances?all=1&state=failing",
     },
     {
-      what: "no failover",
-      // A lost member takes that from many instances at once.
-      why: (row: InstanceRow) => lost.length === 0 && failing(row.protection.failover),
+      problem: "no good backup",
+      reasonOf: (row: InstanceRow) => row.backup?.error || failureText(row.protection.backup),
+      tab: "backups",
+      listPath: "/protection?all=1",
+    },
+    {
+      problem: "no failover",
+      // An offline member makes failover impossible for many instances at once, and has its own finding.
+      reasonOf: (row: InstanceRow) => offlineNames.length === 0 && failureText(row.protection.failover),
       tab: "",
-      all: "/protection?all=1",
+      listPath: "/protection?all=1",
     },
   ];
-  return kinds.flatMap(({ what, why, tab, all }): Finding[] => {
-    const rows = instances.filter((row) => !lost.includes(row.location) && why(row));
-    if (rows.length > LISTED) {
-      const title = `${count(rows.length)} instances have ${what}`;
-      return [{ key: what, tone: "bad", title, text: `${namesOf(rows)}.`, remedy: link(all, "Show instances") }];
+  return problemKinds.flatMap(({ problem, reasonOf, tab, listPath }): Finding[] => {
+    const rows = instances.filter((row) => !offlineNames.includes(row.location) && reasonOf(row));
+    if (rows.length > MAX_LISTED_NAMES) {
+      const title = `${count(rows.length)} instances have ${problem}`;
+      return [
+        { key: problem, tone: "bad", title, text: `${namesOf(rows)}.`, remedy: linkButton(listPath, "Show instances") },
+      ];
     }
     return rows.map((row) => ({
-      key: `${what}/${row.id}`,
+      key: `${problem}/${row.id}`,
       tone: "bad",
-      title: `${row.name} has ${what}`,
-      text: capitalize(why(row) || ""),
-      remedy: link(instanceHref(row, tab), "Show instance"),
+      title: `${row.name} has ${problem}`,
+      text: capitalize(reasonOf(row) || ""),
+      remedy: linkButton(instanceHref(row, tab), "Show instance"),
     }));
   });
 }
 
-/** Damage that no instance's finding covers, such as in older backups. */
-function ofTargets({ targets, instances, members }: Situation): Finding[] {
+/** Reports problems of backup targets that no other finding covers, such as damage to older backups. */
+function backupTargetFindings({ targets, instances, members }: Situation): Finding[] {
   const isCovered = ({ name, location }: Schema<"BackupTarget">) =>
     members.some((member) => member.name === location && isOffline(member)) ||
     instances.some(({ backup, protection }) => backup?.target === name && protection.backup.level === "bad");
@@ -187,26 +205,28 @@ function ofTargets({ targets, instances, members }: Situation): Finding[] {
       tone: "bad",
       title: `Backup target ${name}: ${verdict.summary.toLowerCase()}`,
       text: capitalize(verdict.reason),
-      remedy: link(href(["protection", "targets", name]), "Show target"),
+      remedy: linkButton(href(["protection", "targets", name]), "Show target"),
     }));
 }
 
-/** Whether another finding has the cause of a warning. */
-function isRepeated(
+/** Whether another finding already reports the cause of this warning. */
+function isCoveredByFinding(
   { type, location, project, entity_url }: Schema<"Warning">,
   { members, instances }: Situation,
 ): boolean {
-  const lost = members.filter(isOffline);
+  const offlineMembers = members.filter(isOffline);
   const path = entity_url.split("?")[0];
-  const row = instances.find((one) => `/1.0/instances/${one.name}` === path && one.project === (project || "default"));
-  if (lost.some(({ name }) => name === location)) return true;
+  const row = instances.find(
+    (instance) => `/1.0/instances/${instance.name}` === path && instance.project === (project || "default"),
+  );
+  if (offlineMembers.some(({ name }) => name === location)) return true;
   switch (type) {
     case "Too few voting cluster members":
     case "Too few copies of an image":
-      return lost.length > 0;
+      return offlineMembers.length > 0;
     case "Standby copy missing or too old":
-      return lost.length > 0
-        ? lost.some(({ name }) => name === row?.location || row?.standbys.includes(name))
+      return offlineMembers.length > 0
+        ? offlineMembers.some(({ name }) => name === row?.location || row?.standbys.includes(name))
         : row?.protection.failover.level === "bad";
     case "Instance failure":
       return Boolean(row?.error);
@@ -219,7 +239,7 @@ function isRepeated(
   }
 }
 
-function ofWarning({ uuid, type, location, last_message, severity }: Schema<"Warning">): Finding {
+function warningFinding({ uuid, type, location, last_message, severity }: Schema<"Warning">): Finding {
   return {
     key: uuid,
     tone: severity === "high" ? "bad" : severity === "moderate" ? "warning" : "info",
@@ -229,13 +249,13 @@ function ofWarning({ uuid, type, location, last_message, severity }: Schema<"War
   };
 }
 
-const ORDER = ["bad", "warning", "info"];
+const TONE_ORDER = ["bad", "warning", "info"];
 
-/** The most urgent first. */
+/** Returns all findings, the most urgent first. */
 export function findingsOf(situation: Situation): Finding[] {
   const { members, warnings, connection } = situation;
-  if (connection === "no-quorum") return [ofLostQuorum(situation)];
-  const outdated: Finding = {
+  if (connection === "no-quorum") return [lostQuorumFinding(situation)];
+  const outdatedDataFinding: Finding = {
     key: "connection",
     tone: "warning",
     title: "The state of the cluster is unknown",
@@ -243,14 +263,16 @@ export function findingsOf(situation: Situation): Finding[] {
     remedy: undefined,
   };
   const findings = [
-    ...members.flatMap((member) => ofMember(member, situation)),
-    ...ofFewVoters(members),
-    ...ofInstances(situation),
-    ...ofTargets(situation),
-    ...warnings.filter((warning) => warning.status === "new" && !isRepeated(warning, situation)).map(ofWarning),
+    ...members.flatMap((member) => memberFindings(member, situation)),
+    ...fewVotersFindings(members),
+    ...instanceFindings(situation),
+    ...backupTargetFindings(situation),
+    ...warnings
+      .filter((warning) => warning.status === "new" && !isCoveredByFinding(warning, situation))
+      .map(warningFinding),
   ];
-  // All members report a shared pool.
-  const distinct = [...new Map(findings.map((finding) => [finding.key, finding])).values()];
-  distinct.sort((a, b) => ORDER.indexOf(a.tone) - ORDER.indexOf(b.tone));
-  return connection === "live" ? distinct : [outdated, ...distinct];
+  // Remove duplicates: every member reports the same finding for a shared pool.
+  const distinctFindings = [...new Map(findings.map((finding) => [finding.key, finding])).values()];
+  distinctFindings.sort((a, b) => TONE_ORDER.indexOf(a.tone) - TONE_ORDER.indexOf(b.tone));
+  return connection === "live" ? distinctFindings : [outdatedDataFinding, ...distinctFindings];
 }

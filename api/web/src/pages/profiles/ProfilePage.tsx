@@ -1,3 +1,4 @@
+// The page of one profile, with its devices and configuration.
 import { profiles } from "../../actions/catalog/profile";
 import type { Schema } from "../../api";
 import { useProject } from "../../shell";
@@ -7,14 +8,19 @@ import { ObjectPage } from "../objects/ObjectPage";
 
 export default function ProfilePage() {
   const object = { name: useParam("name"), project: useProject().project };
-  const owner = { kind: "profile", owner: object.name, project: object.project, url: profiles.url(object) } as const;
+  const parent = {
+    kind: "profile",
+    parentName: object.name,
+    project: object.project,
+    url: profiles.url(object),
+  } as const;
   return (
     <ObjectPage<Schema<"Profile">>
       kind={profiles}
       object={object}
       tabs={({ description, config, devices }) => {
         const document = { description, config, devices };
-        return [{ id: "devices", label: "Devices", content: <Devices owner={{ ...owner, document }} /> }];
+        return [{ id: "devices", label: "Devices", content: <Devices parent={{ ...parent, document }} /> }];
       }}
       editor={() => ({ entity: "instance", fields: ["description", "config", "devices"] })}
     />

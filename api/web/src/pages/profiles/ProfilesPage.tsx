@@ -10,7 +10,7 @@ export default function ProfilesPage() {
     <Page title="Profiles">
       <ObjectTable<Schema<"Profile">>
         kind={profiles}
-        place={{ project: useProject().project }}
+        scope={{ project: useProject().project }}
         icon={Layers}
         columns={[
           { title: "Devices", value: (row) => Object.keys(row.devices).join(", "), grow: 1, optional: 2 },

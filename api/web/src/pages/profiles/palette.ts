@@ -1,3 +1,4 @@
+// The command palette's entries for profiles.
 import { Layers } from "lucide-react";
 import { profiles } from "../../actions/catalog/profile";
 import { useProject } from "../../shell";

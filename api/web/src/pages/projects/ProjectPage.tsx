@@ -1,3 +1,4 @@
+// The page of one project: its quotas, isolation, roles and configuration.
 import { Box } from "lucide-react";
 import { ActionMenu, ObjectEditor } from "../../actions";
 import { projectOf } from "../../actions/catalog/access";
@@ -5,12 +6,12 @@ import { request, type Schema, useAccess, useGet, useList } from "../../api";
 import { Button, Columns, Facts, href, Link, Loaded, Meter, None, Page, Panel, Tabs, useParam } from "../../ui";
 import { groupHref } from "../access/common";
 import { AuditLog } from "../audit/AuditLog";
-import { Kind, projectActions, resourcesOf } from "./common";
+import { projectActions, RestrictionBadge, resourcesOf } from "./common";
 
 export default function ProjectPage() {
   const name = useParam("name");
   const query = useGet("/1.0/projects/{name}", { name });
-  const { has } = useAccess();
+  const { hasExtension } = useAccess();
   const project = query.data;
   const editor = (
     <ObjectEditor
@@ -34,7 +35,7 @@ export default function ProjectPage() {
       title={name}
       crumbs={[{ label: "Projects", to: "/projects" }]}
       description={project?.description}
-      status={project && <Kind project={project} />}
+      status={project && <RestrictionBadge project={project} />}
       actions={actions}
     >
       <Loaded query={query}>
@@ -43,7 +44,7 @@ export default function ProjectPage() {
             tabs={[
               { id: "summary", label: "Summary", content: <Summary project={project} /> },
               { id: "configuration", label: "Configuration", content: editor },
-              has("audit_log") && { id: "activity", label: "Activity", content: <AuditLog project={name} /> },
+              hasExtension("audit_log") && { id: "activity", label: "Activity", content: <AuditLog project={name} /> },
             ]}
           />
         )}
@@ -52,6 +53,7 @@ export default function ProjectPage() {
   );
 }
 
+/** Each entry is a label and the name of a `features.*` key, which gives the project its own objects of that kind. */
 const FEATURES = [
   ["Images", "images"],
   ["Profiles", "profiles"],
@@ -61,8 +63,8 @@ const FEATURES = [
 
 function Summary({ project: { name, config } }: { project: Schema<"Project"> }) {
   const state = useGet("/1.0/projects/{name}/state", { name });
-  const { can, has } = useAccess();
-  const own = (feature: string) => name === "default" || config[`features.${feature}`] === "true";
+  const { can, hasExtension } = useAccess();
+  const hasFeature = (feature: string) => name === "default" || config[`features.${feature}`] === "true";
   return (
     <Columns>
       <Panel title="Quotas and usage">
@@ -80,11 +82,11 @@ function Summary({ project: { name, config } }: { project: Schema<"Project"> }) 
           <Facts
             items={FEATURES.map(([label, feature]) => [
               label,
-              own(feature) ? "Its own" : "Those of the default project",
+              hasFeature(feature) ? "Its own" : "Those of the default project",
             ])}
           />
         </Panel>
-        {has("access_management") && (can("tenancy") || can("inspect")) && <Roles project={name} />}
+        {hasExtension("access_management") && (can("tenancy") || can("inspect")) && <Roles project={name} />}
       </div>
     </Columns>
   );
@@ -92,12 +94,12 @@ function Summary({ project: { name, config } }: { project: Schema<"Project"> }) 
 
 function Roles({ project }: { project: string }) {
   const rolesOf = ({ permissions }: Schema<"AuthGroup">) =>
-    permissions.filter((one) => projectOf(one) === project).map((one) => one.entitlement);
+    permissions.filter((permission) => projectOf(permission) === project).map((permission) => permission.entitlement);
   return (
     <Panel title="Groups with a role here">
       <Loaded query={useList("/1.0/auth/groups", {})}>
-        {(all) => {
-          const groups = all.filter((group) => rolesOf(group).length > 0);
+        {(allGroups) => {
+          const groups = allGroups.filter((group) => rolesOf(group).length > 0);
           if (groups.length === 0) return <None>None. Roles on the whole server also apply.</None>;
           return groups.map((group) => (
             <div key={group.name} className="row">

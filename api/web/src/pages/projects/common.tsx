@@ -1,32 +1,36 @@
-import { deleteProject, type Offering, renameProject } from "../../actions/catalog/project";
+// Links, quota meters and action lists that the project pages share.
+import { deleteProject, renameProject, type TenantResources } from "../../actions/catalog/project";
 import { type Schema, useAccess, useGet, useList } from "../../api";
-import { Badge, bytes, count, href, Meter, present } from "../../ui";
+import { Badge, bytes, count, href, Meter, withoutFalsy } from "../../ui";
 
 export const projectActions = [renameProject, deleteProject];
 
 export const projectHref = ({ name }: { name: string }) => href(["projects", name]);
 
-export function Kind({ project }: { project: Schema<"Project"> }) {
+export function RestrictionBadge({ project }: { project: Schema<"Project"> }) {
   return project.config.restricted === "true" ? <Badge tone="info">Restricted</Badge> : <Badge>Unrestricted</Badge>;
 }
 
-/** Pools and networks for a tenant, those of the default profile first; `undefined` while they load. */
-export function useOffering(): Offering | undefined {
+/**
+ * Returns the pools and networks for a new tenant, those of the default profile first, or `undefined` while they load.
+ */
+export function useTenantResources(): TenantResources | undefined {
   const { can } = useAccess();
-  const [scope, options] = [{ project: "default" }, { enabled: can("tenancy") && can("view", "default") }];
+  const scope = { project: "default" };
+  const options = { enabled: can("tenancy") && can("view", "default") };
   const profile = useGet("/1.0/profiles/{name}", { name: "default", ...scope }, options);
   const pools = useList("/1.0/storage-pools", {}, options);
   const networks = useList("/1.0/networks", scope, options);
   if (options.enabled && [profile, pools, networks].some(({ data, error }) => !data && !error)) return undefined;
   const devices = Object.values(profile.data?.devices ?? {});
-  const usable = networks.data?.filter(({ managed, type }) => managed && type !== "physical");
-  const names = (key: string, all: { name: string }[] = []) => [
-    ...new Set(present([...devices.map((device) => device[key]), ...all.map(({ name }) => name)])),
+  const usableNetworks = networks.data?.filter(({ managed, type }) => managed && type !== "physical");
+  const distinctNames = (key: string, objects: { name: string }[] = []) => [
+    ...new Set(withoutFalsy([...devices.map((device) => device[key]), ...objects.map(({ name }) => name)])),
   ];
-  return { pools: names("pool", pools.data), networks: names("network", usable) };
+  return { pools: distinctNames("pool", pools.data), networks: distinctNames("network", usableNetworks) };
 }
 
-const LABELS: Record<string, string> = {
+const RESOURCE_LABELS: Record<string, string> = {
   instances: "Instances",
   containers: "Containers",
   "virtual-machines": "Virtual machines",
@@ -41,11 +45,14 @@ const LABELS: Record<string, string> = {
   traffic: "Traffic this month",
 };
 
-/** The resources in the order of the list above, and then those of single pools and uplinks. */
+/**
+ * Returns the usage and limit of each resource: in the order of `RESOURCE_LABELS`, then those of individual pools and
+ * uplinks.
+ */
 export function resourcesOf({ resources }: Schema<"ProjectState">) {
-  return [...new Set([...Object.keys(LABELS), ...Object.keys(resources)])].flatMap((name) => {
+  return [...new Set([...Object.keys(RESOURCE_LABELS), ...Object.keys(resources)])].flatMap((name) => {
     const label =
-      LABELS[name] ??
+      RESOURCE_LABELS[name] ??
       name.replace(/^disk\./, "Disk in pool ").replace(/^networks\.uplink_ips\.ip(v.)\./, "IP$1 addresses on ");
     const format = /^(memory|images|traffic|disk)/.test(name) ? bytes : (value: number) => count(value);
     const resource = resources[name];
@@ -55,11 +62,11 @@ export function resourcesOf({ resources }: Schema<"ProjectState">) {
   });
 }
 
-/** A cell with one quota. Only projects that have it are asked for their state. */
+/** A table cell with the usage of one quota. The project's state is requested only if that quota is set. */
 export function Quota({ project, resource }: { project: Schema<"Project">; resource: string }) {
   const enabled = Boolean(project.config[`limits.${resource}`]);
   const { data } = useGet("/1.0/projects/{name}/state", { name: project.name }, { enabled });
-  const found = data && resourcesOf(data).find(({ name }) => name === resource);
+  const usage = data && resourcesOf(data).find(({ name }) => name === resource);
   if (!enabled) return <span className="muted">No limit</span>;
-  return found && <Meter {...found} inline="with limit" />;
+  return usage && <Meter {...usage} inline="with limit" />;
 }

@@ -1,20 +1,23 @@
+// The command palette's entries for projects.
 import { FolderKanban } from "lucide-react";
 import { createProject, createTenant } from "../../actions/catalog/project";
 import { useAccess } from "../../api";
-import { offers, type PaletteEntry } from "../../shell";
-import { projectActions, projectHref, useOffering } from "./common";
+import { type PaletteEntry, paletteActions } from "../../shell";
+import { projectActions, projectHref, useTenantResources } from "./common";
 
 export default function useEntries(): PaletteEntry[] {
   const { projects } = useAccess();
-  const offering = useOffering();
-  const kind = { kind: "Project", icon: FolderKanban };
+  const tenantResources = useTenantResources();
+  const commonFields = { kind: "Project", icon: FolderKanban };
   return [
     ...projects.map((name) => ({
-      ...kind,
+      ...commonFields,
       label: name,
       to: projectHref({ name }),
-      offers: offers({ name }, projectActions),
+      offers: paletteActions({ name }, projectActions),
     })),
-    ...(offering ? [{ ...kind, label: "", offers: offers(offering, [createTenant, createProject]) }] : []),
+    ...(tenantResources
+      ? [{ ...commonFields, label: "", offers: paletteActions(tenantResources, [createTenant, createProject]) }]
+      : []),
   ];
 }

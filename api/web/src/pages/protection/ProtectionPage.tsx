@@ -1,3 +1,4 @@
+// The Protection page: the failover, standby copy and backup status of each instance, and the backup targets.
 import { Archive, ShieldCheck } from "lucide-react";
 import { useMemo } from "react";
 import { ActionButton, ActionMenu, BulkActions } from "../../actions";
@@ -13,11 +14,11 @@ import { type Column, duration, Empty, href, Page, Status, Table, Tabs, Time } f
 import { instanceHref } from "../instances/common";
 import { VerdictStatus } from "./VerdictStatus";
 
-/** A fresh copy is no comfort if no member could start it. */
-function loss({ protection, usage }: InstanceRow) {
-  const age = usage?.standby_age;
+/** Describes how much work a failover would lose. It is omitted if no member could start the standby copy. */
+function describeFailoverLoss({ protection, usage }: InstanceRow) {
+  const ageSeconds = usage?.standby_age;
   const isUsable = protection.failover.level === "good" || protection.standby.level === "warning";
-  return typeof age === "number" && isUsable && `The last ${duration(age)}`;
+  return typeof ageSeconds === "number" && isUsable && `The last ${duration(ageSeconds)}`;
 }
 
 function verdictColumn(title: string, kind: keyof InstanceRow["protection"]): Column<InstanceRow> {
@@ -29,12 +30,12 @@ function verdictColumn(title: string, kind: keyof InstanceRow["protection"]): Co
   };
 }
 
-/** The time of the last success, or the failure since then. */
-function outcome(time: string | null | undefined, error: string | undefined) {
+/** Shows the error if the last attempt has failed, or else the time of the last success. */
+function renderOutcome(time: string | null | undefined, error: string | undefined) {
   return error ? <Status tone="bad" title={error}>{`Failed: ${error}`}</Status> : <Time value={time} />;
 }
 
-const moment = (time: string | null | undefined) => (time ? Date.parse(time) : undefined);
+const parseTime = (time: string | null | undefined) => (time ? Date.parse(time) : undefined);
 
 const COLUMNS: Column<InstanceRow>[] = [
   { title: "Instance", id: "name", value: (row) => row.name, grow: 2 },
@@ -45,7 +46,7 @@ const COLUMNS: Column<InstanceRow>[] = [
     title: "A failover would lose",
     id: "loss",
     value: (row) => row.usage?.standby_age,
-    cell: loss,
+    cell: describeFailoverLoss,
     width: 160,
     optional: 4,
   },
@@ -54,15 +55,15 @@ const COLUMNS: Column<InstanceRow>[] = [
   { title: "Backup target", value: (row) => row.backup?.target, width: 120, optional: 6 },
   {
     title: "Last good backup",
-    value: (row) => moment(row.backup?.last_success),
+    value: (row) => parseTime(row.backup?.last_success),
     cell: ({ backup }) => backup && <Time value={backup.last_success} />,
     width: 140,
     optional: 2,
   },
   {
     title: "Last trial restore",
-    value: (row) => moment(row.backup?.last_trial),
-    cell: ({ backup }) => backup && outcome(backup.last_trial, backup.trial_error),
+    value: (row) => parseTime(row.backup?.last_trial),
+    cell: ({ backup }) => backup && renderOutcome(backup.last_trial, backup.trial_error),
     width: 140,
     grow: 1,
     optional: 5,
@@ -72,10 +73,13 @@ const COLUMNS: Column<InstanceRow>[] = [
 const rowKey = (row: InstanceRow) => row.id;
 
 function Instances() {
-  const { project, all } = useProject();
+  const { project, allProjects } = useProject();
   const instances = useInstances();
-  const data = useMemo(() => instances?.filter((row) => all || row.project === project), [instances, all, project]);
-  const bulk = (rows: InstanceRow[]) => <BulkActions actions={[backUpInstance]} targets={rows} />;
+  const data = useMemo(
+    () => instances?.filter((row) => allProjects || row.project === project),
+    [instances, allProjects, project],
+  );
+  const renderBulkActions = (rows: InstanceRow[]) => <BulkActions actions={[backUpInstance]} targets={rows} />;
   return (
     <Table
       fill
@@ -85,7 +89,7 @@ function Instances() {
       rowKey={rowKey}
       sort="name"
       to={(row) => instanceHref(row, "backups")}
-      bulk={useAccess().can("cluster") ? bulk : undefined}
+      bulk={useAccess().can("cluster") ? renderBulkActions : undefined}
       menu={(row) => <ActionMenu compact actions={[protectInstance, backUpInstance]} target={row} />}
       empty={
         <Empty icon={ShieldCheck} title="No instances yet">
@@ -115,7 +119,7 @@ function Targets() {
         { title: "Used by", value: (row) => row.used_by.length, width: 80, align: "end", optional: 2 },
         {
           title: "Last trial restore",
-          cell: ({ verified }) => outcome(verified?.at, verified?.error),
+          cell: ({ verified }) => renderOutcome(verified?.at, verified?.error),
           width: 160,
           grow: 1,
           optional: 1,

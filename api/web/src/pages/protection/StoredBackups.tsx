@@ -4,15 +4,16 @@ import { deleteBackup, restoreBackup, verifyBackup } from "../../actions/catalog
 import { useList } from "../../api";
 import { bytes, Empty, Status, Table, Time } from "../../ui";
 
-/** The backups in a target: all of them, or those of one instance. */
-export function StoredBackups({ store, of }: { store: string; of?: { name: string; project: string } }) {
+/** The backups in the backup target `store`: all of them, or only those of `instance`. */
+export function StoredBackups({ store, instance }: { store: string; instance?: { name: string; project: string } }) {
   const query = useList("/1.0/backup-targets/{name}/backups", { name: store });
   const data = query.data?.filter(
-    ({ name, project, type }) => !of || (type !== "custom" && name === of.name && project === of.project),
+    ({ name, project, type }) =>
+      !instance || (type !== "custom" && name === instance.name && project === instance.project),
   );
   return (
     <Table
-      fill={!of}
+      fill={!instance}
       id="stored"
       label="backups"
       rows={{ ...query, data }}
@@ -22,12 +23,12 @@ export function StoredBackups({ store, of }: { store: string; of?: { name: strin
         <ActionMenu compact actions={[restoreBackup, verifyBackup, deleteBackup]} target={{ ...row, store }} />
       )}
       columns={[
-        !of && {
+        !instance && {
           title: "Name",
           value: (row) => (row.type === "custom" ? `${row.pool}/${row.name}` : row.name),
           grow: 1,
         },
-        !of && { title: "Project", value: (row) => row.project, optional: 3 },
+        !instance && { title: "Project", value: (row) => row.project, optional: 3 },
         { title: "Taken", value: (row) => Date.parse(row.created_at), cell: (row) => <Time value={row.created_at} /> },
         {
           title: "Kind",

@@ -1,3 +1,4 @@
+// The page of one backup target, with its backups and configuration.
 import { ActionMenu, ObjectEditor } from "../../actions";
 import { deleteBackupTarget } from "../../actions/catalog/protection";
 import { request } from "../../api";

@@ -11,7 +11,10 @@ const TONES: Record<Verdict["level"], Tone> = {
   bad: "bad",
 };
 
-/** A verdict of the server. With `explained`, its reason is shown beside it, and not only as a tooltip. */
+/**
+ * Shows a verdict, the server's assessment of an instance's protection or of a backup target. With `explained`, the
+ * reason is shown as text instead of a tooltip.
+ */
 export function VerdictStatus({ verdict, explained = false }: { verdict: Verdict; explained?: boolean }) {
   const { level, summary } = verdict;
   const reason = capitalize(verdict.reason);

@@ -1,3 +1,4 @@
+// Registers the Protection pages and their navigation entry.
 import { ShieldCheck } from "lucide-react";
 import type { Area } from "../../shell";
 

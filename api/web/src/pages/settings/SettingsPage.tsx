@@ -1,6 +1,7 @@
+// The Settings page: the server's configuration, and information about the member that serves the console.
 import { ObjectEditor } from "../../actions";
 import { request, useSession } from "../../api";
-import { BASE, Facts, Page, Panel, Tabs, Text } from "../../ui";
+import { BASE_PATH, Facts, Page, Panel, Tabs, Text } from "../../ui";
 
 export default function SettingsPage() {
   const editor = (
@@ -45,7 +46,7 @@ function About() {
           ],
           [
             "Licences",
-            <a key="licenses" href={`${BASE}/licenses.txt`} target="_blank" rel="noopener">
+            <a key="licenses" href={`${BASE_PATH}/licenses.txt`} target="_blank" rel="noopener">
               Libraries in this console
             </a>,
           ],

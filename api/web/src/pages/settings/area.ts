@@ -1,3 +1,4 @@
+// Registers the Settings page and its navigation entry.
 import { Settings } from "lucide-react";
 import type { Area } from "../../shell";
 

@@ -1,3 +1,4 @@
+// The page of one storage pool, with its volumes and its usage on each member.
 import { Database } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
 import { createVolume, memberOf, pools, uploadIso, volumeHref } from "../../actions/catalog/storage";
@@ -6,19 +7,19 @@ import { useProject } from "../../shell";
 import { Badge, bytes, Empty, Meter, Panel, parseBytes, Select, Table, Time, useParam, useSearchParam } from "../../ui";
 import { History } from "../history/History";
 import { ObjectPage } from "../objects/ObjectPage";
-import { useSpace } from "./space";
+import { usePoolSpace } from "./space";
 import { contentsOf, volumeActions } from "./volume";
 
 const sizeOf = ({ config }: Schema<"Volume">) => parseBytes(config.size ?? "");
 
 function Volumes({ pool }: { pool: string }) {
-  const { project, all, scope } = useProject();
+  const { project, allProjects, scope } = useProject();
   const query = useList("/1.0/storage-pools/{name}/volumes/{kind}", { name: pool, kind: "custom", ...scope });
   const data = query.data
     ?.filter(({ name }) => !name.includes("/"))
-    .map((row) => ({ ...row, pool, project: all ? row.project : project }));
+    .map((row) => ({ ...row, pool, project: allProjects ? row.project : project }));
   const target = { pool, project };
-  const users = ({ used_by }: Schema<"Volume">) =>
+  const attachedInstancesOf = ({ used_by }: Schema<"Volume">) =>
     used_by.map((url) => decodeURIComponent(url.replace(/\?.*/, "").replace(/.*\//, ""))).join(", ");
   return (
     <Table
@@ -37,7 +38,7 @@ function Volumes({ pool }: { pool: string }) {
       menu={(row) => <ActionMenu compact actions={volumeActions} target={row} />}
       columns={[
         { title: "Name", value: (row) => row.name, grow: 1 },
-        all && { title: "Project", value: (row) => row.project, width: 100, optional: 4 },
+        allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 4 },
         { title: "Contents", value: contentsOf, width: 110 },
         { title: "Member", value: memberOf, width: 90, optional: 2 },
         {
@@ -48,7 +49,7 @@ function Volumes({ pool }: { pool: string }) {
           align: "end",
           optional: 3,
         },
-        { title: "Attached to", value: users, grow: 1, optional: 1 },
+        { title: "Attached to", value: attachedInstancesOf, grow: 1, optional: 1 },
         {
           title: "Created",
           value: (row) => Date.parse(row.created_at),
@@ -72,8 +73,8 @@ function Volumes({ pool }: { pool: string }) {
 }
 
 function Usage({ name }: { name: string }) {
-  const spaces = useSpace()(name);
-  const [target, setTarget] = useSearchParam("member", spaces[0]?.member);
+  const spaces = usePoolSpace()(name);
+  const [selectedMember, setSelectedMember] = useSearchParam("member", spaces[0]?.member);
   return (
     <>
       <Panel title="Space on each member">
@@ -86,15 +87,17 @@ function Usage({ name }: { name: string }) {
           <Select
             label="History of the member"
             options={spaces.map(({ member }) => member)}
-            value={target}
-            onChange={setTarget}
+            value={selectedMember}
+            onChange={setSelectedMember}
           />
         </div>
       )}
-      {target && (
+      {selectedMember && (
         <History
-          title={`Usage on ${target}`}
-          source={(range) => request("get", "/1.0/storage-pools/{name}/history", { name, target, range })}
+          title={`Usage on ${selectedMember}`}
+          source={(range) =>
+            request("get", "/1.0/storage-pools/{name}/history", { name, target: selectedMember, range })
+          }
         />
       )}
     </>
@@ -102,7 +105,8 @@ function Usage({ name }: { name: string }) {
 }
 
 export default function PoolPage() {
-  const [name, { can }] = [useParam("name"), useAccess()];
+  const name = useParam("name");
+  const { can } = useAccess();
   return (
     <ObjectPage<Schema<"Pool">>
       kind={pools}

@@ -1,42 +1,43 @@
+// The list of storage pools, with their usage across all members.
 import { HardDrive } from "lucide-react";
 import { pools } from "../../actions/catalog/storage";
 import { type Schema, useAccess } from "../../api";
 import { bytes, Meter, Page } from "../../ui";
 import { distinctSpaces } from "../members/members";
 import { ObjectTable } from "../objects/ObjectTable";
-import { useSpace } from "./space";
+import { usePoolSpace } from "./space";
 
 export default function PoolsPage() {
-  const spaceOf = useSpace();
-  const sum = (pool: string, figure: "used" | "total") =>
-    distinctSpaces(spaceOf(pool).map((one) => one.pool)).reduce((all, one) => all + one[figure], 0);
-  const space = ({ name }: Schema<"Pool">) =>
-    sum(name, "total") > 0 && (
-      <Meter inline label="Space" value={sum(name, "used")} max={sum(name, "total")} format={bytes} />
+  const spaceOf = usePoolSpace();
+  const sumBytes = (pool: string, field: "used" | "total") =>
+    distinctSpaces(spaceOf(pool).map((space) => space.pool)).reduce((total, space) => total + space[field], 0);
+  const renderSpace = ({ name }: Schema<"Pool">) =>
+    sumBytes(name, "total") > 0 && (
+      <Meter inline label="Space" value={sumBytes(name, "used")} max={sumBytes(name, "total")} format={bytes} />
     );
-  const inspects = useAccess().can("inspect");
+  const canInspect = useAccess().can("inspect");
   return (
     <Page title="Storage">
       <ObjectTable<Schema<"Pool">>
         kind={pools}
-        place={{}}
+        scope={{}}
         icon={HardDrive}
         columns={[
           { title: "Driver", value: (row) => row.driver, width: 80 },
           { title: "Status", value: (row) => row.status, width: 90, optional: 3 },
-          inspects && {
+          canInspect && {
             title: "Used",
-            value: (row) => sum(row.name, "used"),
-            cell: space,
+            value: (row) => sumBytes(row.name, "used"),
+            cell: renderSpace,
             width: 140,
             align: "end",
             optional: 1,
           },
-          inspects && {
+          canInspect && {
             title: "Size on all members",
             id: "size",
-            value: (row) => sum(row.name, "total"),
-            cell: (row) => bytes(sum(row.name, "total")),
+            value: (row) => sumBytes(row.name, "total"),
+            cell: (row) => bytes(sumBytes(row.name, "total")),
             width: 170,
             align: "end",
             optional: 2,

@@ -1,3 +1,4 @@
+// The page of one storage volume, with the instances that use it, its snapshots and its configuration.
 import { Camera } from "lucide-react";
 import { ActionButton, ActionMenu, ObjectEditor } from "../../actions";
 import {
@@ -14,15 +15,15 @@ import { Badge, bytes, Empty, href, Loaded, Page, Table, Tabs, Time, useParam, u
 import { UsedBy } from "../objects/UsedBy";
 import { contentsOf, volumeActions } from "./volume";
 
-const ONE = "/1.0/storage-pools/{name}/volumes/{kind}/{volume}";
+const VOLUME_ROUTE = "/1.0/storage-pools/{name}/volumes/{kind}/{volume}";
 
 function Snapshots({ volume }: { volume: VolumeTarget }) {
-  const query = useList(`${ONE}/snapshots`, volumeParams(volume));
+  const query = useList(`${VOLUME_ROUTE}/snapshots`, volumeParams(volume));
   const data = query.data?.map((row) => ({
     ...row,
     name: row.name.replace(/.*\//, ""),
     project: volume.project,
-    of: volume,
+    volume,
   }));
   return (
     <Table
@@ -50,21 +51,19 @@ function Snapshots({ volume }: { volume: VolumeTarget }) {
 }
 
 export default function VolumePage() {
-  const [pool, name, { project }, [location]] = [
-    useParam("pool"),
-    useParam("name"),
-    useProject(),
-    useSearchParam("member"),
-  ];
+  const pool = useParam("pool");
+  const name = useParam("name");
+  const { project } = useProject();
+  const [location] = useSearchParam("member");
   const params = volumeParams({ pool, name, project, location, content_type: "" });
-  const source = request("get", ONE, params);
+  const source = request("get", VOLUME_ROUTE, params);
   const query = useRequest(source);
-  const usage = useGet(`${ONE}/state`, params).data?.usage;
+  const usage = useGet(`${VOLUME_ROUTE}/state`, params).data?.usage;
   const volume = query.data && { pool, name, project, location, content_type: query.data.content_type };
-  const words = [pool, name, ...(location ? [`--target=${location}`] : [])];
+  const commandArgs = [pool, name, ...(location ? [`--target=${location}`] : [])];
   const editor = (
     <ObjectEditor
-      {...{ source, name, project, words }}
+      {...{ source, name, project, words: commandArgs }}
       need="edit"
       entity="storage_volume"
       noun={["storage", "volume"]}

@@ -1,12 +1,15 @@
 import { useAccess } from "../../api";
 import { useMembers } from "../members/members";
 
-/** Returns a function with the space of a pool on each member that answers. Tenants see none. */
-export function useSpace() {
+/**
+ * Returns a function that lists a pool's space on each responding member. The list is empty without the `inspect`
+ * permission.
+ */
+export function usePoolSpace() {
   const { data: members = [] } = useMembers(useAccess().can("inspect"));
   return (pool: string) =>
     members.flatMap(({ name: member, state }) => {
-      const found = state?.storage_pools[pool];
-      return found ? [{ member, ...found.space, pool: found }] : [];
+      const poolState = state?.storage_pools[pool];
+      return poolState ? [{ member, ...poolState.space, pool: poolState }] : [];
     });
 }

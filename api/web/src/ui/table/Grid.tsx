@@ -1,3 +1,4 @@
+// Renders the rows of a `Table`, with virtual scrolling, keyboard navigation and selection.
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
 import {
@@ -10,23 +11,24 @@ import {
   useRef,
   useState,
 } from "react";
-import { visible } from "../format";
+import { escapeInvisible } from "../format";
 import { Link, navigate } from "../location";
-import { classes, None, safe } from "../Text";
+import { classes, escapeNode, None } from "../Text";
 import { type Column, idOf, layOut } from "./columns";
 import { type Selection, useSteadyRows } from "./state";
 import type { TableProps } from "./Table";
 
-/** Pixels: the height of a row, and the width of the columns for selection and menu. */
-const ROW = 32;
-const CONTROL = 36;
-/** Up to this many rows, all are in the document, where the browser's own search finds them. */
-const UNVIRTUALIZED = 60;
+const ROW_HEIGHT_PX = 32;
+/** The width of the checkbox and menu columns. */
+const CONTROL_WIDTH_PX = 36;
+/** Up to this many rows are all rendered, so that the browser's own search finds them. */
+const MAX_UNVIRTUALIZED_ROWS = 60;
 
 interface GridProps<T> extends Pick<TableProps<T>, "label" | "rowKey" | "to" | "onOpen" | "menu"> {
   rows: readonly T[];
   columns: Column<T>[];
-  filtered: string;
+  filterText: string;
+  /** The id of the sort column, with a leading `-` for descending order. */
   order: string;
   onOrder: (order: string) => void;
   selection: Selection<T> | undefined;
@@ -44,47 +46,50 @@ function useWidth(element: RefObject<HTMLElement | null>): number {
   return width;
 }
 
-/** The rows to render, the space that stands for the others, and the row that has the keyboard. */
-function useWindow(scroller: RefObject<HTMLDivElement | null>, count: number, wraps: boolean) {
-  const enabled = count > UNVIRTUALIZED;
+/**
+ * Returns the indexes of the rows to render, the heights in pixels that replace the rows `above` and `below` them, and
+ * the row that takes the keyboard focus.
+ */
+function useVirtualRows(scroller: RefObject<HTMLDivElement | null>, count: number, hasWrappingCells: boolean) {
+  const isVirtualized = count > MAX_UNVIRTUALIZED_ROWS;
   const virtualizer = useVirtualizer({
     count,
-    enabled,
+    enabled: isVirtualized,
     getScrollElement: () => scroller.current,
-    estimateSize: () => ROW,
+    estimateSize: () => ROW_HEIGHT_PX,
     overscan: 6,
-    paddingStart: ROW,
-    scrollPaddingStart: ROW,
+    paddingStart: ROW_HEIGHT_PX,
+    scrollPaddingStart: ROW_HEIGHT_PX,
   });
   const items = virtualizer.getVirtualItems();
-  const indexes = enabled ? items.map((item) => item.index) : Array.from({ length: count }, (_, index) => index);
+  const indexes = isVirtualized ? items.map((item) => item.index) : Array.from({ length: count }, (_, index) => index);
   const [cursor, setCursor] = useState(0);
-  const wanted = useRef<number>(undefined);
-  // The row may be rendered only after scrolling.
+  const pendingFocusIndex = useRef<number>(undefined);
+  // Focus the row in an effect, because it may be rendered only after scrolling.
   useEffect(() => {
-    const row = scroller.current?.querySelector<HTMLElement>(`[data-index="${wanted.current}"]`);
-    if (row) wanted.current = undefined;
+    const row = scroller.current?.querySelector<HTMLElement>(`[data-index="${pendingFocusIndex.current}"]`);
+    if (row) pendingFocusIndex.current = undefined;
     row?.focus();
   });
   const focus = (index: number) => {
-    const next = Math.max(0, Math.min(count - 1, index));
-    if (next === cursor) return;
-    wanted.current = next;
-    if (enabled) virtualizer.scrollToIndex(next);
-    setCursor(next);
+    const clampedIndex = Math.max(0, Math.min(count - 1, index));
+    if (clampedIndex === cursor) return;
+    pendingFocusIndex.current = clampedIndex;
+    if (isVirtualized) virtualizer.scrollToIndex(clampedIndex);
+    setCursor(clampedIndex);
   };
   return {
     indexes,
     focus,
     setCursor,
     tabStop: indexes.includes(cursor) ? cursor : indexes[0],
-    above: (items[0]?.start ?? ROW) - ROW,
-    below: enabled ? virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0) : 0,
-    measure: enabled && wraps ? virtualizer.measureElement : undefined,
+    above: (items[0]?.start ?? ROW_HEIGHT_PX) - ROW_HEIGHT_PX,
+    below: isVirtualized ? virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0) : 0,
+    measure: isVirtualized && hasWrappingCells ? virtualizer.measureElement : undefined,
   };
 }
 
-const STEPS: Record<string, number> = {
+const ROW_STEPS_BY_KEY: Record<string, number> = {
   ArrowDown: 1,
   ArrowUp: -1,
   PageDown: 20,
@@ -96,40 +101,44 @@ const STEPS: Record<string, number> = {
 export function Grid<T>(props: GridProps<T>) {
   const { label, rowKey, to, menu, selection } = props;
   const scroller = useRef<HTMLDivElement>(null);
-  const controls = (selection ? CONTROL : 0) + (menu ? CONTROL : 0);
-  const available = useWidth(scroller) - controls;
-  const { shown, widths } = useMemo(() => layOut(props.columns, available), [props.columns, available]);
-  const { rows, gone, handlers } = useSteadyRows(props.rows, rowKey, `${props.order} ${props.filtered}`);
-  const view = useWindow(
+  const controlsWidth = (selection ? CONTROL_WIDTH_PX : 0) + (menu ? CONTROL_WIDTH_PX : 0);
+  const availableWidth = useWidth(scroller) - controlsWidth;
+  const { shownColumns, widths } = useMemo(
+    () => layOut(props.columns, availableWidth),
+    [props.columns, availableWidth],
+  );
+  const { rows, removedRows, handlers } = useSteadyRows(props.rows, rowKey, `${props.order} ${props.filterText}`);
+  const virtualRows = useVirtualRows(
     scroller,
     rows.length,
-    shown.some((column) => column.wrap),
+    shownColumns.some((column) => column.wrap),
   );
-  const open = to ? (row: T) => navigate(to(row)) : props.onOpen;
+  const openRow = to ? (row: T) => navigate(to(row)) : props.onOpen;
   const onKeyDown = (event: KeyboardEvent, row: T, index: number) => {
     if (event.target !== event.currentTarget) return;
-    const step = STEPS[event.key];
-    if (step) view.focus(index + step);
+    const step = ROW_STEPS_BY_KEY[event.key];
+    if (step) virtualRows.focus(index + step);
     else if (event.key === " " && selection) selection.toggle(row, rows, event.shiftKey);
-    else if (event.key === "Enter" && open) open(row);
+    else if (event.key === "Enter" && openRow) openRow(row);
     else return;
     event.preventDefault();
   };
   const onClick = ({ target, currentTarget }: MouseEvent, row: T) => {
-    // React also passes on the clicks in a row's menu, which is elsewhere in the document.
-    const plain = target instanceof Element && currentTarget.contains(target) && !target.closest("a, button, .control");
-    if (plain && !getSelection()?.toString()) open?.(row);
+    // React also bubbles clicks from a row's menu, although the menu is elsewhere in the DOM.
+    const isPlainClick =
+      target instanceof Element && currentTarget.contains(target) && !target.closest("a, button, .control");
+    if (isPlainClick && !getSelection()?.toString()) openRow?.(row);
   };
   const renderRow = (row: T, index: number) => (
     <tr
       key={rowKey(row)}
-      ref={view.measure}
+      ref={virtualRows.measure}
       data-index={index}
       aria-rowindex={index + 2}
       aria-selected={selection?.keys.has(rowKey(row))}
-      className={classes(open && "opens", gone.has(row) && "gone")}
-      tabIndex={index === view.tabStop ? 0 : -1}
-      onFocus={() => view.setCursor(index)}
+      className={classes(openRow && "opens", removedRows.has(row) && "gone")}
+      tabIndex={index === virtualRows.tabStop ? 0 : -1}
+      onFocus={() => virtualRows.setCursor(index)}
       onKeyDown={(event) => onKeyDown(event, row, index)}
       onClick={(event) => onClick(event, row)}
     >
@@ -140,28 +149,28 @@ export function Grid<T>(props: GridProps<T>) {
               type="checkbox"
               tabIndex={-1}
               readOnly
-              aria-label={visible(`Select ${shown[0]?.value?.(row) ?? rowKey(row)}`)}
+              aria-label={escapeInvisible(`Select ${shownColumns[0]?.value?.(row) ?? rowKey(row)}`)}
               checked={selection.keys.has(rowKey(row))}
               onClick={(event) => selection.toggle(row, rows, event.shiftKey)}
             />
           </label>
         </td>
       )}
-      <Cells row={row} columns={shown} to={to} menu={menu} />
+      <Cells row={row} columns={shownColumns} to={to} menu={menu} />
     </tr>
   );
   return (
     <div ref={scroller} className="table-scroll">
       {/* biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: its rows take focus and selection */}
       <table role="grid" aria-label={label} aria-rowcount={rows.length + 1} aria-multiselectable={selection && true}>
-        <Head {...props} columns={shown} widths={widths} />
+        <Head {...props} columns={shownColumns} widths={widths} />
         <tbody {...handlers}>
-          {view.above > 0 && <tr aria-hidden style={{ height: view.above }} />}
-          {view.indexes.map((index) => {
+          {virtualRows.above > 0 && <tr aria-hidden style={{ height: virtualRows.above }} />}
+          {virtualRows.indexes.map((index) => {
             const row = rows[index];
             return row !== undefined && renderRow(row, index);
           })}
-          {view.below > 0 && <tr aria-hidden style={{ height: view.below }} />}
+          {virtualRows.below > 0 && <tr aria-hidden style={{ height: virtualRows.below }} />}
         </tbody>
       </table>
     </div>
@@ -175,7 +184,7 @@ interface CellsProps<T> {
   menu: GridProps<T>["menu"];
 }
 
-/** Rendered again only if the row has changed: not for each key in the filter, and not for a change of another row. */
+/** Memoized, so that typing in the filter or a change of another row does not re-render these cells. */
 function Cells<T>({ row, columns, to, menu }: CellsProps<T>) {
   return useMemo(
     () => (
@@ -191,20 +200,20 @@ function Cells<T>({ row, columns, to, menu }: CellsProps<T>) {
 }
 
 function Head<T>({ columns, widths, order, onOrder, selection, menu }: GridProps<T> & { widths: number[] }) {
-  const mark = (box: HTMLInputElement | null) => {
-    if (box && selection) box.indeterminate = selection.selected.length > 0 && !selection.all;
+  const setIndeterminate = (checkbox: HTMLInputElement | null) => {
+    if (checkbox && selection) checkbox.indeterminate = selection.selected.length > 0 && !selection.isAllSelected;
   };
   return (
     <thead>
       <tr aria-rowindex={1}>
         {selection && (
-          <th className="control" style={{ width: CONTROL }}>
+          <th className="control" style={{ width: CONTROL_WIDTH_PX }}>
             <label>
               <input
-                ref={mark}
+                ref={setIndeterminate}
                 type="checkbox"
-                checked={selection.all}
-                onChange={() => selection.setAll(!selection.all)}
+                checked={selection.isAllSelected}
+                onChange={() => selection.setAll(!selection.isAllSelected)}
               />
               <span className="visually-hidden">Select all</span>
             </label>
@@ -228,7 +237,7 @@ function Head<T>({ columns, widths, order, onOrder, selection, menu }: GridProps
           );
         })}
         {menu && (
-          <th className="control" style={{ width: CONTROL }}>
+          <th className="control" style={{ width: CONTROL_WIDTH_PX }}>
             <span className="visually-hidden">Actions</span>
           </th>
         )}
@@ -239,9 +248,9 @@ function Head<T>({ columns, widths, order, onOrder, selection, menu }: GridProps
 
 function Cell<T>({ column, row, to }: { column: Column<T>; row: T; to: string | undefined }) {
   const value = column.value?.(row);
-  const given = column.cell ? column.cell(row) : value;
-  const content = given || given === 0 ? safe(given) : <None />;
-  const title = typeof value === "string" && value.length > 12 && !column.wrap ? visible(value) : undefined;
+  const rawContent = column.cell ? column.cell(row) : value;
+  const content = rawContent || rawContent === 0 ? escapeNode(rawContent) : <None />;
+  const title = typeof value === "string" && value.length > 12 && !column.wrap ? escapeInvisible(value) : undefined;
   return (
     <td className={classes(column.align, column.mono && "mono", column.wrap && "wrap")} title={title}>
       {to ? (

@@ -1,3 +1,4 @@
+// A table with sorting, filtering and row selection. The sort order and the filter are stored in the URL.
 import { SearchX, X } from "lucide-react";
 import { type ReactNode, useMemo, useRef } from "react";
 import { Button } from "../Button";
@@ -6,22 +7,22 @@ import { SearchField } from "../Field";
 import { count } from "../format";
 import { useShortcut } from "../keys";
 import { useSearchParam } from "../location";
-import { type Maybe, present } from "../Page";
+import { type Maybe, withoutFalsy } from "../Page";
 import { classes } from "../Text";
 import { type Column, filterRows, sortRows } from "./columns";
 import { Grid } from "./Grid";
 import { useFilter, useSelection } from "./state";
 
 export interface TableProps<T> {
-  /** What the rows are, in the plural: "networks". */
+  /** The plural noun for the rows, such as "networks". */
   label: string;
   rows: readonly T[] | Loadable<readonly T[]>;
-  /** For thousands of rows, keep the array and `rowKey` the same between renders. */
+  /** With thousands of rows, keep this array and `rowKey` identical between renders. */
   columns: readonly Maybe<Column<T>>[];
   rowKey: (row: T) => string;
-  /** The page of a row. The first column becomes a link to it, and a click or Enter opens it. */
+  /** Returns the path of a row's page. The first column links to that page, and a click or Enter opens it. */
   to?: (row: T) => string;
-  /** Instead of `to`: what a click or Enter does. */
+  /** Called on a click or Enter, as an alternative to `to`. */
   onOpen?: (row: T) => void;
   /** The row's menu. */
   menu?: (row: T) => ReactNode;
@@ -29,9 +30,9 @@ export interface TableProps<T> {
   bulk?: ((rows: T[]) => ReactNode) | undefined;
   /** The default order: a column's id, or `-id`. Without it, rows keep the given order. */
   sort?: string;
-  /** Default: shown with `fill`, or for more than ten rows. */
+  /** Whether to show the filter field. By default, it is shown with `fill`, or for more than ten rows. */
   filter?: boolean;
-  /** Beside the filter. */
+  /** Controls that are shown beside the filter field. */
   toolbar?: ReactNode;
   /** Shown if there are no rows: an `Empty`. */
   empty?: ReactNode;
@@ -46,51 +47,57 @@ export function Table<T>(props: TableProps<T>) {
   return <Loaded query={query}>{(rows) => <LoadedTable {...props} rows={rows} />}</Loaded>;
 }
 
-const HINT = "All words must match. column:text searches one column; -text excludes.";
+const FILTER_HINT = "All words must match. column:text searches one column; -text excludes.";
 
 function LoadedTable<T>(props: TableProps<T> & { rows: readonly T[] }) {
   const { label, rows, toolbar, fill, bulk } = props;
   const prefix = props.id ? `${props.id}.` : "";
   const [filter, setFilter] = useFilter(`${prefix}q`);
   const [order, setOrder] = useSearchParam(`${prefix}sort`, props.sort);
-  const columns = useMemo(() => present(props.columns), [props.columns]);
-  const sorted = useMemo(() => sortRows(rows, columns, order), [rows, columns, order]);
-  const matching = useMemo(() => filterRows(sorted, columns, filter), [sorted, columns, filter]);
-  const selection = useSelection(matching, props.rowKey);
-  const input = useRef<HTMLInputElement>(null);
-  const filters = rows.length > 0 && (filter !== "" || (props.filter ?? (fill || rows.length > 10)));
-  useShortcut(filters ? "/" : "", () => input.current?.focus());
+  const columns = useMemo(() => withoutFalsy(props.columns), [props.columns]);
+  const sortedRows = useMemo(() => sortRows(rows, columns, order), [rows, columns, order]);
+  const matchingRows = useMemo(() => filterRows(sortedRows, columns, filter), [sortedRows, columns, filter]);
+  const selection = useSelection(matchingRows, props.rowKey);
+  const filterInput = useRef<HTMLInputElement>(null);
+  const showsFilter = rows.length > 0 && (filter !== "" || (props.filter ?? (fill || rows.length > 10)));
+  useShortcut(showsFilter ? "/" : "", () => filterInput.current?.focus());
   return (
     <div className={classes("table", fill && "fill")}>
-      {(filters || toolbar) && (
+      {(showsFilter || toolbar) && (
         <div className="table-bar row wrap">
-          {filters && (
-            <SearchField ref={input} label={`Filter ${label}`} hint={HINT} value={filter} onChange={setFilter} />
+          {showsFilter && (
+            <SearchField
+              ref={filterInput}
+              label={`Filter ${label}`}
+              hint={FILTER_HINT}
+              value={filter}
+              onChange={setFilter}
+            />
           )}
           {toolbar}
-          {filters && (
+          {showsFilter && (
             <span className="table-count" role="status">
-              {filter ? `${count(matching.length)} of ${count(rows.length)}` : `${count(rows.length)} in total`}
+              {filter ? `${count(matchingRows.length)} of ${count(rows.length)}` : `${count(rows.length)} in total`}
             </span>
           )}
         </div>
       )}
       {rows.length === 0 && (props.empty ?? <Empty title={`No ${label}`} />)}
-      {rows.length > 0 && matching.length === 0 && (
+      {rows.length > 0 && matchingRows.length === 0 && (
         <Empty
           icon={SearchX}
           title={`No ${label} match the filter`}
           action={<Button onPress={() => setFilter("")}>Clear filter</Button>}
         >
-          {HINT}
+          {FILTER_HINT}
         </Empty>
       )}
-      {matching.length > 0 && (
+      {matchingRows.length > 0 && (
         <Grid
           {...props}
-          rows={matching}
+          rows={matchingRows}
           columns={columns}
-          filtered={filter}
+          filterText={filter}
           order={order}
           onOrder={setOrder}
           selection={bulk && selection}

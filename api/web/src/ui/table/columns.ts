@@ -1,20 +1,21 @@
+// The definition of a table column, and the layout, sorting and filtering based on it.
 import type { ReactNode } from "react";
 import { compareText } from "../format";
 
 export interface Column<T> {
   title: string;
-  /** Its name in `?sort=` and in filters such as `status:running`. Default: the title in lower case. */
+  /** The column's name in `?sort=` and in filters such as `status:running`. Default: the title in lower case. */
   id?: string;
-  /** Sorted and, unless it is a number, searched. Shown if there is no `cell`. */
+  /** The value for sorting and, unless it is a number, for filtering. It is also displayed if there is no `cell`. */
   value?: (row: T) => string | number | null | undefined;
   cell?: (row: T) => ReactNode;
-  /** Least width in pixels; default 120. */
+  /** The minimum width in pixels; default 120. */
   width?: number;
-  /** Its share of the spare width. If no column has one, all share it. */
+  /** The column's weight when spare width is distributed. If no column has a weight, all columns grow. */
   grow?: number;
-  /** Hidden if the table is too narrow; the highest number goes first. */
+  /** Allows the column to be hidden if the table is too narrow. Columns with higher numbers are hidden first. */
   optional?: number;
-  /** Never shown; only for filters. */
+  /** The column is never shown, but filters can use it. */
   hidden?: boolean;
   align?: "end";
   mono?: boolean;
@@ -26,16 +27,23 @@ export function idOf<T>(column: Column<T>): string {
   return column.id ?? column.title.toLowerCase().replaceAll(" ", "-");
 }
 
-/** Chooses the columns that fit into `available` pixels, and their widths. */
-export function layOut<T>(columns: Column<T>[], available: number) {
-  const least = (column: Column<T>) => column.width ?? 120;
-  const spare = () => available - shown.reduce((sum, column) => sum + least(column), 0);
-  let shown = columns.filter((column) => !column.hidden);
-  const optional = shown.filter((column) => column.optional).sort((a, b) => (b.optional ?? 0) - (a.optional ?? 0));
-  for (const dropped of optional) if (spare() < 0) shown = shown.filter((column) => column !== dropped);
-  const share = (column: Column<T>) => (shown.some(({ grow }) => grow) ? (column.grow ?? 0) : least(column));
-  const unit = Math.max(0, spare()) / shown.reduce((sum, column) => sum + share(column), 0);
-  return { shown, widths: shown.map((column) => Math.floor(least(column) + share(column) * unit)) };
+/** Chooses the columns that fit into `availableWidth` pixels, and their widths. */
+export function layOut<T>(columns: Column<T>[], availableWidth: number) {
+  const minWidthOf = (column: Column<T>) => column.width ?? 120;
+  const spareWidth = () => availableWidth - shownColumns.reduce((sum, column) => sum + minWidthOf(column), 0);
+  let shownColumns = columns.filter((column) => !column.hidden);
+  const optionalColumns = shownColumns
+    .filter((column) => column.optional)
+    .sort((a, b) => (b.optional ?? 0) - (a.optional ?? 0));
+  for (const candidate of optionalColumns)
+    if (spareWidth() < 0) shownColumns = shownColumns.filter((column) => column !== candidate);
+  const weightOf = (column: Column<T>) =>
+    shownColumns.some(({ grow }) => grow) ? (column.grow ?? 0) : minWidthOf(column);
+  const pixelsPerWeight = Math.max(0, spareWidth()) / shownColumns.reduce((sum, column) => sum + weightOf(column), 0);
+  return {
+    shownColumns,
+    widths: shownColumns.map((column) => Math.floor(minWidthOf(column) + weightOf(column) * pixelsPerWeight)),
+  };
 }
 
 /** `order` is a column's id, with `-` before it for descending order. Rows without a value come last. */
@@ -43,17 +51,17 @@ export function sortRows<T>(rows: readonly T[], columns: Column<T>[], order: str
   const sign = order.startsWith("-") ? -1 : 1;
   const value = columns.find((column) => idOf(column) === order.replace(/^-/, ""))?.value;
   if (!value) return rows;
-  const keyed = rows.map((row) => ({ row, key: value(row) ?? "" }));
-  keyed.sort(({ key: a }, { key: b }) => {
+  const keyedRows = rows.map((row) => ({ row, key: value(row) ?? "" }));
+  keyedRows.sort(({ key: a }, { key: b }) => {
     if (a === "" || b === "") return Number(a === "") - Number(b === "");
     return sign * (typeof a === "number" && typeof b === "number" ? a - b : compareText(String(a), String(b)));
   });
-  return keyed.map(({ row }) => row);
+  return keyedRows.map(({ row }) => row);
 }
 
 /**
- * Keeps the rows that match every word. `word` is a part of any text, `column:word` a part of that column,
- * `column=word` a whole word of it, and `-` before any of them excludes.
+ * Keeps the rows that match every word of the filter. `word` matches a substring of any column, `column:word` a
+ * substring of that column, and `column=word` a whole word in that column. A leading `-` negates the match.
  */
 export function filterRows<T>(rows: readonly T[], columns: Column<T>[], filter: string): readonly T[] {
   const tests = filter
@@ -61,21 +69,21 @@ export function filterRows<T>(rows: readonly T[], columns: Column<T>[], filter: 
     .split(/\s+/)
     .filter((word) => word && word !== "-")
     .map((word) => {
-      const excluded = word.startsWith("-");
-      const term = excluded ? word.slice(1) : word;
-      const [, id, operator, rest = ""] = /^([^:=]+)([:=])(.*)$/.exec(term) ?? [];
+      const isExcluded = word.startsWith("-");
+      const term = isExcluded ? word.slice(1) : word;
+      const [, id, operator, operand = ""] = /^([^:=]+)([:=])(.*)$/.exec(term) ?? [];
       // Without such a column, the colon belongs to the word, as in an IPv6 address.
-      const named = columns.find((column) => idOf(column) === id);
+      const namedColumn = columns.find((column) => idOf(column) === id);
       const matches = (row: T) => {
-        if (!named) return columns.some((column) => includes(column.value?.(row), term));
-        const text = String(named.value?.(row) ?? "");
-        return operator === "=" ? includes(` ${text} `, ` ${rest} `) : includes(text, rest);
+        if (!namedColumn) return columns.some((column) => containsText(column.value?.(row), term));
+        const text = String(namedColumn.value?.(row) ?? "");
+        return operator === "=" ? containsText(` ${text} `, ` ${operand} `) : containsText(text, operand);
       };
-      return (row: T) => matches(row) !== excluded;
+      return (row: T) => matches(row) !== isExcluded;
     });
   return tests.length > 0 ? rows.filter((row) => tests.every((test) => test(row))) : rows;
 }
 
-function includes(value: unknown, part: string): boolean {
+function containsText(value: unknown, part: string): boolean {
   return typeof value === "string" && value.toLowerCase().includes(part);
 }

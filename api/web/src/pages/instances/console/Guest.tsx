@@ -9,32 +9,38 @@ import type { View } from "./Viewer";
 const Terminal = lazy(() => import("./Terminal"));
 const Screen = lazy(() => import("./Screen"));
 
-/** Counts the starts of the guest that this page has seen, including one before it was opened. */
-function useStarts(status: string): number {
-  const [seen, setSeen] = useState({ starts: 0, up: false });
-  const up = status === "Running" || (status === "Frozen" && seen.up);
-  if (up !== seen.up) setSeen({ starts: seen.starts + Number(up), up });
-  return seen.starts;
+/**
+ * Counts how often the guest has started while this page was open. A guest that was already running counts as one
+ * start.
+ */
+function useStartCount(status: string): number {
+  const [previous, setPrevious] = useState({ startCount: 0, isUp: false });
+  const isUp = status === "Running" || (status === "Frozen" && previous.isUp);
+  if (isUp !== previous.isUp) setPrevious({ startCount: previous.startCount + Number(isUp), isUp });
+  return previous.startCount;
 }
 
-/** A terminal, text console or screen. It connects again after a start or a migration, and keeps its output after a stop. */
+/**
+ * A terminal, text console or screen of a guest. It reconnects after a start or a migration, and keeps its output after
+ * a stop.
+ */
 export function Guest({ instance, view }: { instance: InstanceRow; view: View }) {
   const { name, status, location } = instance;
-  const starts = useStarts(status);
-  const start = { action: status === "Frozen" ? resumeInstance : startInstance, target: instance };
-  if (starts === 0)
+  const startCount = useStartCount(status);
+  const startButtonProps = { action: status === "Frozen" ? resumeInstance : startInstance, target: instance };
+  if (startCount === 0)
     return (
       <Empty
         icon={PowerOff}
         title={`${name} is not running`}
-        action={<ActionButton {...start} variant="primary" withCommand />}
+        action={<ActionButton {...startButtonProps} variant="primary" withCommand />}
       />
     );
-  const key = `${starts} ${location}`;
+  const key = `${startCount} ${location}`;
   return (
     <>
       {status !== "Running" && (
-        <Notice action={<ActionButton {...start} compact />}>{`${name} is not running.`}</Notice>
+        <Notice action={<ActionButton {...startButtonProps} compact />}>{`${name} is not running.`}</Notice>
       )}
       {view === "screen" ? <Screen key={key} instance={instance} /> : <Terminal key={key} {...{ instance, view }} />}
     </>

@@ -1,32 +1,33 @@
+// The graphical console of a VM, through noVNC.
 import RFB from "@novnc/novnc";
 import { Keyboard } from "lucide-react";
 import { useCallback, useRef, useState } from "react";
 import { type InstanceRow, request, socketTarget } from "../../../api";
 import { Button, Dialog, TextField } from "../../../ui";
-import { openStreams, type Session, untilAborted, useSession } from "./session";
+import { onAbort, openStreams, type Session, useSession } from "./session";
 import { Viewer } from "./Viewer";
 
-const SHIFT = 0xffe1;
+const SHIFT_KEYSYM = 0xffe1;
 const KEYSYMS: Record<string, number> = { "\n": 0xff0d, "\t": 0xff09 };
-const SHIFTED = /[A-Z~!@#$%^&*()_+{}|:"<>?]/;
-const TYPABLE = /^[ -~\n\t]*$/;
-/** Milliseconds between keys. An emulated keyboard has a small buffer. */
-const PACE = 25;
+const SHIFTED_CHARACTERS = /[A-Z~!@#$%^&*()_+{}|:"<>?]/;
+const TYPABLE_TEXT = /^[ -~\n\t]*$/;
+/** Keys are sent slowly, because an emulated keyboard has a small buffer. */
+const KEY_INTERVAL_MS = 25;
 
-/** QEMU maps a symbol to a key of the US layout, but does not press Shift for it. */
-async function type(screen: RFB, text: string) {
+/** Sends text as key presses. QEMU maps a keysym to a key of the US layout, but does not press Shift for it. */
+async function typeText(screen: RFB, text: string) {
   for (const character of text) {
-    const shifted = SHIFTED.test(character);
-    if (shifted) screen.sendKey(SHIFT, null, true);
+    const needsShift = SHIFTED_CHARACTERS.test(character);
+    if (needsShift) screen.sendKey(SHIFT_KEYSYM, null, true);
     screen.sendKey(KEYSYMS[character] ?? character.charCodeAt(0), null);
-    if (shifted) screen.sendKey(SHIFT, null, false);
-    await new Promise((resolve) => setTimeout(resolve, PACE));
+    if (needsShift) screen.sendKey(SHIFT_KEYSYM, null, false);
+    await new Promise((resolve) => setTimeout(resolve, KEY_INTERVAL_MS));
   }
 }
 
 function TypeDialog({ onType, onClose }: { onType: (text: string) => void; onClose: () => void }) {
   const [text, setText] = useState("");
-  const error = TYPABLE.test(text) ? undefined : "Only ASCII characters can be typed";
+  const error = TYPABLE_TEXT.test(text) ? undefined : "Only ASCII characters can be typed";
   const submit = () => {
     if (error) return;
     onType(text);
@@ -53,12 +54,17 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
   const { name, project } = instance;
   const element = useRef<HTMLDivElement>(null);
   const [screen, setScreen] = useState<RFB>();
-  const [typing, setTyping] = useState(false);
+  const [isTypeDialogOpen, setIsTypeDialogOpen] = useState(false);
   const connect = useCallback(
     async ({ signal, force, onOpen, onEnd }: Session) => {
-      const start = request("post", "/1.0/instances/{name}/console", { name, project }, { type: "vnc", force });
-      const { data, control, operation } = await openStreams(start);
-      untilAborted(signal, () => control.close());
+      const consoleRequest = request(
+        "post",
+        "/1.0/instances/{name}/console",
+        { name, project },
+        { type: "vnc", force },
+      );
+      const { data, control, operation } = await openStreams(consoleRequest);
+      onAbort(signal, () => control.close());
       if (signal.aborted || !element.current) return;
       const { url, protocols } = socketTarget(data);
       const rfb = new RFB(element.current, url, { wsProtocols: protocols });
@@ -84,13 +90,15 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
   const command = ["console", name, "--type=vnc"];
   return (
     <Viewer {...{ instance, command }} view="screen" session={useSession(connect)} ref={element}>
-      <Button icon={Keyboard} disabled={disabled} onPress={() => setTyping(true)}>
+      <Button icon={Keyboard} disabled={disabled} onPress={() => setIsTypeDialogOpen(true)}>
         Type text
       </Button>
       <Button disabled={disabled} onPress={() => screen?.sendCtrlAltDel()}>
         Ctrl-Alt-Del
       </Button>
-      {typing && screen && <TypeDialog onType={(text) => type(screen, text)} onClose={() => setTyping(false)} />}
+      {isTypeDialogOpen && screen && (
+        <TypeDialog onType={(text) => typeText(screen, text)} onClose={() => setIsTypeDialogOpen(false)} />
+      )}
     </Viewer>
   );
 }

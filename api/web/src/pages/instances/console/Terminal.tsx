@@ -1,35 +1,41 @@
+// A terminal in the browser (xterm.js), connected to a shell in the guest or to its text console.
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal as Emulator } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
 import { useBlocker } from "@tanstack/react-router";
 import { useCallback, useRef, useState } from "react";
 import { fetchRaw, type InstanceRow, openSocket, request } from "../../../api";
-import { token } from "../../../ui";
-import { openStreams, type Session, untilAborted, useSession } from "./session";
+import { designToken } from "../../../ui";
+import { onAbort, openStreams, type Session, useSession } from "./session";
 import { Viewer } from "./Viewer";
 
-const SHELL = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash -l; exec sh -l"];
-/** The escape sequence with which a guest would make text a link. */
-const HYPERLINK = 8;
+const SHELL_COMMAND = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash -l; exec sh -l"];
+/**
+ * The number of the OSC escape sequence that creates a hyperlink. It is ignored, so that a guest cannot display links.
+ */
+const OSC_HYPERLINK = 8;
 
-/** The emulator has no add-on for the clipboard, and nothing listens for its title: a guest can set neither. */
-function emulate(element: HTMLElement, signal: AbortSignal): Emulator {
-  const theme = { background: token("screen"), foreground: token("screen-text") };
+/**
+ * A guest can set neither the clipboard nor the window title: the emulator has no clipboard add-on and no title
+ * listener.
+ */
+function createEmulator(element: HTMLElement, signal: AbortSignal): Emulator {
+  const theme = { background: designToken("screen"), foreground: designToken("screen-text") };
   const emulator = new Emulator({
-    fontFamily: token("mono"),
+    fontFamily: designToken("mono"),
     fontSize: 13,
     scrollback: 10_000,
     theme,
     minimumContrastRatio: 4.5,
   });
-  const fit = new FitAddon();
-  emulator.loadAddon(fit);
-  emulator.parser.registerOscHandler(HYPERLINK, () => true);
+  const fitAddon = new FitAddon();
+  emulator.loadAddon(fitAddon);
+  emulator.parser.registerOscHandler(OSC_HYPERLINK, () => true);
   emulator.open(element);
-  fit.fit();
-  const observer = new ResizeObserver(() => fit.fit());
+  fitAddon.fit();
+  const observer = new ResizeObserver(() => fitAddon.fit());
   observer.observe(element);
-  untilAborted(signal, () => {
+  onAbort(signal, () => {
     observer.disconnect();
     emulator.dispose();
   });
@@ -39,12 +45,13 @@ function emulate(element: HTMLElement, signal: AbortSignal): Emulator {
 async function attach(
   emulator: Emulator,
   params: { name: string; project: string },
-  serial: boolean,
+  isTextConsole: boolean,
   session: Session,
 ) {
   const { signal, force } = session;
-  if (serial) {
-    // Before input is connected: the emulator answers the queries in the log, and those answers would be typed.
+  if (isTextConsole) {
+    // Replay the log before connecting the input. The emulator answers terminal queries in the log, and the guest would
+    // receive those answers as typed text.
     const log = await fetchRaw(request("get", "/1.0/instances/{name}/console", params), signal).then(
       (response) => response.arrayBuffer(),
       () => new ArrayBuffer(0),
@@ -52,26 +59,26 @@ async function attach(
     await new Promise<void>((resolve) => emulator.write(new Uint8Array(log), resolve));
   }
   const size = { width: emulator.cols, height: emulator.rows };
-  const exec = {
-    command: SHELL,
+  const execOptions = {
+    command: SHELL_COMMAND,
     environment: { TERM: "xterm-256color" },
     interactive: true,
     "wait-for-websocket": true,
   };
   const { data, control, operation } = await openStreams(
-    serial
+    isTextConsole
       ? request("post", "/1.0/instances/{name}/console", params, { ...size, type: "console", force })
-      : request("post", "/1.0/instances/{name}/exec", params, { ...size, ...exec }),
+      : request("post", "/1.0/instances/{name}/exec", params, { ...size, ...execOptions }),
   );
   const socket = openSocket(data);
   const close = () => {
     socket.close();
     control.close();
   };
-  untilAborted(signal, close);
+  onAbort(signal, close);
   if (signal.aborted) return;
-  const write = (to: WebSocket, message: string | Uint8Array<ArrayBuffer>) =>
-    to.readyState === WebSocket.OPEN && to.send(message);
+  const write = (destination: WebSocket, message: string | Uint8Array<ArrayBuffer>) =>
+    destination.readyState === WebSocket.OPEN && destination.send(message);
   const resize = () => {
     const args = { width: String(emulator.cols), height: String(emulator.rows) };
     write(control, JSON.stringify({ command: "window-resize", args }));
@@ -100,20 +107,20 @@ async function attach(
 export default function Terminal({ instance, view }: { instance: InstanceRow; view: "terminal" | "console" }) {
   const { name, project } = instance;
   const element = useRef<HTMLDivElement>(null);
-  const [used, setUsed] = useState(false);
+  const [hasTyped, setHasTyped] = useState(false);
   const connect = useCallback(
     async (session: Session) => {
       if (!element.current) return;
-      const emulator = emulate(element.current, session.signal);
-      setUsed(false);
-      emulator.onKey(() => setUsed(true));
+      const emulator = createEmulator(element.current, session.signal);
+      setHasTyped(false);
+      emulator.onKey(() => setHasTyped(true));
       await attach(emulator, { name, project }, view === "console", session);
     },
     [name, project, view],
   );
   const session = useSession(connect);
   useBlocker({
-    disabled: !(view === "terminal" && used && session.state.phase === "connected"),
+    disabled: !(view === "terminal" && hasTyped && session.state.phase === "connected"),
     shouldBlockFn: ({ action }) =>
       action !== "REPLACE" && !window.confirm("Leave the terminal? This ends its programs."),
   });

@@ -7,8 +7,8 @@ import { Guest } from "./Guest";
 
 /** A terminal, text console or screen in a window of its own. */
 export default function WindowPage() {
-  const wanted = useParam("view");
-  const view = wanted === "screen" || wanted === "console" ? wanted : "terminal";
+  const viewParam = useParam("view");
+  const view = viewParam === "screen" || viewParam === "console" ? viewParam : "terminal";
   return (
     <WithInstance>
       {(instance) => (

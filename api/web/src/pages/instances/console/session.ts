@@ -1,3 +1,4 @@
+// The life cycle of a terminal, text console or screen session, which is an API operation with websockets.
 import { useEffect, useState } from "react";
 import { ApiError, type ApiRequest, finished, type Operation, openSocket, send } from "../../../api";
 
@@ -9,21 +10,21 @@ export interface Streams {
 }
 
 /** Starts an operation with streams, and opens its control stream, which must stay open during the session. */
-export async function openStreams(start: ApiRequest): Promise<Streams> {
-  const { operation } = await send(start);
+export async function openStreams(startRequest: ApiRequest): Promise<Streams> {
+  const { operation } = await send(startRequest);
   const secrets = operation?.metadata?.fds;
   if (!operation || !secrets) throw new ApiError("The server started no session");
-  const path = (stream: string) => `/1.0/operations/${operation.id}/websocket?secret=${secrets[stream]}`;
-  return { operation, data: path("0"), control: openSocket(path("control")) };
+  const streamPath = (stream: string) => `/1.0/operations/${operation.id}/websocket?secret=${secrets[stream]}`;
+  return { operation, data: streamPath("0"), control: openSocket(streamPath("control")) };
 }
 
 export interface Session {
   /** Aborted when the view is closed. */
   signal: AbortSignal;
-  /** Disconnects whoever has the console. */
+  /** Takes over the console from another client that is connected to it. */
   force: boolean;
   onOpen: () => void;
-  /** The streams have closed. The operation knows why. */
+  /** Called when the streams have closed. The operation's result gives the reason. */
   onEnd: (operation: Operation) => void;
 }
 
@@ -36,21 +37,21 @@ export function useSession(connect: (session: Session) => Promise<void>) {
   useEffect(() => {
     const controller = new AbortController();
     const { signal } = controller;
-    const report = (next: SessionState) => signal.aborted || setState(next);
-    const fail = (error: unknown) => report({ phase: "ended", error });
+    const reportState = (newState: SessionState) => signal.aborted || setState(newState);
+    const fail = (error: unknown) => reportState({ phase: "ended", error });
     const onEnd = (operation: Operation) => {
-      report({ phase: "ended" });
+      reportState({ phase: "ended" });
       if (!signal.aborted) finished(operation).catch(fail);
     };
-    report({ phase: "connecting" });
-    connect({ signal, force: attempt.force, onOpen: () => report({ phase: "connected" }), onEnd }).catch(fail);
+    reportState({ phase: "connecting" });
+    connect({ signal, force: attempt.force, onOpen: () => reportState({ phase: "connected" }), onEnd }).catch(fail);
     return () => controller.abort();
   }, [connect, attempt]);
   return { state, reconnect: (force: boolean) => setAttempt({ force }) };
 }
 
-/** Runs `release` when the signal is aborted, or now if it is already. */
-export function untilAborted(signal: AbortSignal, release: () => void) {
+/** Runs `release` when the signal is aborted, or at once if it has already been aborted. */
+export function onAbort(signal: AbortSignal, release: () => void) {
   if (signal.aborted) release();
   else signal.addEventListener("abort", release);
 }

@@ -1,3 +1,4 @@
+// The Backups tab of an instance: its scheduled backups and its exported backup files.
 import { Archive, Download } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../../actions";
 import { deleteBackupFile, exportInstance } from "../../../actions/catalog/instance-data";
@@ -5,16 +6,18 @@ import { backUpInstance, protectInstance } from "../../../actions/catalog/protec
 import { type InstanceRow, request, useAccess, useList } from "../../../api";
 import { Button, capitalize, Empty, Notice, Panel, Table, Time } from "../../../ui";
 import { StoredBackups } from "../../protection/StoredBackups";
-import { save } from "./save";
+import { saveDownload } from "./save";
 
 function BackupFiles({ instance }: { instance: InstanceRow }) {
   const { name, project } = instance;
   const files = useList("/1.0/instances/{name}/backups", { name, project });
-  const download = (backup: string) => (
+  const renderDownloadButton = (backup: string) => (
     <Button
       compact
       icon={Download}
-      onPress={() => save(request("get", "/1.0/instances/{name}/backups/{backup}/export", { name, backup, project }))}
+      onPress={() =>
+        saveDownload(request("get", "/1.0/instances/{name}/backups/{backup}/export", { name, backup, project }))
+      }
     >
       Download
     </Button>
@@ -30,7 +33,7 @@ function BackupFiles({ instance }: { instance: InstanceRow }) {
           { title: "Name", value: (row) => row.name, grow: 1 },
           { title: "Created", cell: (row) => <Time value={row.created_at} />, optional: 1 },
           { title: "Expires", cell: (row) => <Time value={row.expires_at} />, optional: 2 },
-          useAccess().can("guest", project) && { title: "File", cell: (row) => download(row.name) },
+          useAccess().can("guest", project) && { title: "File", cell: (row) => renderDownloadButton(row.name) },
         ]}
         menu={(row) => (
           <ActionMenu compact actions={[deleteBackupFile]} target={{ name: row.name, instance: name, project }} />
@@ -63,7 +66,7 @@ export function Backups({ instance }: { instance: InstanceRow }) {
       )}
       <Panel flush title={backup ? `Scheduled backups in ${backup.target}` : "Scheduled backups"} actions={actions}>
         {backup ? (
-          <StoredBackups store={backup.target} of={instance} />
+          <StoredBackups store={backup.target} instance={instance} />
         ) : (
           <Empty icon={Archive} title="No backup target is set">
             Scheduled backups are encrypted and incremental, and include attached volumes.

@@ -1,22 +1,27 @@
+// The Configuration and Devices tabs of an instance.
 import { type Inherited, ObjectEditor } from "../../../actions";
 import { hasGuest } from "../../../actions/catalog/instance";
 import { type InstanceRow, request, useList, useRequest } from "../../../api";
 import { CheckboxGroup, Loaded } from "../../../ui";
 import { Devices, type InheritedDevices } from "../Devices";
 
-const FIELDS = ["architecture", "description", "ephemeral", "profiles", "stateful", "config", "devices"];
+const EDITABLE_FIELDS = ["architecture", "description", "ephemeral", "profiles", "stateful", "config", "devices"];
 
-/** Reads an instance, and what its profiles give it. A later profile overrides an earlier one. */
+/**
+ * Reads an instance, and the keys and devices that it inherits from its profiles. A later profile overrides an earlier
+ * one.
+ */
 function useConfiguration({ name, project }: InstanceRow) {
   const source = request("get", "/1.0/instances/{name}", { name, project });
   const query = useRequest(source);
   const { data: profiles = [] } = useList("/1.0/profiles", { project });
   const keys: Inherited = {};
   const devices: InheritedDevices = {};
-  for (const from of query.data?.profiles ?? []) {
-    const profile = profiles.find((one) => one.name === from);
-    for (const [key, value] of Object.entries(profile?.config ?? {})) keys[key] = { value, from: `profile ${from}` };
-    for (const [device, keys] of Object.entries(profile?.devices ?? {})) devices[device] = { keys, from };
+  for (const profileName of query.data?.profiles ?? []) {
+    const profile = profiles.find((candidate) => candidate.name === profileName);
+    for (const [key, value] of Object.entries(profile?.config ?? {}))
+      keys[key] = { value, from: `profile ${profileName}` };
+    for (const [device, keys] of Object.entries(profile?.devices ?? {})) devices[device] = { keys, from: profileName };
   }
   return { source, query, keys, devices, profiles: profiles.map((profile) => profile.name) };
 }
@@ -31,7 +36,7 @@ export function Configuration({ instance }: { instance: InstanceRow }) {
       need="edit"
       entity="instance"
       noun={["config"]}
-      fields={FIELDS}
+      fields={EDITABLE_FIELDS}
       inherited={keys}
       instanceType={instance.type}
       running={hasGuest(instance)}
@@ -51,9 +56,9 @@ export function Configuration({ instance }: { instance: InstanceRow }) {
 
 export function InstanceDevices({ instance }: { instance: InstanceRow }) {
   const { source, query, devices: inherited } = useConfiguration(instance);
-  const owner = {
+  const parent = {
     kind: "instance",
-    owner: instance.name,
+    parentName: instance.name,
     project: instance.project,
     url: source.url,
   } as const;
@@ -61,7 +66,7 @@ export function InstanceDevices({ instance }: { instance: InstanceRow }) {
     <Loaded query={query}>
       {({ architecture, description, ephemeral, profiles, stateful, config, devices }) => {
         const document = { architecture, description, ephemeral, profiles, stateful, config, devices };
-        return <Devices owner={{ ...owner, document }} inherited={inherited} />;
+        return <Devices parent={{ ...parent, document }} inherited={inherited} />;
       }}
     </Loaded>
   );

@@ -1,3 +1,4 @@
+// The Files tab of an instance: a file browser for the guest or one of its snapshots.
 import { useQuery } from "@tanstack/react-query";
 import { Download, File, Folder, FolderOpen, Link2 } from "lucide-react";
 import { Fragment } from "react";
@@ -5,15 +6,18 @@ import { ActionButton, ActionMenu } from "../../../actions";
 import { createDirectory, deleteFile, joinPath, uploadFile } from "../../../actions/catalog/file";
 import { type ApiRequest, type InstanceRow, isDirectory, type Schema, urlOf, useRequest } from "../../../api";
 import { Badge, bytes, Empty, href, Link, Loaded, MenuItem, Table, Text, Time, useSearchParam } from "../../../ui";
-import { save } from "./save";
+import { saveDownload } from "./save";
 import { TextFile } from "./TextFile";
 
 type Entry = Schema<"FileEntry">;
 
 const ICONS: Record<string, typeof File> = { directory: Folder, symlink: Link2 };
 
-/** The files of the instance, or of the snapshot in the URL. */
-function useTree({ name, project }: InstanceRow) {
+/**
+ * Returns functions that build the API request (`source`) and the console link (`page`) for a file. They refer to the
+ * snapshot that the URL names, or else to the instance.
+ */
+function useFileLocations({ name, project }: InstanceRow) {
   const [snapshot] = useSearchParam("snapshot");
   const route = snapshot ? "/1.0/instances/{name}/snapshots/{snapshot}/files" : "/1.0/instances/{name}/files";
   return {
@@ -27,17 +31,17 @@ function useTree({ name, project }: InstanceRow) {
   };
 }
 
-function Path({ instance, path }: { instance: InstanceRow; path: string }) {
-  const { page, snapshot } = useTree(instance);
+function Breadcrumbs({ instance, path }: { instance: InstanceRow; path: string }) {
+  const { page, snapshot } = useFileLocations(instance);
   const names = path.split("/").filter(Boolean);
-  const steps = [instance.name, ...names].map((name, depth) => ({
+  const crumbs = [instance.name, ...names].map((name, depth) => ({
     name,
     directory: `/${names.slice(0, depth).join("/")}`,
   }));
   return (
     <nav className="row wrap mono" aria-label="Path">
       {snapshot && <Badge tone="info">{`Snapshot ${snapshot}`}</Badge>}
-      {steps.slice(0, -1).map(({ name, directory }) => (
+      {crumbs.slice(0, -1).map(({ name, directory }) => (
         <Fragment key={directory}>
           <Link to={page({ directory })}>{name}</Link>
           <span className="muted">/</span>
@@ -48,7 +52,7 @@ function Path({ instance, path }: { instance: InstanceRow; path: string }) {
   );
 }
 
-function Name({ entry }: { entry: Entry }) {
+function EntryName({ entry }: { entry: Entry }) {
   const Icon = ICONS[entry.type] ?? File;
   return (
     <span className="row">
@@ -61,10 +65,10 @@ function Name({ entry }: { entry: Entry }) {
 }
 
 function Directory({ instance, path }: { instance: InstanceRow; path: string }) {
-  const { source, page, snapshot } = useTree(instance);
+  const { source, page, snapshot } = useFileLocations(instance);
   const entries = useRequest(source<Entry[]>(path, true), { every: false });
   const onDone = () => entries.refetch();
-  const here = { name: path, instance: instance.name, project: instance.project, path };
+  const directoryTarget = { name: path, instance: instance.name, project: instance.project, path };
   const pathOf = (entry: Entry) => joinPath(path, entry.name);
   const pageOf = (entry: Entry) => {
     if (entry.type === "symlink") return page({ link: pathOf(entry) });
@@ -74,10 +78,10 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
     <>
       <div className="row wrap">
         <div className="grow">
-          <Path instance={instance} path={path} />
+          <Breadcrumbs instance={instance} path={path} />
         </div>
-        {!snapshot && <ActionButton action={{ ...createDirectory, onDone }} target={here} />}
-        {!snapshot && <ActionButton action={{ ...uploadFile, onDone }} target={here} />}
+        {!snapshot && <ActionButton action={{ ...createDirectory, onDone }} target={directoryTarget} />}
+        {!snapshot && <ActionButton action={{ ...uploadFile, onDone }} target={directoryTarget} />}
       </div>
       <Table
         fill
@@ -90,7 +94,7 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
           {
             title: "Name",
             value: (row) => `${row.type === "directory" ? " " : ""}${row.name}`,
-            cell: (row) => <Name entry={row} />,
+            cell: (row) => <EntryName entry={row} />,
             grow: 1,
           },
           {
@@ -113,10 +117,10 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
           <ActionMenu
             compact
             actions={[!snapshot && { ...deleteFile, onDone }]}
-            target={{ ...here, name: row.name, path: pathOf(row) }}
+            target={{ ...directoryTarget, name: row.name, path: pathOf(row) }}
           >
             {row.type === "file" && (
-              <MenuItem label="Download" icon={Download} onAction={() => save(source(pathOf(row)))} />
+              <MenuItem label="Download" icon={Download} onAction={() => saveDownload(source(pathOf(row)))} />
             )}
           </ActionMenu>
         )}
@@ -126,21 +130,21 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
   );
 }
 
-function Contents({ instance, path }: { instance: InstanceRow; path: string }) {
-  const { source } = useTree(instance);
+function FileContents({ instance, path }: { instance: InstanceRow; path: string }) {
+  const { source } = useFileLocations(instance);
   return (
     <TextFile source={source(path)} label={`Contents of ${path}`}>
-      <Path instance={instance} path={path} />
+      <Breadcrumbs instance={instance} path={path} />
     </TextFile>
   );
 }
 
-/** What a symbolic link leads to in the guest. */
+/** Shows the directory or file that a symbolic link in the guest points to. */
 function LinkTarget({ instance, path }: { instance: InstanceRow; path: string }) {
-  const source = useTree(instance).source(path);
+  const source = useFileLocations(instance).source(path);
   const query = useQuery({
     queryKey: [source.url, "type"],
-    queryFn: async ({ signal }) => ({ View: (await isDirectory(source, signal)) ? Directory : Contents }),
+    queryFn: async ({ signal }) => ({ View: (await isDirectory(source, signal)) ? Directory : FileContents }),
     refetchInterval: false,
     refetchOnWindowFocus: false,
     gcTime: 0,
@@ -148,7 +152,7 @@ function LinkTarget({ instance, path }: { instance: InstanceRow; path: string })
   });
   return (
     <>
-      {!query.data && <Path instance={instance} path={path} />}
+      {!query.data && <Breadcrumbs instance={instance} path={path} />}
       <Loaded query={query}>{({ View }) => <View instance={instance} path={path} />}</Loaded>
     </>
   );
@@ -159,6 +163,6 @@ export function Files({ instance }: { instance: InstanceRow }) {
   const [file] = useSearchParam("file");
   const [link] = useSearchParam("link");
   if (link) return <LinkTarget key={link} instance={instance} path={link} />;
-  if (file) return <Contents instance={instance} path={file} />;
+  if (file) return <FileContents instance={instance} path={file} />;
   return <Directory key={directory} instance={instance} path={directory} />;
 }

@@ -1,29 +1,30 @@
+// The Logs tab of an instance: its console output and its log files.
 import { type InstanceRow, request, useGet } from "../../../api";
 import { Select, useSearchParam } from "../../../ui";
 import { TextFile } from "./TextFile";
 
-const CONSOLE = "console";
+const CONSOLE_LOG = "console";
 
-/** A console log has colours and cursor movements, which would be shown as escapes. */
-function plain(text: string): string {
-  // biome-ignore lint/suspicious/noControlCharactersInRegex: these are what is removed
+/** Removes the colour and cursor sequences of a console log, which would otherwise be displayed as escapes. */
+function stripTerminalCodes(text: string): string {
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: the pattern must match control characters
   return text.replace(/\u001b(\[[0-?]*[ -/]*[@-~]|[0-~])|[\r\0]/g, "");
 }
 
 export function Logs({ instance: { name, project } }: { instance: InstanceRow }) {
-  const [file, setFile] = useSearchParam("log", CONSOLE);
+  const [file, setFile] = useSearchParam("log", CONSOLE_LOG);
   const { data = [] } = useGet("/1.0/instances/{name}/logs", { name, project }, { every: false });
   const files = data.map((url) => decodeURIComponent(url.replace(/\?.*/, "").replace(/.*\//, "")));
   const source =
-    file === CONSOLE
+    file === CONSOLE_LOG
       ? request("get", "/1.0/instances/{name}/console", { name, project })
       : request("get", "/1.0/instances/{name}/logs/{file}", { name, project, file });
   return (
-    <TextFile source={source} label={`Log ${file}`} clean={file === CONSOLE ? plain : undefined}>
+    <TextFile source={source} label={`Log ${file}`} clean={file === CONSOLE_LOG ? stripTerminalCodes : undefined}>
       <Select
         label="Log"
         hideLabel
-        options={[{ value: CONSOLE, label: "Console output" }, ...files]}
+        options={[{ value: CONSOLE_LOG, label: "Console output" }, ...files]}
         value={file}
         onChange={setFile}
       />

@@ -1,3 +1,4 @@
+// The Snapshots tab of an instance.
 import { Camera, FolderOpen } from "lucide-react";
 import { ActionButton, ActionMenu, BulkActions } from "../../../actions";
 import { snapshotInstance } from "../../../actions/catalog/instance";
@@ -22,7 +23,7 @@ export function Snapshots({ instance }: { instance: InstanceRow }) {
     instance: name,
     project,
     stateful: snapshot.stateful,
-    volumes: Object.values(snapshot.expanded_devices).some(({ pool, source }) => pool && source),
+    hasVolumes: Object.values(snapshot.expanded_devices).some(({ pool, source }) => pool && source),
   });
   const browse = (snapshot: string) => navigate(href(["instances", name], { project, tab: "files", snapshot }));
   return (

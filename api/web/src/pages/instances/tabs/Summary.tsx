@@ -1,3 +1,4 @@
+// The Summary tab of an instance: details, addresses, placement, resources and usage graphs.
 import { Fragment } from "react";
 import { ActionButton } from "../../../actions";
 import { cancelMove } from "../../../actions/catalog/move";
@@ -23,10 +24,10 @@ import {
 import { History } from "../../history/History";
 import { VerdictStatus } from "../../protection/VerdictStatus";
 
-type Full = Schema<"InstanceFull">;
-type Props = { instance: InstanceRow; full: Full };
+type InstanceFull = Schema<"InstanceFull">;
+type Props = { instance: InstanceRow; details: InstanceFull };
 
-const PHASES: Record<string, string> = {
+const MIGRATION_PHASE_LABELS: Record<string, string> = {
   waiting: "Waiting for a member",
   copying: "Copying",
   stopping: "Stopping the guest",
@@ -35,55 +36,63 @@ const PHASES: Record<string, string> = {
 
 function Migration({ instance }: { instance: InstanceRow }) {
   const { name, project, location, moving_to } = instance;
-  // From the list: the migration itself would be "not found" when it ends.
-  const data = useList("/1.0/migrations", { project }, { every: 1000 }).data?.find((one) => one.instance === name);
+  // Read the list, because a request for the single migration would fail with "not found" once it ends.
+  const migration = useList("/1.0/migrations", { project }, { every: 1000 }).data?.find(
+    (candidate) => candidate.instance === name,
+  );
   return (
     <Notice
       title={`Migrating from ${location} to ${moving_to || "another member"}`}
       action={<ActionButton compact action={cancelMove} target={instance} />}
     >
-      {data && <Progress text={[PHASES[data.status] ?? data.status, data.progress].filter(Boolean).join(": ")} />}
+      {migration && (
+        <Progress
+          text={[MIGRATION_PHASE_LABELS[migration.status] ?? migration.status, migration.progress]
+            .filter(Boolean)
+            .join(": ")}
+        />
+      )}
     </Notice>
   );
 }
 
-function Details({ instance, full }: Props) {
+function Details({ instance, details }: Props) {
   const { project, status, tags } = instance;
-  const profiles = full.profiles.map((name, index) => (
+  const profiles = details.profiles.map((name, index) => (
     <Fragment key={name}>
       {index > 0 && ", "}
       <Link to={href(["profiles", name], { project })}>{name}</Link>
     </Fragment>
   ));
-  const system = full.state.os_info;
+  const osInfo = details.state.os_info;
   return (
     <Panel title="Details">
       <Facts
         items={[
           ["Project", project],
           ["Image", instance.image],
-          system && ["System", `${system.os} ${system.os_version}, kernel ${system.kernel_version}`],
-          ["Architecture", full.architecture],
+          osInfo && ["System", `${osInfo.os} ${osInfo.os_version}, kernel ${osInfo.kernel_version}`],
+          ["Architecture", details.architecture],
           ["Profiles", profiles.length > 0 && profiles],
           tags.length > 0 && ["Tags", tags.join(", ")],
-          ["Created", <Time key="created" value={full.created_at} />],
-          status !== "Stopped" && ["Started", <Time key="started" value={full.state.started_at} />],
+          ["Created", <Time key="created" value={details.created_at} />],
+          status !== "Stopped" && ["Started", <Time key="started" value={details.state.started_at} />],
         ]}
       />
     </Panel>
   );
 }
 
-function Resources({ instance: { usage, limits_cpu, limits_memory }, full: { state, expanded_devices } }: Props) {
-  const root = Object.entries(expanded_devices).find(([, device]) => device.path === "/");
-  const disk = state.disk[root?.[0] ?? ""];
+function Resources({ instance: { usage, limits_cpu, limits_memory }, details: { state, expanded_devices } }: Props) {
+  const rootDevice = Object.entries(expanded_devices).find(([, device]) => device.path === "/");
+  const disk = state.disk[rootDevice?.[0] ?? ""];
   return (
     <Panel title="Resources">
       <Facts
         items={[
           ["CPUs", limits_cpu || "Default"],
           ["Memory limit", limits_memory || "Default"],
-          ["Root disk", root && `${root[1].size ?? "Default size"} in pool ${root[1].pool}`],
+          ["Root disk", rootDevice && `${rootDevice[1].size ?? "Default size"} in pool ${rootDevice[1].pool}`],
           state.processes > 0 && ["Processes", count(state.processes)],
         ]}
       />
@@ -95,9 +104,9 @@ function Resources({ instance: { usage, limits_cpu, limits_memory }, full: { sta
   );
 }
 
-function Addresses({ full }: Props) {
-  const interfaces = Object.entries(full.state.network).filter(([, { type }]) => type !== "loopback");
-  const addresses = ({ addresses, hwaddr }: Schema<"Interface">) => (
+function Addresses({ details }: Props) {
+  const interfaces = Object.entries(details.state.network).filter(([, { type }]) => type !== "loopback");
+  const renderAddresses = ({ addresses, hwaddr }: Schema<"Interface">) => (
     <div className="stack tight">
       {addresses
         .filter(({ scope }) => scope === "global")
@@ -115,31 +124,33 @@ function Addresses({ full }: Props) {
   return (
     <Panel title="Addresses">
       {interfaces.length > 0 ? (
-        <Facts items={interfaces.map(([name, one]) => [name, addresses(one)])} />
+        <Facts items={interfaces.map(([name, nic]) => [name, renderAddresses(nic)])} />
       ) : (
         <p className="muted">
-          {full.status === "Running" ? "The guest reports no interface." : "Addresses are shown while the guest runs."}
+          {details.status === "Running"
+            ? "The guest reports no interface."
+            : "Addresses are shown while the guest runs."}
         </p>
       )}
     </Panel>
   );
 }
 
-function Placement({ instance, full: { placement } }: Props) {
+function Placement({ instance, details: { placement } }: Props) {
   const { location, standbys, backup, protection, usage } = instance;
-  const age = usage?.standby_age;
+  const ageSeconds = usage?.standby_age;
   const member = useAccess().can("inspect") ? <Link to={href(["members", location])}>{location}</Link> : location;
-  const why = placement && [placement.message, placement.reason].filter(Boolean).join(": ");
+  const placementReason = placement && [placement.message, placement.reason].filter(Boolean).join(": ");
   return (
     <Panel title="Placement and protection">
       <Facts
         items={[
           location !== "none" && ["Member", member],
-          location !== "none" && why && ["Why here", why],
+          location !== "none" && placementReason && ["Why here", placementReason],
           ["Failover", <VerdictStatus key="failover" explained verdict={protection.failover} />],
           ["Standby copy", <VerdictStatus key="standby" explained verdict={protection.standby} />],
           standbys.length > 0 && ["Copies on", standbys.join(", ")],
-          typeof age === "number" && ["Age of the copy", duration(age)],
+          typeof ageSeconds === "number" && ["Age of the copy", duration(ageSeconds)],
           ["Backup", <VerdictStatus key="backup" explained verdict={protection.backup} />],
           backup && ["Last good backup", <Time key="time" value={backup.last_success} />],
         ]}
@@ -150,12 +161,12 @@ function Placement({ instance, full: { placement } }: Props) {
 
 export function Summary({ instance }: { instance: InstanceRow }) {
   const { name, project, error } = instance;
-  const query = useRequest<Full>(
+  const query = useRequest<InstanceFull>(
     { method: "get", url: urlOf("/1.0/instances/{name}", { name, project, recursion: 1 }) },
     { every: 10_000 },
   );
-  const full = query.data;
-  const warnings = [...(full?.state.standby_warnings ?? []), full?.backup_warning ?? ""].filter(Boolean);
+  const details = query.data;
+  const warnings = [...(details?.state.standby_warnings ?? []), details?.backup_warning ?? ""].filter(Boolean);
   return (
     <>
       {error && <Notice tone={instance.status === "Error" ? "bad" : "warning"}>{capitalize(error)}</Notice>}
@@ -166,15 +177,15 @@ export function Summary({ instance }: { instance: InstanceRow }) {
         </Notice>
       ))}
       <Loaded query={query}>
-        {(full) => (
+        {(details) => (
           <Columns min={420}>
             <div className="stack">
-              <Details instance={instance} full={full} />
-              <Addresses instance={instance} full={full} />
+              <Details instance={instance} details={details} />
+              <Addresses instance={instance} details={details} />
             </div>
             <div className="stack">
-              <Placement instance={instance} full={full} />
-              <Resources instance={instance} full={full} />
+              <Placement instance={instance} details={details} />
+              <Resources instance={instance} details={details} />
             </div>
           </Columns>
         )}

@@ -3,18 +3,21 @@ import { Download, FileQuestion, RefreshCw } from "lucide-react";
 import type { ReactNode } from "react";
 import { type ApiRequest, readText } from "../../../api";
 import { Button, Empty, Loaded, Notice, TextBlock } from "../../../ui";
-import { save } from "./save";
+import { saveDownload } from "./save";
 
 interface TextFileProps {
   source: ApiRequest;
   label: string;
   /** Applied to the text before it is shown. */
   clean?: ((text: string) => string) | undefined;
-  /** Before the buttons. */
+  /** Rendered in the toolbar, before the buttons. */
   children: ReactNode;
 }
 
-/** The first MiB of a file or a log. It is read only on request, as each read is audited. */
+/**
+ * Shows the first MiB of a file or a log. It is not refreshed automatically, because each read is recorded in the audit
+ * log.
+ */
 export function TextFile({ source, label, clean = String, children }: TextFileProps) {
   const query = useQuery({
     queryKey: [source.url, "text"],
@@ -24,7 +27,7 @@ export function TextFile({ source, label, clean = String, children }: TextFilePr
     gcTime: 0,
     meta: { once: true },
   });
-  const content = (text: string) => {
+  const renderContent = (text: string) => {
     if (text === "") return <Empty icon={FileQuestion} title="The file is empty" />;
     if (text.includes("\0"))
       return (
@@ -43,12 +46,12 @@ export function TextFile({ source, label, clean = String, children }: TextFilePr
       <div className="row wrap">
         <div className="row grow">{children}</div>
         <Button icon={RefreshCw} label="Read again" onPress={() => query.refetch()} />
-        <Button icon={Download} onPress={() => save(source)}>
+        <Button icon={Download} onPress={() => saveDownload(source)}>
           Download
         </Button>
       </div>
       {query.data?.truncated && <Notice>Only the first MiB is shown.</Notice>}
-      <Loaded query={query}>{({ text }) => content(clean(text))}</Loaded>
+      <Loaded query={query}>{({ text }) => renderContent(clean(text))}</Loaded>
     </>
   );
 }

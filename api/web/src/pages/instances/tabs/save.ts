@@ -1,7 +1,7 @@
 import { type ApiRequest, download } from "../../../api";
 import { notify } from "../../../ui";
 
-/** Starts a download, and reports a refusal. */
-export function save(source: ApiRequest) {
+/** Starts a download, and shows a notification if the server refuses it. */
+export function saveDownload(source: ApiRequest) {
   download(source).catch((error) => notify("The download failed", error));
 }
