@@ -13,7 +13,10 @@ pub enum PortError {
     Conflict(String),
     #[error("Instance is not running")]
     NotRunning,
-    /// Another member or the quorum is currently unreachable.
+    /// This member cannot reach a leader that has a quorum.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// Another member is currently unreachable.
     #[error("{0}")]
     Unavailable(String),
     /// No space left at the destination.

@@ -15,8 +15,8 @@ pub enum Error {
     #[error("{0}")]
     Refused(String),
     /// The request would exceed the project limit with this configuration key.
-    #[error("{key}: {why}")]
-    LimitReached { key: String, why: String },
+    #[error("{message}")]
+    LimitReached { key: String, message: String },
     #[error("This console is already connected. Force is required to take it over.")]
     ConsoleInUse,
     #[error("not authorized")]
@@ -64,6 +64,19 @@ impl Error {
     /// Creates an error for an unacceptable field.
     pub fn invalid(field: impl Into<String>, why: impl ToString) -> Self {
         Error::Invalid { field: field.into(), why: why.to_string() }
+    }
+
+    /// Creates the refusal by the project limit with this configuration key.
+    pub(crate) fn limit_reached(key: String, why: &str) -> Self {
+        Error::LimitReached { message: format!("{key}: {why}"), key }
+    }
+
+    /// Returns the refusal of a request of which one step has failed with this error. A reached limit remains its cause.
+    pub(crate) fn to_refusal(&self, message: String) -> Self {
+        match self {
+            Error::LimitReached { key, .. } => Error::LimitReached { key: key.clone(), message },
+            _ => Error::Refused(message),
+        }
     }
 
     /// Returns the cause that clients can act on, if the status code is not enough for that.
@@ -116,7 +129,7 @@ impl From<Rejected> for Error {
                 Some(remedy) => Error::Invalid { field, why: format!("{why}; {remedy}") },
                 None => Error::Invalid { field, why },
             },
-            Rejected::LimitReached { key, why } => Error::LimitReached { key, why },
+            Rejected::LimitReached { key, why } => Error::limit_reached(key, &why),
             Rejected::Stale(_) | Rejected::FeatureLevel { .. } => Error::Unavailable(rejected.to_string()),
             Rejected::Token(_) => Error::Forbidden(rejected.to_string()),
         }
@@ -151,6 +164,7 @@ impl From<PortError> for Error {
             PortError::Invalid(why) => Error::Refused(why),
             PortError::Conflict(why) => Error::Conflict(why),
             PortError::NotRunning => Error::Refused("Instance is not running".into()),
+            PortError::NoQuorum(why) => Error::NoQuorum(why),
             PortError::Unavailable(why) => Error::Unavailable(why),
             PortError::NoSpace(why) => Error::NoSpace(why),
             PortError::Internal(why) => Error::Internal(why),
@@ -177,6 +191,14 @@ mod tests {
         assert_eq!(Error::from(PortError::NotRunning).to_string(), "Instance is not running");
         let template = || PortError::NotFound("Template".into());
         assert_eq!([template().to_string(), Error::from(template()).to_string()], ["Template not found"; 2]);
+    }
+
+    #[test]
+    fn a_reached_limit_remains_the_cause_of_a_larger_request() {
+        let error = Error::from(Rejected::LimitReached { key: "limits.disk".into(), why: "too large".into() });
+        let refusal = error.to_refusal(format!("cannot copy the volume: {error}"));
+        assert_eq!(refusal.to_string(), "cannot copy the volume: limits.disk: too large");
+        assert_eq!(refusal.typed_cause(), Some(ErrorCause::LimitReached { key: "limits.disk".into() }));
     }
 
     #[test]

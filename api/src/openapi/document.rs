@@ -40,8 +40,8 @@ impl Schemas {
         let mut requests = Value::Object(requests);
         remove_defaults(&mut requests);
         refer_to_input_schemas(&mut requests, &shared_names);
-        for operation in paths.as_object_mut().into_iter().flat_map(|p| p.values_mut()).flat_map(Value::as_object_mut) {
-            for body in operation.values_mut().filter_map(|o| o.get_mut("requestBody")) {
+        for path_item in paths.as_object_mut().into_iter().flat_map(|p| p.values_mut()).flat_map(Value::as_object_mut) {
+            for body in path_item.values_mut().filter_map(|operation| operation.get_mut("requestBody")) {
                 refer_to_input_schemas(body, &shared_names);
             }
         }

@@ -183,7 +183,8 @@ impl Membership for NodeMembership {
         match self.raft.propose(Command::Member(MemberCommand::Remove { id: node, force })).await {
             Ok(_) => Ok(()),
             Err(ProposeError::Rejected(why)) => Err(PortError::Conflict(why.to_string())),
-            Err(error) => Err(PortError::Unavailable(error.to_string())),
+            Err(error @ ProposeError::Storage(_)) => Err(PortError::Unavailable(error.to_string())),
+            Err(error) => Err(PortError::NoQuorum(error.to_string())),
         }
     }
 

@@ -99,7 +99,9 @@ pub(super) fn start_verification(
         let verified = Verified { at: clock::now(), what: backup_label.clone(), failed: error_message };
         call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
             .await?;
-        outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {backup_label}: {error}")))
+        outcome
+            .map(|()| Map::new())
+            .map_err(|error| error.to_refusal(format!("cannot restore {backup_label}: {error}")))
     })
 }
 

@@ -119,7 +119,7 @@ async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &Ope
     let no_capacity_error =
         |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, target.name));
     check_member(&view, &call.member_loads(), &Request::of(&view, instance), target.id).map_err(no_capacity_error)?;
-    let move_error = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
+    let move_error = |why: Error| why.to_refusal(format!("{}: {why}", instance.name));
     migrate::move_running(call, instance, target.id, handle).await.map_err(move_error)?;
     Ok(true)
 }

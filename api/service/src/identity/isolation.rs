@@ -35,7 +35,7 @@ async fn is_isolated(cluster: &dyn Cluster) -> bool {
 /// The member has had no leader for too long.
 pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
     if is_isolated(cluster).await {
-        return Err(Error::Unavailable(
+        return Err(Error::NoQuorum(
             "this member has no contact with a leader, so it cannot check your rights: use another member, or the Unix \
              socket of this one"
                 .into(),

@@ -289,7 +289,7 @@ async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
 
 fn copy_error(volume: &CustomVolume, error: &Error) -> Error {
     let CustomVolume { pool, name, .. } = volume;
-    Error::Refused(format!(
+    error.to_refusal(format!(
         "cannot copy storage volume {pool}/{name}: {error} (`--device DEVICE,type=none` copies the instance without it)"
     ))
 }
@@ -367,8 +367,7 @@ pub(super) async fn refresh_copied_volumes(
         let Some(source_volume) = source_volumes.iter().find(|source_volume| Some(source_volume.id) == origin) else {
             continue;
         };
-        let owner_name =
-            |volume: &CustomVolume| view.members.get(&volume.owner).map(|owner_name| owner_name.name.to_string());
+        let owner_name = |volume: &CustomVolume| view.members.get(&volume.owner).map(|owner| owner.name.to_string());
         let body = basalt_types::volume::Post {
             name: copy_volume.name.to_string(),
             source: basalt_types::volume::Source {

@@ -127,9 +127,9 @@ impl IdMaps {
         let other_instances: Vec<&Instance> =
             view.assigned_to(member).filter(|other| other.id != instance.id).collect();
         let recorded_ranges = other_instances.iter().filter_map(|other| Some((other.id, recorded_range(other)?)));
-        let unrecorded_ranges =
+        let other_chosen_ranges =
             chosen_ranges.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
-        let ranges: Vec<(InstanceId, IdMap)> = recorded_ranges.chain(unrecorded_ranges).collect();
+        let ranges: Vec<(InstanceId, IdMap)> = recorded_ranges.chain(other_chosen_ranges).collect();
         let find_conflicting_user = |range: IdMap| {
             let is_used = |id: &InstanceId| view.instances.get(id).is_some_and(is_in_use);
             let (id, _) = ranges.iter().find(|(id, other)| ranges_overlap(range, *other) && is_used(id))?;

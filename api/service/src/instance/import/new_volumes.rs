@@ -272,7 +272,9 @@ fn redirect_devices<'a>(
 pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, alternative_command: &str) -> Error {
     let AttachedVolume { pool, name, devices, .. } = volume;
     let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();
-    Error::Refused(format!("storage volume {pool}/{name}{device}: {error} (`{alternative_command}` omits the volumes)"))
+    error.to_refusal(format!(
+        "storage volume {pool}/{name}{device}: {error} (`{alternative_command}` omits the volumes)"
+    ))
 }
 
 /// Deletes the volumes of a failed restore or copy. Returns `error`, extended by the names of the volumes that could
@@ -282,7 +284,7 @@ pub(crate) async fn delete_after_failure(call: &Call, volumes: &[VolumeId], mut 
         if let Err(why) = delete_and_wait(call, &[*id]).await
             && let Some(CustomVolume { pool, name, .. }) = call.latest_view().volumes.get(id)
         {
-            error = Error::Refused(format!("{error}; cannot delete the new storage volume {pool}/{name}: {why}"));
+            error = error.to_refusal(format!("{error}; cannot delete the new storage volume {pool}/{name}: {why}"));
         }
     }
     error

@@ -2,16 +2,7 @@ import { ExternalLink, RefreshCw } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, type Ref, useRef } from "react";
 import { shell } from "../../../actions";
 import { hasCause, type InstanceRow } from "../../../api";
-import {
-  Button,
-  Command,
-  capitalize,
-  currentPath,
-  ErrorNotice,
-  href,
-  resolveHref,
-  Status,
-} from "../../../ui";
+import { Button, Command, capitalize, currentPath, ErrorNotice, href, resolveHref, Status } from "../../../ui";
 import type { useSession } from "./session";
 import "./console.css";
 
