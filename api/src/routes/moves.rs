@@ -29,6 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
+    // The unsettled instances are those without an owner, moving, or being evacuated.
     let visible_instances = call.view.instances.unsettled().filter(|instance| projects.contains(&instance.project));
     let moves: Vec<(&Instance, &Move)> = visible_instances.filter_map(|i| Some((i, i.placement.moving()?))).collect();
     if call.recursion() == 0 {

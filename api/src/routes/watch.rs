@@ -55,13 +55,14 @@ async fn watch(call: HttpCall) -> Reply {
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
     let listener = call.api.instance_table.listen(&call)?;
-    let lease = call.rights_lease();
+    // Ends the stream when the caller loses its rights.
+    let rights_lease = call.rights_lease();
     let shutdown = call.tasks.spawner.shutdown().clone();
     Ok(upgrade.max_message_size(MAX_RECEIVED_BYTES).max_frame_size(MAX_RECEIVED_BYTES).on_upgrade(
         move |socket| async move {
             tokio::select! {
                 biased;
-                () = lease.wait_until_ended() => {}
+                () = rights_lease.wait_until_ended() => {}
                 () = shutdown.cancelled() => {}
                 () = stream_changes(socket, listener) => {}
             }

@@ -10,6 +10,7 @@
 
 mod packet;
 mod ruleset;
+// Converts the output of `iptables-save` to nft's JSON format.
 mod saved;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,7 @@ pub(crate) async fn find_blocked_bridges(
         let uplinks = [default_interface(ipv4, 0, [1, 7]), default_interface(ipv6, 9, [0, 1])];
         let tunnel_problem = underlay.and_then(|underlay| describe_blocked_tunnel(&ruleset, &underlay));
         let describe_blockage = |bridge: &BridgeSpec| {
+            // A bridge with a `span` extends to other hosts through VXLAN tunnels.
             let tunnel_problem = if bridge.span.is_some() { tunnel_problem.clone() } else { None };
             let problems: Vec<String> =
                 describe_blocking_tables(&ruleset, bridge, uplinks).into_iter().chain(tunnel_problem).collect();

@@ -27,6 +27,7 @@ fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
         for entry in std::fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
             let path = parent.join(entry.file_name());
+            // A VM's start regenerates these files, so they are not saved.
             let is_generated = parent == Path::new(STATE_DIRECTORY)
                 && VM_GENERATED_FILES.iter().any(|name| entry.file_name() == *name);
             let metadata = match entry.metadata() {

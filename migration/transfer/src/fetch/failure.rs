@@ -28,6 +28,7 @@ pub(super) fn is_busy(error: &Error) -> bool {
 /// that is gone or has another epoch.
 pub(super) fn may_be_incompatible(error: &Error) -> bool {
     let is_epoch_mismatch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
+    // `ErrorKind::Host` means that a system call or a command on the host failed.
     matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch_mismatch
 }
 

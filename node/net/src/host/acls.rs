@@ -11,6 +11,7 @@ use crate::state::StateDirectory;
 use crate::table::Table;
 use crate::{BridgeAcls, Error, IfName, netlink, sysctl};
 
+/// The nftables families in which a bridge has a table for its access lists.
 const FAMILIES: [&str; 2] = ["inet", "bridge"];
 
 impl Host {

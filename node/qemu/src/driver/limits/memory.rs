@@ -83,14 +83,14 @@ impl QemuDriver {
         };
         let device = request.await.map_err(qmp_error(id, STEP))?;
         let mut reason_prefix = "";
-        let mut when_text = "at";
+        let mut time_phrase = "at";
         if let Some(device) = device {
             // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
             if target.hotplugged > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
                 target.hotplugged = device.size;
                 // The change is retried, and may succeed once the guest has booted.
                 reason_prefix = "its agent is not responding: ";
-                when_text = "soon, or at";
+                time_phrase = "soon, or at";
             }
             if target.hotplugged != device.requested_size {
                 let path = format!("/machine/peripheral/{VIRTIO_MEM_ID}");
@@ -100,7 +100,7 @@ impl QemuDriver {
             }
         }
         let deferral_message = (!target.is_reached(limit_bytes))
-            .then(|| format!("{reason_prefix}the VM gets {} MiB {when_text} its next start", limit_bytes >> 20));
+            .then(|| format!("{reason_prefix}the VM gets {} MiB {time_phrase} its next start", limit_bytes >> 20));
         Ok(PendingResize { target, deferral_message })
     }
 

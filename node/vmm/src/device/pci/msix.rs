@@ -13,6 +13,7 @@ const MASK_OFFSET: usize = 12;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Msix {
+    /// The upper byte of the message control register.
     control: u8,
     /// Each entry, and whether it has an interrupt that waits until it is unmasked.
     entries: Vec<([u8; ENTRY_BYTES], bool)>,
