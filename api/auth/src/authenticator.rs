@@ -30,7 +30,7 @@ pub struct Authenticator {
 struct MemoryStore {
     /// The logins and links, in the same structure as in the replicated state, so that the same commands apply.
     access: Access,
-    /// Dropping an entry ends the open streams of its login.
+    /// The channels of `watch_memory_login`. Dropping one ends the open streams of its login.
     login_watchers: BTreeMap<LoginId, watch::Sender<()>>,
 }
 

@@ -21,6 +21,7 @@ pub enum Unbridged {
     Routed,
 }
 
+/// Makes the nftables table hold the rules for exactly these interfaces.
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &StateDirectory,

@@ -45,7 +45,8 @@ impl<'a> ActualRows<'a> {
         }
     }
 
-    /// Adds a row if it is ours. The leader marker is skipped, because it is not part of any network.
+    /// Adds a row if it is ours, and keeps an untagged row for `adopt`. The row that marks the cluster's leader
+    /// (`MARKER_KEY`) is skipped, because it is not part of any network.
     pub fn add(&mut self, table: Table, uuid: Uuid, columns: &'a Row) {
         let actual_row = ActualRow { uuid, columns };
         let Some(ids) = columns.get("external_ids") else { return };

@@ -23,6 +23,7 @@ impl Call {
         run_to_completion(&self.service, async move {
             match wait_until_opened(&call.service, &name).await {
                 Ok(unfinished_members) => Ok(unfinished_members),
+                // `undo_creation` returns the version of the removal, and the error for the client.
                 Err(why) => Err(call.undo_creation(Command::Pool(PoolCommand::Remove(name)), why).await.1),
             }
         })

@@ -30,11 +30,11 @@ pub(crate) fn require_stopped(
 /// Marks an instance as stopped in a copy of the state.
 pub(crate) fn simulate_stop(state: &mut ClusterState, id: InstanceId) {
     if let Some(mut instance) = state.instances.get_mut(&id) {
-        let request = instance.run.request;
+        let latest_request_number = instance.run.request;
         instance.run.intent = Intent::Stopped;
         if let Some(report) = &mut instance.report {
             report.phase = Phase::Stopped;
-            report.request = request;
+            report.request = latest_request_number;
         }
     }
 }

@@ -14,6 +14,8 @@ impl Change for IdentityCommand {
             IdentityCommand::AddToken(token) => add_token(state, token),
             IdentityCommand::RevokeToken(id) => {
                 if state.tokens.remove(id) {
+                    // A trust token can have a pending TLS identity, which has the token's id until the token is
+                    // redeemed.
                     state.access.remove_identity(&IdentityId::new(Method::Tls, id));
                     Ok(())
                 } else {

@@ -95,6 +95,7 @@ impl Change for InstanceCommand {
         }
     }
 
+    /// Returns the lowest feature level that supports the command. `since` returns that level for a value in it.
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
@@ -126,6 +127,7 @@ impl Change for InstanceCommand {
         }
     }
 
+    /// Returns the project whose limits the command could violate; `Scope::Nothing` if there is none.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             InstanceCommand::Create(instance)
@@ -212,6 +214,7 @@ impl Change for InstanceCommand {
         invariant::check(state, violations);
         super::standby::check_invariants(state, violations);
         super::group_move::check_invariants(state, violations);
+        // Leftovers are the disks of instances that were deleted while their member was fenced.
         super::leftover::check_invariants(state, violations);
     }
 }
@@ -227,6 +230,7 @@ fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Out
     Ok(())
 }
 
+/// Places a new instance on `node`, and records the explanation `why` for users.
 fn place_new(state: &mut ClusterState, id: InstanceId, node: NodeId, why: &str) -> Outcome {
     place(state, id, node, Epoch(1))?;
     if state.feature_level >= LEVEL_10 {
@@ -267,6 +271,7 @@ fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generati
         return Err(Rejected::Busy(format!("instance {} is being restored", old_instance.name)));
     }
     if state.feature_level >= LEVEL_10 {
+        // The instance must keep its storage volumes under the new configuration.
         crate::held_device::check_volumes(state, &old_instance, spec)?;
     }
     state.check_root_not_shrunk(&old_instance, state, &old_instance.project, spec)?;
@@ -292,10 +297,12 @@ fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outc
     instance.name = name.clone();
     instance.generation = instance.generation.next();
     drop(instance);
+    // Drops the cloud-init instance ID, so that the guest applies its new host name.
     super::renamed::instance(state, id);
     Ok(())
 }
 
+/// Removes the record of a deleted instance, or of its leftover disk, after the owner has destroyed it.
 fn remove_deleted(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
     if !state.instances.contains_key(&id) {
         state.leftovers.remove(&id);

@@ -34,7 +34,7 @@ impl Ceph {
         self.command("ceph").args(args.iter().copied())
     }
 
-    /// Runs a command, and returns its output.
+    /// Runs a command, and returns its output. `step` describes it in errors.
     pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<Vec<u8>, Error> {
         let missing_error = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.error_context));
         self.run_if_exists(step, command).await?.ok_or_else(missing_error)
@@ -42,6 +42,7 @@ impl Ceph {
 
     /// Like `run`. `None` if the image, snapshot, object or key does not exist.
     pub(super) async fn run_if_exists(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+        // `link` tracks whether Ceph is reachable, and decides when a command may run.
         let _permit = self.link.acquire_permit(&command).await?;
         self.run_as_probe(step, command).await
     }

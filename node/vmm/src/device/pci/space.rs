@@ -29,11 +29,13 @@ pub(super) struct ConfigSpace {
 }
 
 impl ConfigSpace {
+    /// Returns the registers of the header, one in each of the first 16 words, followed by the capabilities.
     pub(super) fn to_bytes(&self, kind: DeviceKind, slot: Slot, msix_control: u16) -> Vec<u8> {
         let mut words = vec![0; FIRST_CAPABILITY as usize / 4];
         words[0] = VIRTIO_VENDOR_ID | (0x1040 + u32::from(kind.id)) << 16;
         words[1] = u32::from(self.command) | HAS_CAPABILITIES;
         words[2] = 1 | u32::from(kind.class) << 16;
+        // `DEVICE_WINDOW` is the size of the BAR.
         words[4] = if self.is_sizing { !(DEVICE_WINDOW - 1) } else { slot.bar_address() };
         words[11] = VIRTIO_VENDOR_ID | 0x1100 << 16;
         words[13] = FIRST_CAPABILITY;
@@ -49,7 +51,7 @@ impl ConfigSpace {
         words.into_iter().flat_map(u32::to_le_bytes).collect()
     }
 
-    /// Returns the upper byte of the message control of MSI-X, if that is written.
+    /// Handles a write by the guest. Returns the upper byte of MSI-X's message control register, if `data` covers it.
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Option<u8> {
         match (offset, data) {
             (COMMAND_REGISTER, [low, high, ..]) => self.command = u16::from_le_bytes([*low, *high]),
