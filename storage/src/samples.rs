@@ -71,6 +71,7 @@ pub async fn open_root(store: &Store, id: VolumeId) -> Result<Option<Root>, Erro
     Ok(store.volumes.open(id).await?.map(expect_directory))
 }
 
+/// Returns the root directory of an attached container volume. Panics for any other kind of volume.
 pub(crate) fn expect_directory(attached: Attached) -> Root {
     attached.root().expect("the volume of a container is a directory")
 }

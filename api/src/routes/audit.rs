@@ -22,11 +22,13 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(call: HttpCall) -> Reply {
+    // Staff may read objects that belong to no project, and see all records. Tenants see only a part.
     let is_staff = call.caller.rights.has_on_server(Need::Inspect);
     let reader =
         if is_staff { ReaderScope::Everything } else { ReaderScope::tenant(&call, caller::identity(&call.caller)) };
     let query = Query::parse(reader, |name| call.query(name))?;
     let cursor: Cursor = call.query("cursor").unwrap_or_default().parse()?;
+    // Another member is collecting pages: return only the local records.
     if call.caller.is_from_member {
         return reply::sync(call.api.audit.read(query, &cursor).await?);
     }
@@ -66,6 +68,7 @@ async fn read_member_page(
     if member.id == call.local_member_id() {
         call.api.audit.read(query.clone(), cursor).await
     } else if call.view.is_online(member.id) {
+        // `metadata` extracts the result from the envelope of the response.
         metadata(&call.query_member(member.id, url).await?)
     } else {
         Err(Error::Unavailable("it is offline".into()))

@@ -22,7 +22,9 @@ use crate::context::Context;
 /// A locked copy that is being updated.
 pub(super) struct Update<'a> {
     ctx: &'a Context,
+    /// The owner's volume, of which this is the copy.
     pub(super) original: &'a Original,
+    /// The id of the copy on this member.
     id: VolumeId,
     store: Store,
     existing_copy: Option<FoundVolume>,
@@ -56,6 +58,7 @@ impl<'a> Update<'a> {
         }
         let previous_record =
             ctx.pools.copies.last_copied(original.id).filter(|previous_record| previous_record.disk == original.disk);
+        // `original.disk` is the disk generation, which changes when the disk is replaced. `original.kind` is the pool kind.
         let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
         let holds_complete_round =
@@ -64,6 +67,7 @@ impl<'a> Update<'a> {
         let can_continue = holds_complete_round || !original.kind.has_instant_clones();
         let existing_copy = existing_copy
             .filter(|existing_copy| can_continue || is_same_history(existing_copy.epoch, original.history_epoch()));
+        // `unfit` is the last failure to apply a native stream to this copy.
         let stream_failure = if existing_copy.is_some() {
             previous_record.as_ref().and_then(|previous_record| previous_record.unfit.clone())
         } else {
@@ -115,7 +119,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Returns the snapshot that the owner has to take before the transfers of the round begin.
+    /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field `have` lists
+    /// the snapshots that the copy already has.
     pub(super) fn state_to_capture(&self) -> Option<RoundState> {
         let state = self.next_record.state?;
         let volume = self.original.id;

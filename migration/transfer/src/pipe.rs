@@ -43,6 +43,7 @@ fn protocol_error(problem: &str) -> io::Error {
 /// The stream from the other end.
 #[derive(Debug)]
 pub(crate) struct Input {
+    /// The session's buffers for both streams, which its connection fills and drains.
     window: Arc<Window>,
     chunk: Bytes,
 }
@@ -97,6 +98,7 @@ impl AsyncRead for Input {
 /// The stream to the other end. Data is sent in chunks; a flush sends the last, partial chunk.
 #[derive(Debug)]
 pub(crate) struct Output {
+    /// The session's buffers for both streams, which its connection fills and drains.
     window: Arc<Window>,
     chunk: BytesMut,
 }

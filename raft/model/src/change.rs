@@ -42,6 +42,7 @@ pub(crate) trait Change {
 
 /// Projects whose limits a command could violate.
 pub(crate) enum Scope {
+    /// No project's limits are checked.
     Nothing,
     Project(ProjectName),
     /// All projects that use the profiles of this one.
@@ -95,6 +96,7 @@ impl<C> ProjectObject<C> {
 pub enum Section {
     Instances,
     Profiles,
+    /// Network zones (DNS).
     Zones,
     /// Networks, and the objects that they and their rules refer to.
     Networks,

@@ -54,6 +54,7 @@ fn superblock_problem(superblock: &[u8; 96], length: u64) -> Option<&'static str
 
 /// Checks the listing, unpacks into `rootfs`, removes device nodes.
 pub(super) async fn extract(runner: &dyn CommandRunner, job: UnpackJob<'_>, mut rules: Rules) -> Result<(), Error> {
+    // The squashfs is a separate file in a split image, and the only file of a unified image.
     let source = job.files.rootfs.as_deref().unwrap_or(&job.files.metadata);
     let listing = runner
         .run(list_command(source))
@@ -126,7 +127,8 @@ fn unpack_command(source: &Path, target: &Path, xattr_support: XattrSupport) -> 
         .deadline(EXTRACT_DEADLINE)
 }
 
-/// Counts the files. A name with line breaks counts several times.
+/// Counts the files against the limit on archive entries, each with a size of 0. A name with line breaks counts several
+/// times.
 fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
     listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count_member(0))
 }

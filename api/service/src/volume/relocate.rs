@@ -14,8 +14,10 @@ use crate::outcome::{self, Outcome};
 use crate::volume_resource::{operation_spec, url};
 use crate::wait;
 
+/// Handles a POST to a volume, which is a rename, a move within the cluster, or a transfer to another server.
 pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
     let new_owner = destination_member(&call, &body)?;
+    // `body.target` is the receiving server in push mode; the query parameter `target=` names a member.
     if new_owner.is_none() && (body.migration || body.target.is_some()) {
         return migrate::send(call, &params, None, body.volume_only, body.target).await;
     }
@@ -89,6 +91,7 @@ async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome 
 async fn relocate(call: Call, volume: CustomVolume, moved_volume: CustomVolume) -> Outcome {
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
+    // `copy` names the source volume and the snapshots to copy; `snapshots` are the records of the new snapshots.
     let (copy, snapshots) = copy::plan_copy(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
     let moved_volume = CustomVolume {
         id,

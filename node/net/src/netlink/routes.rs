@@ -12,11 +12,12 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{dump, with_socket};
 
-/// The subnets that are routed to the link. Lists all routes of the host.
-pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
+/// Returns the subnets that static routes lead directly to the link with this interface index. Has to read all routes
+/// of the host.
+pub(crate) async fn routes(link_index: u32) -> io::Result<Vec<IpNet>> {
     let mut subnets = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        subnets.extend(all_routes(family).await?.iter().filter_map(|message| direct_route_subnet(message, index)));
+        subnets.extend(all_routes(family).await?.iter().filter_map(|message| direct_route_subnet(message, link_index)));
     }
     Ok(subnets)
 }
@@ -51,40 +52,40 @@ fn default_route_metric_and_link(message: &RouteMessage) -> Option<(u32, u32)> {
     Some((metric, link?))
 }
 
-pub(crate) async fn add_route(index: u32, net: IpNet) -> io::Result<()> {
-    with_socket(async |handle| handle.route().add(message(index, net)).execute().await).await
+pub(crate) async fn add_route(link_index: u32, net: IpNet) -> io::Result<()> {
+    with_socket(async |handle| handle.route().add(message(link_index, net)).execute().await).await
 }
 
 /// Removes a route; succeeds if it does not exist.
-pub(crate) async fn remove_route(index: u32, net: IpNet) -> io::Result<()> {
-    match with_socket(async |handle| handle.route().del(message(index, net)).execute().await).await {
+pub(crate) async fn remove_route(link_index: u32, net: IpNet) -> io::Result<()> {
+    match with_socket(async |handle| handle.route().del(message(link_index, net)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
         result => result,
     }
 }
 
-fn message(index: u32, net: IpNet) -> RouteMessage {
+fn message(link_index: u32, net: IpNet) -> RouteMessage {
     match net {
         IpNet::V4(net) => {
             let route =
                 RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(net.network(), net.prefix_len());
-            route.output_interface(index).scope(RouteScope::Link).build()
+            route.output_interface(link_index).scope(RouteScope::Link).build()
         }
         IpNet::V6(net) => {
             let route =
                 RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(net.network(), net.prefix_len());
-            route.output_interface(index).build()
+            route.output_interface(link_index).build()
         }
     }
 }
 
 /// The subnet of a static route, if it leads directly to the link.
-fn direct_route_subnet(message: &RouteMessage, index: u32) -> Option<IpNet> {
+fn direct_route_subnet(message: &RouteMessage, link_index: u32) -> Option<IpNet> {
     let attributes = &message.attributes;
     let is_gateway =
         |attribute: &RouteAttribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));
     if (message.header.table, message.header.protocol) != (RouteHeader::RT_TABLE_MAIN, RouteProtocol::Static)
-        || !attributes.contains(&RouteAttribute::Oif(index))
+        || !attributes.contains(&RouteAttribute::Oif(link_index))
         || attributes.iter().any(is_gateway)
     {
         return None;

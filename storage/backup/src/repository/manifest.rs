@@ -88,7 +88,8 @@ pub struct Manifest {
     pub subject: Value,
     /// Size of the disk or ISO image, in bytes.
     pub(super) disk: Option<u64>,
-    /// The stream of the changes since the base, or of the whole content for a full backup.
+    /// The stream of the changes since the base, or of the whole content for a full backup. `Parts` records the length
+    /// of a stream and the number of objects that store it.
     pub(super) changes: Parts,
     /// The stream that describes the content by checksums, with which later backups are compared.
     pub(super) description: Parts,
