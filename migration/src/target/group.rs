@@ -19,6 +19,7 @@ impl ArrivedInstances {
             return true;
         }
         let mut arrived_epochs = self.0.lock();
+        // @
         // Drop only the entries that the view shows as committed or deleted, because the view may be older than another
         // group's move.
         arrived_epochs.retain(|id, epoch| {
