@@ -62,8 +62,9 @@ impl Inner {
         })
     }
 
-    /// Makes the final change to the directory of a volume, unless the call was cancelled. The chain lock is taken
-    /// first: waiting for a merge of layers inside the commit would block the task that cancels.
+    /// Makes the final change to the directory of a volume, unless the call was cancelled. The lock on the volume's
+    /// chain of qcow2 layers is taken first: waiting for a merge of layers inside the commit would block the task that
+    /// cancels.
     pub(super) fn commit(
         &self,
         id: VolumeId,

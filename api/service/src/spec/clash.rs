@@ -14,7 +14,8 @@ use basalt_types::Devices;
 use super::exclusive_setting;
 use crate::error::Error;
 
-/// Two devices with the same path or interface name.
+/// Two devices with the same `exclusive_setting`: a key and value that must be unique, such as a path or an interface
+/// name.
 struct Clash {
     key: &'static str,
     value: String,
@@ -114,7 +115,7 @@ fn new_clashes_of_spec(
 }
 
 /// Checks the containers that use `profile`, which gets new `devices`. `can_see_project` indicates whether the caller
-/// may see those in a project.
+/// may see the names of a project's instances in the error.
 ///
 /// # Errors
 /// Names the profile's device, and the first container in which it clashes with another device.

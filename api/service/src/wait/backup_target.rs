@@ -25,6 +25,7 @@ pub async fn saved(
                 "the backup source was moved or deleted meanwhile, or the backup target was deleted".into(),
             );
         };
+        // `current` is the backup in progress, and `last` is the last attempt that has ended.
         if series.current == Some(id) {
             return owner_offline_error(view, volume).map(Err);
         }

@@ -136,6 +136,8 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
             return None;
         };
+        // A failed rebuild can leave the old root file system in place (`kept_root`). `report.made` means that a root
+        // file system exists, whether old or new.
         let unchanged_note = if instance.pending.kept_root.is_some() { ", which stays as it was" } else { "" };
         match (report.made, report.phase) {
             (true, _) if unchanged_note.is_empty() => Some(Ok(())),

@@ -16,6 +16,7 @@ pub struct TransferSnapshot {
     pub snapshot: SnapshotId,
     volume: VolumeId,
     store: Store,
+    /// The records of temporary snapshots, through which this one is removed.
     scratch: TemporarySnapshots,
     supervisor: Supervisor,
 }
@@ -75,6 +76,7 @@ impl VolumeSender {
     /// Waits until a copy that is made without a snapshot becomes inconsistent, so that its receiver must request it
     /// again.
     pub async fn until_inconsistent(&self, request: &Request) {
+        // `point` is the snapshot to send, or `None` for the current content.
         match request.point {
             None => self.until_guest_starts(request.source).await,
             Some(_) => std::future::pending().await,
@@ -133,6 +135,7 @@ impl VolumeSender {
         let freezer = self.freezer.get().and_then(std::sync::Weak::upgrade);
         let freezer =
             freezer.ok_or_else(|| StepError::Busy("this member is starting or stopping: try again".into()))?;
+        // Copies the last changes into the draft, while the guests that write to the volume are paused.
         freezer.catch_up(volume, draft).await.map(Some)
     }
 }

@@ -83,6 +83,7 @@ impl QemuDriver {
         if current_directories.is_empty() && desired_directories.is_empty() {
             return desired_directories;
         }
+        // `record.state` is the VM's state directory.
         if let Err(error) = write_mounts(&record.state.join("config"), &guest_mounts(guest)) {
             tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }

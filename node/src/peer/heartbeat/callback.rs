@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::peer::client::{PeerClient, parse_json};
 
-/// Interval between calls, and time limit for an answer.
+/// Interval between calls (probes of a member's two ports), and time limit for an answer.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Maximum number of healthy members that are called in one period. Each call takes two TLS handshakes.
 const MAX_CALLS: usize = 32;

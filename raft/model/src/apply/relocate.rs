@@ -217,6 +217,7 @@ fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan
     instance.generation = instance.generation.next();
     drop(instance);
     if plan.name != old_instance.name && !old_instance.runs() {
+        // Drops the cloud-init instance ID, so that the guest applies its new host name at the next start.
         super::renamed::instance(state, old_instance.id);
     }
     update_evacuation_mark(state, old_instance.id)
@@ -235,7 +236,7 @@ pub(super) fn find_move(
     }
 }
 
-/// Sets the target member that the leader chose. `why` explains the choice to users.
+/// Sets the target member that the leader chose. `why` explains the choice to users, and is kept in `pending.chosen`.
 pub(super) fn assign_target(
     state: &mut ClusterState,
     id: InstanceId,
@@ -356,6 +357,7 @@ pub(super) fn transfer_ownership(
         .try_for_each(|(instance, instance_move)| change_owner(state, instance, instance_move, node, committed_at))
 }
 
+/// Makes `node` the owner of one instance of a committed move, and writes the first report for the new epoch.
 fn change_owner(
     state: &mut ClusterState,
     old_instance: &Instance,
@@ -373,6 +375,7 @@ fn change_owner(
     instance.pending.chosen = None;
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.restore = None;
+    // The root volume on the target has the new epoch, even if a failed rebuild had kept an older one.
     instance.pending.kept_root = None;
     instance.pending.moves_with.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
@@ -382,6 +385,7 @@ fn change_owner(
         epoch: target_epoch,
         generation,
         phase,
+        // The root file system exists.
         made: true,
         request: instance.run.request,
         reason: None,
@@ -390,7 +394,8 @@ fn change_owner(
     instance.report = Some(build_report(instance.generation));
     if let Some(stage) = current_move.stage() {
         instance.run.request += 1;
-        // A VM that was sent with its memory continues as it was.
+        // A VM that was sent with its memory continues as it was. For any other guest, a higher `run.start` requests a
+        // new start.
         instance.run.start += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);
