@@ -18,6 +18,7 @@ pub(super) struct Precopy<'a> {
     volume: VolumeId,
     /// The downtime budget: how long copying the last changes may take.
     budget: Option<Duration>,
+    /// The durations of the rounds so far, which decide whether another round follows.
     rounds: Rounds,
     count: u64,
 }

@@ -60,7 +60,8 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
             excluded_member: Some(owner),
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
-        let request = request.for_live_migration(view, instance, false);
+        let may_restart = false;
+        let request = request.for_live_migration(view, instance, may_restart);
         let moving_volumes = view.volumes_to_move(instance, &instance.project, &instance.spec);
         let can_leave = view.volume_move_blocker(instance, &moving_volumes, None).is_none();
         can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&moving_volumes) })
@@ -81,7 +82,8 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
     std::iter::from_fn(|| plan.next_step()).take(MAX_STEPS).collect()
 }
 
-/// Whether the guest can be migrated live, is not being moved or evacuated, and `cluster.evacuate` lets it move.
+/// Whether the guest can be migrated live, is not being moved or evacuated, has no device that is bound to its member,
+/// and `cluster.evacuate` lets it move.
 fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
     let key = keys::instance::CLUSTER_EVACUATE;
     let is_set_to_stop = || {
@@ -101,6 +103,7 @@ struct Guest {
     id: InstanceId,
     owner: NodeId,
     usage: Usage,
+    /// What the guest requires of the member that it is placed on.
     request: Request,
 }
 

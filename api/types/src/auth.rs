@@ -53,7 +53,7 @@ pub struct Group {
     pub name: String,
     pub description: String,
     pub permissions: Vec<Permission>,
-    /// Ids of the members, by authentication method. Ignored in requests.
+    /// Ids of the identities in the group, by authentication method. Ignored in requests.
     pub identities: BTreeMap<String, Vec<String>>,
     /// Groups of the identity provider that are mapped to this one. Ignored in requests.
     pub identity_provider_groups: Vec<String>,

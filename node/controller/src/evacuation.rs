@@ -28,6 +28,7 @@ pub struct Evacuations {
     pub cluster: Arc<dyn Cluster>,
     pub heartbeats: Arc<Heartbeats>,
     pub clock: Clock,
+    /// The members to which the evacuated instances are planned to move.
     pub destinations: Destinations,
 }
 

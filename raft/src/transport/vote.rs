@@ -12,7 +12,7 @@ use crate::types::{LogId, Vote, VoteRequest};
 pub(crate) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// The leader has asked the candidate to campaign, so the leader's lease does not delay the vote.
+    /// The leader has asked the candidate to campaign. Voters then do not wait for Raft's leader lease to expire.
     leadership_transfer: bool,
 }
 
@@ -25,8 +25,8 @@ impl From<VoteRequest> for VoteMessage {
 }
 
 impl VoteMessage {
-    /// Converts the message for a voter that currently holds `voter_vote`. A delayed transfer from an earlier term becomes
-    /// an ordinary request, which cannot override the lease of a later leader.
+    /// Converts the message for a voter that currently holds `voter_vote`. A delayed transfer from an earlier term
+    /// becomes an ordinary request, which cannot override the Raft lease of a later leader.
     pub(crate) fn into_request(self, voter_vote: Vote) -> VoteRequest {
         let mut request = VoteRequest::new(self.vote, self.last_log_id);
         if self.leadership_transfer && self.vote.leader_id.term == voter_vote.leader_id.term + 1 {

@@ -1,4 +1,5 @@
-//! Address leases of networks.
+//! Lists the IP addresses that are in use on a network. The API calls each of them a lease, even if DHCP has not
+//! assigned it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,6 +27,7 @@ pub async fn leases(call: Call, name: String) -> ObjectResult<Vec<Lease>> {
 pub(crate) async fn visible_leases(call: &Call, network: &Network) -> Vec<Lease> {
     match network.kind {
         NetworkKind::Ovn => return logical::leases(call, network),
+        // A physical network lists the addresses of the OVN routers that use it as their uplink.
         NetworkKind::Physical => return logical::router_leases(call, network),
         NetworkKind::Bridge if network.spans_cluster() => return logical::leases(call, network),
         NetworkKind::Bridge => {}

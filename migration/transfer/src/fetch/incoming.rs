@@ -38,6 +38,7 @@ enum RefreshBase {
 }
 
 pub(super) struct IncomingVolume<'a> {
+    /// The volume to create or refresh (`to`), its pool (`store`), and the record of temporary snapshots (`scratch`).
     target: Target<'a>,
     options: &'a FetchOptions,
     /// The snapshots to receive: the id at the sender, and the id here.
@@ -100,6 +101,7 @@ impl<'a> IncomingVolume<'a> {
         let partial_content = self.resume().await?;
         let request = self.build_request(partial_content.is_some()).await?;
         output.write_message(&request).await?;
+        // The receiver has content that it can describe by checksums, and offers no known state (`have`) as the base.
         if request.describes && partial_content.is_none() && request.have.is_empty() {
             // The sender will ask for a description. Both ends update their checksums in parallel.
             self.refresh_checksums().await;
@@ -109,6 +111,8 @@ impl<'a> IncomingVolume<'a> {
             Response::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
+        // `offer.keeps`: the sender keeps the last state as a base. `request.last` is the id of that state's snapshot
+        // here.
         self.round_snapshot =
             (offer.keeps && self.is_move() && self.options.target_epoch.is_none()).then_some(request.last);
         self.is_native = offer.format.is_some();
@@ -222,7 +226,8 @@ impl<'a> IncomingVolume<'a> {
     /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
         let Target { store, to, .. } = self.target;
-        // An interrupted change in place would leave snapshots without their volume.
+        // `is_idle` allows a refresh to change the volume in place. If it were interrupted, it would leave snapshots
+        // without their volume.
         let to = &NewVolume {
             is_idle: to.is_idle && self.existing_snapshots.is_empty() && self.round_snapshot.is_none(),
             ..*to
@@ -254,6 +259,8 @@ impl<'a> IncomingVolume<'a> {
         let mut content_to_describe = ContentToDescribe::Nothing;
         if let Some(RefreshBase::Present) = self.refresh_base {
             self.refresh_checksums().await;
+            // Only a pool without cheap snapshots returns a build here. In the others, a temporary snapshot is the
+            // base.
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
                 if to.is_idle {
                     let attached = build.begin_state(true, None).await?;

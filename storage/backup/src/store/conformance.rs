@@ -1,7 +1,7 @@
 //! Conformance test for implementations of [`ObjectStore`].
 
 use basalt_storage::ErrorKind;
-use basalt_storage::testing::{kind, ok};
+use basalt_storage::testing::{kind as error_kind, ok};
 use bytes::Bytes;
 
 use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
@@ -9,7 +9,7 @@ use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
 /// Tests an empty store, and leaves it empty.
 pub(crate) async fn check_store(store: &dyn ObjectStore) {
     assert_eq!(ok(store.list("").await), [""; 0]);
-    assert_eq!(kind(store.get("a").await), ErrorKind::NotFound);
+    assert_eq!(error_kind(store.get("a").await), ErrorKind::NotFound);
     for name in ["a", "b/c/one.1-x", "b/c/two", "b/d"] {
         ok(store.put(name, Bytes::from(format!("first {name}"))).await);
         // Repeat the call, as after a lost reply.

@@ -15,7 +15,7 @@ const MAX_UNUSED_ADDRESSES: usize = 4096;
 pub(super) type MacByAddress = BTreeMap<IpAddr, HwAddr>;
 
 impl Networks {
-    /// Announces each of a bridge's `current_macs` whose address previously belonged to another interface.
+    /// Announces on the bridge each address in `current_macs` that previously belonged to another interface.
     pub(super) async fn announce_reassigned_addresses(&self, bridge: &IfName, current_macs: MacByAddress) {
         let reassigned_addresses = {
             let mut macs_by_bridge = self.address_assignments.lock();

@@ -56,7 +56,7 @@ pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection
     }
 }
 
-/// Tells QEMU to start receiving the memory of a VM.
+/// Tells QEMU to start receiving the memory of a VM. `endpoint` is QEMU's end of the memory connections.
 pub(super) async fn start_incoming_migration(qmp: &mut Qmp, endpoint: Endpoint) -> Result<(), QmpError> {
     // Use the fewest possible announce rounds: these are lost while the interfaces are down, and the VM is announced
     // again when it resumes. Zero rounds would leave the NICs without a timer, and QEMU would crash when the guest
@@ -67,7 +67,7 @@ pub(super) async fn start_incoming_migration(qmp: &mut Qmp, endpoint: Endpoint) 
 }
 
 impl QemuDriver {
-    /// Creates the VM as it is on the source.
+    /// Creates the VM with the hardware that it has on the source member, which `source_description` lists.
     pub(super) async fn create_incoming_vm(
         &self,
         guest: &GuestSpec,
@@ -139,6 +139,8 @@ impl QemuDriver {
             let event = self.host.migration_events.notified();
             let has_relay_ended = memory_relay.is_finished();
             let query = async { self.connect_qmp(id).await?.run(&QueryMigrate {}).await };
+            // `Ok(Ok(None))`: the migration has completed. `Ok(Ok(Some(_)))`: it continues. `Ok(Err(_))`: it has
+            // failed.
             match query.await.map(|migration| progress_unless_in_state(migration, "completed")) {
                 Ok(Ok(None)) => {
                     // QEMU's last messages may still be in transit: without them, the source would consider the
