@@ -9,11 +9,14 @@ pub(crate) mod client;
 pub(crate) mod convert;
 pub(crate) mod dialer;
 pub(crate) mod frames;
+// Keeps a member out of the Raft group while its program is below the cluster's feature level.
 pub(crate) mod level;
+// The leader's connection to one member, for entries or for heartbeats.
 mod link;
 mod outage;
 mod outbox;
 mod pipeline;
+// The rejection that tells a caller that it has been removed from the cluster.
 pub(crate) mod removed;
 pub(crate) mod vote;
 
@@ -33,7 +36,8 @@ pub(crate) mod proto {
 }
 
 impl proto::Message {
-    /// Returns the consensus engine's message, from whichever field the sender has used.
+    /// Returns the consensus engine's message, from whichever field the sender has used. At feature level 11,
+    /// `gated_body` replaces `body`, so that a member of an earlier release cannot act on the message.
     pub(crate) fn content(&self) -> &[u8] {
         level::used_field(&self.body, &self.gated_body)
     }

@@ -140,6 +140,7 @@ pub(super) fn decode(packet: &[u8]) -> (Option<u32>, Result<Request<'_>, Malform
     }
 }
 
+/// Parses the fields of a request. `kind` is the packet type, an `SSH_FXP_*` number of the draft.
 fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<'a>, Malformed> {
     Ok(match kind {
         3 => Request::Open { path: fields.path()?, flags: fields.u32()?, changes: fields.attributes()? },
@@ -242,7 +243,7 @@ impl<'a> PacketReader<'a> {
     }
 }
 
-/// Buffer of outgoing packets.
+/// Buffer of outgoing packets. The methods from `version` to `limits` each append one response of the server.
 #[derive(Debug, Default)]
 pub(super) struct PacketWriter(Vec<u8>);
 

@@ -26,7 +26,7 @@ struct ScheduledVolume<'a> {
     config: Config,
 }
 
-/// Returns a warning message for each schedule that cannot run, by cause.
+/// Returns a warning message for each schedule that cannot run, by `Cause`, which identifies the warning.
 pub(super) fn causes(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
     let mut problems = BTreeMap::new();
     let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
@@ -77,6 +77,7 @@ impl ScheduledVolume<'_> {
         Some(format!("member {} is offline", member.name))
     }
 
+    /// Returns why the volume's scheduled backups cannot run, if they cannot.
     fn backup_obstacle(&self, view: &StateView) -> Option<String> {
         let Some(target) = BACKUPS_TARGET.of(&self.config) else {
             let has_schedule = BACKUPS_SCHEDULE.of(&self.config).is_some_and(|schedule| schedule.has_times());
@@ -92,10 +93,12 @@ impl ScheduledVolume<'_> {
         if !view.backup_targets.contains_key(&target) {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }
-        let is_waiting = view.series.get(&(self.volume.id, target)).is_some_and(|series| series.current.is_some());
-        if is_waiting { self.owner_offline_reason(view) } else { None }
+        let has_backup_in_progress =
+            view.series.get(&(self.volume.id, target)).is_some_and(|series| series.current.is_some());
+        if has_backup_in_progress { self.owner_offline_reason(view) } else { None }
     }
 
+    /// Returns why the volume's scheduled snapshots cannot be taken, if they cannot.
     fn snapshot_obstacle(&self, view: &StateView, now: Timestamp) -> Option<String> {
         if !are_allowed(view, self.volume.project()) {
             let project = self.volume.project();
@@ -115,6 +118,7 @@ impl ScheduledVolume<'_> {
         match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
+            // `is_active`: the schedule currently applies. By default, that of a stopped instance does not.
             (Ok(_), Ok(_)) if is_active(self.volume) => self.owner_offline_reason(view),
             (Ok(_), Ok(_)) => None,
         }

@@ -54,7 +54,7 @@ pub(crate) struct Interface {
     pub(crate) mac: String,
     /// `None` to inherit the link's MTU.
     pub(crate) mtu: Option<String>,
-    /// The bridge, the parent interface, or the physical interface.
+    /// LXC's `link`, a host interface: the bridge, the parent interface, or the physical interface.
     pub(crate) link: Option<String>,
     /// Shell command that connects it to a userspace switch.
     pub(crate) switch_hook: Option<String>,
@@ -77,8 +77,7 @@ const PROPAGATIONS: [(&str, MsFlags); 4] = [
 /// Returns the flags for a propagation option, including the recursive forms with an `r` prefix. `None` for other mount
 /// options.
 fn parse_propagation(option: &str) -> Option<MsFlags> {
-    let find_flag =
-        |option: &str| PROPAGATIONS.iter().find(|(name, _)| *name == option).map(|(_, find_flag)| *find_flag);
+    let find_flag = |option: &str| PROPAGATIONS.iter().find(|(name, _)| *name == option).map(|(_, flag)| *flag);
     find_flag(option).or_else(|| Some(find_flag(option.strip_prefix('r')?)? | MsFlags::MS_REC))
 }
 
@@ -88,6 +87,7 @@ impl Device {
         match (self, other) {
             (Device::Interface(this), Device::Interface(other)) => this.is_same(other),
             (Device::Disk(this), Device::Disk(other)) if this.readonly => {
+                // The sources may differ in whether LXC or a bind mount on the host makes the disk read-only.
                 is_same_but_for_read_only(&this.source, &other.source)
                     && *this == Disk { source: this.source.clone(), ..other.clone() }
             }

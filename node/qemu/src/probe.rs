@@ -106,7 +106,8 @@ fn no_vsock_message() -> String {
     )
 }
 
-/// Reports the VM features of this host and what is missing, given QEMU's version or the error in querying it.
+/// Reports the VM features of this host and what is missing, given QEMU's version or the error in querying it. The
+/// result has a version only if VMs can run, which also requires a firmware.
 pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) -> Probe {
     let exists = |path: &str| fs::exists(path);
     let has_vsock = Vsock::of_host() != Vsock::Absent;

@@ -52,7 +52,7 @@ pub(crate) struct Server<'a> {
     pub(crate) user: u32,
     /// The PCIe port of the device.
     pub(crate) port: usize,
-    /// An absolute path without links.
+    /// The host directory to serve: an absolute path without symbolic links.
     pub(crate) source: &'a Path,
     pub(crate) readonly: bool,
 }
@@ -84,6 +84,8 @@ impl Server<'_> {
         ];
         let command = mount_command.into_iter().chain(script_arguments).chain(server_command).collect();
         let dev_null = fs::open("/dev/null").map_err(io_error)?.into();
+        // `Launch` passes `socket` to the program as descriptor 3. virtiofsd creates its own socket, so it gets
+        // `/dev/null`.
         Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: dev_null, command }.run(runner).await?;
         wait_for_socket(&program, &socket, &log).await?;
         block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(io_error)

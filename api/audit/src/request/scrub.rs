@@ -11,6 +11,7 @@ const MAX_INPUT_BYTES: usize = 4096;
 const MAX_ERROR_BYTES: usize = 400;
 /// Shorter values are removed only where they are quoted: they are also parts of ordinary words and numbers.
 const MIN_VALUE_BYTES: usize = 4;
+/// Maximum number of values that are collected from one request.
 const MAX_VALUES: usize = 1000;
 /// Fields and query parameters that name an object or a type. They are not secret, so they are not removed from errors.
 const NAME_FIELDS: [&str; 8] = ["action", "name", "network", "pool", "profiles", "project", "target", "type"];
@@ -44,8 +45,8 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Removes the request's values and all quoted text from an error. Names of rights, and names that `record` already
-    /// contains, are kept.
+    /// Removes the request's values and all quoted text from an error. Names of rights (`Need`), and names that
+    /// `record` already contains, are kept.
     pub fn scrub(mut self, error: &str, record: &Record) -> String {
         let is_name = |text: &str| {
             text == record.project
@@ -65,7 +66,8 @@ impl<'a> Scrubber<'a> {
     }
 }
 
-fn remove_quoted_text(text: &str, should_keep: impl Fn(&str) -> bool) -> String {
+/// Replaces each text in double quotes with an ellipsis, unless `is_harmless` returns true for it.
+fn remove_quoted_text(text: &str, is_harmless: impl Fn(&str) -> bool) -> String {
     let mut output = String::new();
     let mut rest = text;
     while let Some((unquoted_text, after_quote)) = rest.split_once('"') {
@@ -76,7 +78,7 @@ fn remove_quoted_text(text: &str, should_keep: impl Fn(&str) -> bool) -> String 
             is_closing_quote
         });
         let quoted_text = &after_quote[..closing_index.unwrap_or(after_quote.len())];
-        output.extend([unquoted_text, "\"", if should_keep(quoted_text) { quoted_text } else { OMITTED }, "\""]);
+        output.extend([unquoted_text, "\"", if is_harmless(quoted_text) { quoted_text } else { OMITTED }, "\""]);
         rest = closing_index.map_or("", |closing_index| &after_quote[closing_index + 1..]);
     }
     output + rest

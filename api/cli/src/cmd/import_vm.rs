@@ -19,8 +19,10 @@ mod pack;
 mod plan;
 mod proxmox;
 mod reader;
+// The ranges of a disk that hold data.
 mod runs;
 mod source;
+// Reads the input files: files on this host, and members of tar archives.
 mod stored;
 mod vm;
 mod xml;
@@ -141,6 +143,7 @@ async fn run(
 ) -> Result<()> {
     let mut source = SourceVm::read(&args.file, &pairs::parse_verbatim(&args.disks)?)?;
     let mut disks = Vec::new();
+    // A disk without a file has no reader, and becomes an empty volume.
     let mut disk_sizes = Vec::new();
     for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
         let Some(file) = file else {
@@ -158,6 +161,7 @@ async fn run(
     // `--target` applies only to the creation of the instance.
     let untargeted_client = client.with_target(None);
     let cluster = ClusterInfo {
+        // `reference` reads the server's tables of configuration keys.
         supported_keys: reference::read(&untargeted_client).await?,
         profile_devices: profile_devices(&untargeted_client, &profiles).await?,
     };
