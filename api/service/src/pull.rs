@@ -39,11 +39,13 @@ const PROGRESS_KEY: &str = "download_progress";
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
     pub project: ProjectName,
-    /// See [`Image::tenant`].
+    /// The project in which a restricted client adds the image. It differs from `project` if that project shares the
+    /// images of the default project.
     pub tenant: Option<ProjectName>,
     pub filename: String,
     pub public: bool,
     pub auto_update: bool,
+    /// Whether the image is fetched for an instance rather than imported, and so is removed when no longer used.
     pub cached: bool,
     pub properties: BTreeMap<String, String>,
     pub aliases: Vec<AliasName>,

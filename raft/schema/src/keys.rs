@@ -20,15 +20,19 @@ pub mod bridge;
 pub mod check;
 pub mod cluster;
 pub mod disk;
+// The description of one key in a table.
 mod entry;
 mod family_names;
 pub mod forward;
 pub mod gpu;
+// Keys of cluster groups.
 pub mod group;
 pub mod instance;
+// Checks the keys that apply to only one type of instance.
 mod kinds;
 pub mod logical;
 pub mod member;
+// Suggests a known key for a misspelled one.
 mod nearest;
 pub mod nic;
 pub mod parse;
@@ -212,9 +216,12 @@ pub struct Object {
     pub keys: &'static [Entry],
 }
 
-/// Declares the keys of one kind of object. First come the fields of its [`Object`], then a line for each key:
+/// Declares the keys of one kind of object. First come the fields of its `Object`, then a line for each key:
 /// `NAME: Key<type> = "key", accepted values, "default", "help", live, local, since(level), checked_since(level),
 /// only(type of instance);`
+/// The flags after the help are optional. `live`: a change affects a running guest at once. `local`: the value may
+/// differ between members. `since` and `checked_since`: the feature levels from which the key is known, and from which
+/// its values are checked.
 macro_rules! table {
     ($object:literal, $title:literal, $how:literal;
      $($name:ident: $kind:ident $(<$of:ty>)? = $key:literal, $value_format:expr, $default:literal, $help:literal

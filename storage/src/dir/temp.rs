@@ -45,6 +45,7 @@ impl DirStore {
     }
 }
 
+// `Inner` is the state of a `DirStore`. Its methods here block, and `base` is the pool's directory.
 impl Inner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {

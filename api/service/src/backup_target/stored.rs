@@ -1,5 +1,5 @@
 //! Requests that create, list, restore and delete the backups in a backup target. A series consists of the backups of
-//! one instance or volume.
+//! one instance or volume. The module `visible` finds the targets and backups that the caller may list and restore.
 
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
@@ -80,6 +80,7 @@ fn find_backup_source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, St
         let instance = call.find_instance(&body.name)?;
         return Ok((instance.id.into(), format!("/1.0/instances/{}", instance.name)));
     }
+    // Fails if `target=` names an unknown member.
     call.remote_target_member()?;
     let pool = call.find_pool(&body.pool)?;
     let project = call.project()?;
@@ -131,6 +132,7 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
 pub async fn restore(call: Call, name: String, backup_id: String, body: wire::RestorePost) -> Outcome {
     let backup_target = visible::find_target(&call, &name)?;
     let project = call.project()?;
+    // `target` restricts the choice of the member. It is unrelated to the backup target.
     let target = new_instance::allowed_target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.forward_unless_local(owner)?;

@@ -40,6 +40,7 @@ pub(crate) async fn evacuate_or_restore(call: Call, member: Member, body: &Membe
         other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
     };
     check_online(&member)?;
+    // The target member of each instance, according to the plan that the client has reviewed.
     let planned_members = match &body.plan {
         Some(reviewed_plans) => confirmed::check_reviewed_plan(&call.view, member.id, reviewed_plans, |view| {
             let plans = render_plans(view, forecast(&call, view, &member, task), &LiveStates::default());
@@ -124,6 +125,7 @@ fn check_online(member: &Member) -> Result<(), Error> {
     }
 }
 
+/// Parses the mode of an evacuation. `Mode::Own` follows each instance's own `cluster.evacuate` setting.
 fn parse_mode(text: &str) -> Result<Mode, Error> {
     Ok(match text {
         "" | "auto" => Mode::Own,

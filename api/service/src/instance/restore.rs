@@ -74,6 +74,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     } else if keeps_configuration {
         warnings.push("only the disk was restored, as you may not edit the configuration".to_owned());
     }
+    // Record the addresses of the interfaces that were set aside, so that reconnecting them restores the addresses.
     set_aside::remember_addresses(&mut spec, &crate::backup::addresses::dynamic_addresses(&call.view, instance));
     let command = restore_command(instance, &restored_snapshot, &spec);
     withdraw_stale_start(call, instance).await?;
@@ -216,7 +217,8 @@ fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snap
     }
     let invalid_devices = devices_with_deleted_targets(view, project, &spec);
     set_aside::devices(view, project, &mut spec, invalid_devices.keys());
-    // The settings of a deleted profile are unknown, so preserve the instance's current security settings instead.
+    // The settings of a deleted profile are unknown, so preserve the instance's current traffic filters and security
+    // keys instead.
     if !missing_profiles.is_empty() {
         protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, current_spec));
         protection::keep_security(view, project, &mut spec, &view.expanded_config(project, current_spec));

@@ -1,4 +1,4 @@
-//! Streams for tests.
+//! Builds `btrfs send` streams for tests.
 
 use uuid::Uuid;
 
@@ -10,7 +10,8 @@ pub(in crate::btrfs) const PARENT_UUID: Uuid = Uuid::from_bytes([2; 16]);
 /// A command with its attributes.
 pub(in crate::btrfs) type Step<'a> = (Kind, &'a [(Attribute, &'a [u8])]);
 
-/// A stream with state [`STATE_UUID`], perhaps as changes to state [`PARENT_UUID`].
+/// Returns a stream of the subvolume with `STATE_UUID`. An incremental stream holds the changes since the subvolume
+/// with `PARENT_UUID`.
 pub(in crate::btrfs) fn stream(is_incremental: bool, steps: &[Step<'_>]) -> Vec<u8> {
     let header_attributes: [(Attribute, &[u8]); 3] = [
         (Attribute::Path, b"x"),
