@@ -122,6 +122,7 @@ pub(crate) struct Conf {
     observer: Option<Arc<dyn Observer>>,
     /// The token from `BASALT_TOKEN`. It is sent only to the chosen remote, although a command may use several.
     pub(crate) token: Option<Credential>,
+    /// The remote that the user named for this run; `None` selects the default remote.
     chosen_remote: Option<String>,
 }
 

@@ -141,7 +141,7 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
     let mut spaces = Vec::new();
     let mut failures = Vec::new();
     for member in members {
-        // A standalone host does not accept a target.
+        // A standalone host reports its location as `none`, and does not accept a target.
         let target = Some(member.as_str()).filter(|member| *member != "none");
         let result = client.with_target(target).pool_resources(name).await;
         match result {

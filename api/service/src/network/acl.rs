@@ -56,7 +56,7 @@ fn parse_rules(direction: &str, wire_rules: Vec<wire::Rule>) -> Result<Vec<Rule>
             "" => RuleState::Enabled,
             text => text.parse().map_err(|why| Error::invalid(field_path("state"), why))?,
         };
-        // Lists are shown without spaces, and clients compare them with what they sent.
+        // Comma-separated lists are shown without spaces, and clients compare them with what they sent.
         let without_spaces = |text: String| text.split(',').map(str::trim).collect::<Vec<_>>().join(",");
         Ok(Rule {
             action,
@@ -151,7 +151,8 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, current_acl: &Acl, new_acl: Acl) -> Outcome {
     call.check_etag(|| compute_etag(current_acl))?;
     spec::check_plain_text("config", &new_acl.config)?;
-    // Only the default project has bridges. Guests unknown to the cluster may use any ACL of that project.
+    // Fails if a member leaves its firewall unchanged because it runs guests that the cluster does not know. Such
+    // guests may use any ACL of the default project, the only project that has bridges.
     call.check_members_can_apply(|_| current_acl.project.is_default()).await?;
     let expect = Expect::Present(call.expected_generation(current_acl.generation));
     let commit = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(new_acl), expect })).await?;

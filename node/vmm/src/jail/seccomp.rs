@@ -54,16 +54,17 @@ const CONTROL_CALLS: &[c_long] = &[SYS_recvmsg, SYS_setsockopt, SYS_getpid, SYS_
 const DIRECTORY_CALLS: &[c_long] =
     &[SYS_openat, SYS_statx, SYS_newfstatat, SYS_fstat, SYS_getdents64, SYS_readlink, SYS_pread64];
 
-/// Requests of ioctl(2), without the size and direction of their argument: see `linux/kvm.h`, `linux/if_tun.h`
-/// and `linux/fs.h`.
+/// Selects the type and number of an ioctl(2) request, without the size and direction of its argument. The requests
+/// below are given in that form: see `linux/kvm.h`, `linux/if_tun.h` and `linux/fs.h`.
 const IOCTL_NUMBER_MASK: u64 = 0xffff;
 const KVM_RUN: u64 = 0xae80;
 const KVM_IRQ_LINE: u64 = 0xae61;
 const KVM_SIGNAL_MSI: u64 = 0xaea5;
 const TUN_SET_OFFLOAD: u64 = 0x54d0;
 const BLKDISCARD: u64 = 0x1277;
-/// They get and set the dirty log, memory slots, interrupt chips, the clock, registers, MSRs, the local APIC, CPUID,
-/// the run state, events, debug registers, the TSC frequency, XSAVE and XCRs, and notify the guest that it was paused.
+/// The requests that get and set the dirty log, memory slots, interrupt chips, the clock, registers, MSRs, the local
+/// APIC, CPUID, the run state, events, debug registers, the TSC frequency, XSAVE and XCRs, and notify the guest that it
+/// was paused.
 const KVM_STATE_IOCTLS: &[u64] = &[
     0xae42, 0xae46, 0xae62, 0xae63, 0xae7b, 0xae7c, 0xae81, 0xae82, 0xae83, 0xae84, 0xae88, 0xae89, 0xae8e, 0xae8f,
     0xae90, 0xae98, 0xae99, 0xae9f, 0xaea0, 0xaea1, 0xaea2, 0xaea3, 0xaea4, 0xaea5, 0xaea6, 0xaea7, 0xaead,

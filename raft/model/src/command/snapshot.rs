@@ -60,7 +60,7 @@ pub enum SnapshotCommand {
         at: Timestamp,
         expires_at: Timestamp,
     },
-    /// From feature level 9: the file systems of the guest were quiesced while the snapshot was taken.
+    /// From feature level 9: the owner reports that the guest's file systems were quiesced while it took the snapshot.
     Quiesced {
         instance: InstanceId,
         id: SnapshotId,

@@ -31,6 +31,7 @@ impl<'a> FreeAddresses<'a> {
         };
         let mut ranges: Vec<(u32, u32)> = ranges.into_iter().map(|(first, last)| (first.into(), last.into())).collect();
         ranges.sort_unstable();
+        // `network.given` is the address that the network assigned last.
         let first_candidate = network.given.map_or(0, |last_assigned| u32::from(last_assigned).saturating_add(1));
         let after_last_assigned =
             ranges.clone().into_iter().flat_map(move |(first, last)| first.max(first_candidate)..=last);

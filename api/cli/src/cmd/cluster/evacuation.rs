@@ -47,6 +47,7 @@ pub(super) async fn wait_and_report(
     outcome
 }
 
+/// Describes what happened to an instance. `result.to` is empty if the instance stayed on its member.
 fn result_text(result: &Plan) -> &'static str {
     match (result.to.is_empty(), result.guest) {
         (false, Guest::Runs) if result.paused => "moved while paused",
