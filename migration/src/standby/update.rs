@@ -56,9 +56,10 @@ impl<'a> Update<'a> {
             // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
             ctx.pools.copies.forget(original.id).await;
         }
+        // `original.disk` is the disk generation, which changes when the disk is replaced. `original.kind` is the kind
+        // of its pool.
         let previous_record =
             ctx.pools.copies.last_copied(original.id).filter(|previous_record| previous_record.disk == original.disk);
-        // `original.disk` is the disk generation, which changes when the disk is replaced. `original.kind` is the pool kind.
         let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
         let holds_complete_round =
