@@ -1,5 +1,6 @@
 //! Test doubles of the Raft group. `LocalCluster` applies commands to a state in memory, without consensus.
 
+// Simulated members without a log or a state.
 pub mod light;
 
 use async_trait::async_trait;
@@ -20,6 +21,7 @@ pub struct LocalCluster {
     failures: Mutex<Vec<Failure>>,
     /// The outdated state that this replica shows while it lags.
     outdated_view: Mutex<Option<StateView>>,
+    /// Number of linearizable reads.
     reads: AtomicU64,
     has_quorum: AtomicBool,
 }

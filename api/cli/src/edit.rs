@@ -94,7 +94,7 @@ fn is_stdin_shared() -> bool {
     file.and_then(|mut file| file.stream_position()).is_ok_and(|position| position > 0)
 }
 
-/// Whether standard input has something to read, or has ended.
+/// Waits up to `INPUT_TIMEOUT_MS`, and returns whether standard input has something to read, or has ended.
 fn wait_for_stdin() -> Result<bool> {
     let stdin = io::stdin();
     let mut descriptors = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];

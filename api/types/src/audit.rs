@@ -19,7 +19,8 @@ pub enum Kind {
     Cluster,
 }
 
-/// Relation of a caller to the project of a record.
+/// Relation of a caller to the project of a record: staff of the hosting provider, a tenant of the project, or an
+/// outsider without access to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "AuditRole"))]
 #[serde(rename_all = "lowercase")]

@@ -54,11 +54,12 @@ impl NodeMigrations {
                 Ok(Sockets { control: from_accepted(control), files: from_accepted(files) })
             }
             Transport::Dialled(peer) => {
-                let credentials = self.remotes.access(&peer.certificate, &peer.policy).await?;
+                // The connection settings that accept the other server's certificate.
+                let connection_settings = self.remotes.access(&peer.certificate, &peer.policy).await?;
                 let open_socket = |secret: String| {
                     let peer = &peer;
-                    let credentials = &credentials;
-                    async move { self.remotes.fetcher.websocket(credentials, &url(peer, &secret)?).await }
+                    let connection_settings = &connection_settings;
+                    async move { self.remotes.fetcher.websocket(connection_settings, &url(peer, &secret)?).await }
                 };
                 // The order matters: some servers wait only briefly for the control socket.
                 let control = open_socket(peer.control_secret.clone()).await?;
@@ -112,6 +113,7 @@ async fn from_dialled(connection: Upgraded) -> Socket {
     Socket { out: Box::pin(out), input: Box::pin(input) }
 }
 
+/// Converts a text message. An empty one marks the end of a stream.
 fn text_message(text: Bytes) -> Message {
     if text.is_empty() { Message::End } else { Message::Bytes(text) }
 }

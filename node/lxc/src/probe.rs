@@ -16,7 +16,7 @@ use crate::config::HostFacts;
 use crate::lxcfs;
 use crate::programs::Programs;
 
-/// Host facts that the config depends on.
+/// Reads the facts about the host that the LXC configuration of a container depends on.
 pub(crate) fn read_host_facts() -> io::Result<HostFacts> {
     let devices = ["/dev/fuse", "/dev/net/tun"].iter().map(PathBuf::from).filter(|path| fs::exists(path)).collect();
     let can_load_profiles =
@@ -36,7 +36,8 @@ fn is_parameter_enabled(path: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.trim() == "Y")
 }
 
-/// The full probe. Runs one program, for its version.
+/// Returns the LXC version, the features of the host, and the problems with their remedies. Runs only `lxc-start
+/// --version`.
 pub(crate) async fn probe(host: &HostFacts, programs: &Programs, runner: &dyn CommandRunner) -> Probe {
     let mut problems = Vec::new();
     let missing_programs: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();

@@ -32,6 +32,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     let confined_group = Group::add(rows, net, "confined".to_owned(), all_ports);
     let protected_match = confined_group.add_destination_sets(rows, "protected", &confinement.protected);
     confined_group.add_rule(rows, "protected", Verdict::Drop, &protected_match);
+    // The protected addresses on which routers have forwards or load balancers.
     let routers_match = confined_group.add_destination_sets(rows, "routers", &confinement.router_listeners);
     confined_group.add_rule(rows, "routers", Verdict::Allow, &routers_match);
     for (name, condition) in always_allowed(net) {
@@ -71,6 +72,7 @@ fn always_allowed(net: &Network) -> BTreeMap<String, String> {
         let condition = format!("{}.dst == {resolver} && (udp.dst == 53 || tcp.dst == 53)", family(*resolver));
         exceptions.insert(format!("names-{resolver}"), condition);
     }
+    // The ports that members publish on protected addresses.
     for service in &net.confinement.services {
         let address = service.address;
         let transport = service.transport.as_str();

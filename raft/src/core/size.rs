@@ -44,7 +44,7 @@ pub(crate) enum Refusal {
 }
 
 impl Core {
-    /// Writes a snapshot whenever one is due, and has the engine purge the entries that it covers.
+    /// Writes a snapshot whenever one is due, and has the consensus engine purge the entries that it covers.
     pub(crate) async fn write_snapshots(self: Arc<Self>) -> Result<(), BoxError> {
         let mut delay = CHECK_INTERVAL;
         loop {
@@ -73,6 +73,7 @@ impl Core {
         let unsaved_bytes = || self.log.bytes_after(self.snapshots.saved_index());
         unsaved_entries >= self.limits.snapshot_entries
             || unsaved_entries > 0 && unsaved_bytes() >= self.limits.snapshot_bytes
+            // Without a new snapshot, a restart would replay entries under the rules of an earlier feature level.
             || self.snapshots.predates_feature_level()
     }
 

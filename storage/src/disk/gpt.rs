@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 
 /// Sector size of the disks that guests see.
 const SECTOR_BYTES: u64 = 512;
-/// The first two sectors.
+/// Size of the first two sectors: the master boot record (MBR) and the primary GPT header.
 const LEADING_BYTES: usize = 1024;
 const HEADER_BYTES: usize = 92;
 /// The usual table has 128 entries of 128 bytes.
@@ -67,7 +67,7 @@ impl Header {
     }
 }
 
-/// Moves the backup to the end of a disk that now has `size` bytes.
+/// Moves the backup table to the end of a disk that now has `size` bytes.
 pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
     let mut leading_sectors = [0; LEADING_BYTES];
     if size < leading_sectors.len() as u64 {

@@ -19,6 +19,7 @@ const RECOVERY_CODE_COUNT: usize = 10;
 pub(crate) fn is_required(view: &StateView, user: &IdentityId) -> bool {
     match keys::cluster::AUTH_REQUIRE_TOTP.of(&view.config) {
         "none" => false,
+        // `Need::Tenancy` is the right to manage restricted projects and their identities.
         "admins" => view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.has_anywhere(Need::Tenancy)),
         _ => true,
     }
@@ -30,7 +31,7 @@ pub(crate) fn generate_secret(user: &str) -> Result<TotpSecret, Error> {
     Ok(TotpSecret { uri: format!("otpauth://totp/Basalt:{user}?secret={secret}&issuer=Basalt"), secret })
 }
 
-/// Sets the secret if `code` belongs to it, and returns new recovery codes.
+/// Sets the TOTP secret in a local user's `credentials` if `code` belongs to it, and returns new recovery codes.
 pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Timestamp) -> Result<Vec<String>, Error> {
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;

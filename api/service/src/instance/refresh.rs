@@ -48,7 +48,9 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
         snapshot_differences(&call, &source, &target, body.source.refresh_exclude_older)
     };
     let (refreshed_spec, warnings) = plan_configuration(&call, &source, &target, &body)?;
+    // Records in the audit log that the source was read.
     call.trace_instance("read-for-copy", &source);
+    // `point` is the snapshot to copy; `None` copies the current content.
     let content = CopyOf { source: source.id, point: source_snapshot, snapshots };
     outcome::with_warnings(
         refresh_in_place(call, target, content, obsolete_snapshots, refreshed_spec, body.source).await,
@@ -125,6 +127,7 @@ fn plan_configuration(
 /// Refuses a request that targets a different member than the copy's owner, because a refresh does not move the copy.
 fn check_target_member(call: &Call, copy: &Instance) -> Result<(), Error> {
     let Some(owner) = copy.placement.owner().and_then(|(node, _)| call.view.members.get(&node)) else { return Ok(()) };
+    // A target that begins with `@` is a cluster group, not a member.
     if call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str()) {
         let why = format!("{} exists already on another member: move it first, or leave out the target", copy.name);
         return Err(Error::invalid("target", why));
@@ -172,7 +175,7 @@ async fn refresh_in_place(
         })
     };
     stopped::require_stopped(&call, &target, &build_command(None), RUNNING_ERROR)?;
-    // A refresh that is refused must not change the size.
+    // Try the command on a copy of the state first: a refresh that is refused must not grow the root disk.
     ClusterState::clone(&call.view).apply(&build_command(None))?;
     let generation = match &refreshed_spec {
         Some(refreshed_spec) => refresh_config::grow_root_disk(&call, &target, refreshed_spec).await,
@@ -180,8 +183,7 @@ async fn refresh_in_place(
     };
     call.propose(build_command(Some(generation))).await?;
     // There is no job if the refresh has already ended.
-    let job_number =
-        call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job_number| job_number.number);
+    let job_number = call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
     let operation_spec = call.instance_operation("Refreshing instance", &target);
     call.continue_in_operation(operation_spec, |call, handle| async move {
         handle.set_progress("fs_progress", "Refreshing the root file system");

@@ -33,7 +33,8 @@ pub fn api_address_of(call: &Call) -> String {
     local_member.map(|m| m.announced.api_address.clone()).unwrap_or_default()
 }
 
-/// Removes the address from `requested_config`, and returns it if it names a new one. A wildcard keeps the present address.
+/// Removes the address keys from `requested_config`, and returns the address if it is a new one. A wildcard address
+/// keeps the present address.
 ///
 /// # Errors
 /// The address is invalid, belongs to another member, or would not reach this member.

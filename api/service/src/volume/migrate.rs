@@ -32,6 +32,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
     if let Some(earlier_copy) =
         earlier_copy.as_ref().filter(|earlier_copy| earlier_copy.owner != call.local_member_id())
     {
+        // The request is forwarded to the owner of the earlier copy.
         return Err(Error::Elsewhere(earlier_copy.owner));
     }
     let source = &mut body.source;

@@ -63,6 +63,7 @@ pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &I
 
 /// Returns the zones that contain a network's records.
 fn zones(network: &Network) -> impl Iterator<Item = ZoneName> + use<> {
+    // The reverse zones for IPv4 and for IPv6.
     let reverse_zones = [network.reverse_zone(true), network.reverse_zone(false)];
     network.forward_zones().into_iter().chain(reverse_zones.into_iter().flatten())
 }
