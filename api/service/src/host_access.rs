@@ -14,6 +14,8 @@ use crate::identity::Identity;
 
 /// Whether the request can read or change what runs in a guest, and its caller is not an administrator.
 fn needs_check(caller: &Identity) -> bool {
+    // `Guest` is the right to run programs and access files, `Protect` to create and restore snapshots and backups, and
+    // `Recover` to rebuild instances. An administrator is a caller with the right `Cluster`.
     let reaches_guest =
         matches!(caller.required_right, Need::Console | Need::Guest | Need::Protect | Need::Recover | Need::Edit);
     reaches_guest && !caller.rights.has_on_server(Need::Cluster)

@@ -19,9 +19,8 @@ impl ArrivedInstances {
             return true;
         }
         let mut arrived_epochs = self.0.lock();
-        // @
-        // Drop only the entries that the view shows as committed or deleted, because the view may be older than another
-        // group's move.
+        // Drop only the instances that the view shows as moved (their owner has the target epoch) or as deleted (they
+        // have a tombstone), because the view may be older than another group's move.
         arrived_epochs.retain(|id, epoch| {
             let owner = view.instances.get(id).and_then(|arrived_instance| arrived_instance.placement.owner());
             owner.is_none_or(|(_, owner_epoch)| owner_epoch < *epoch) && !view.tombstones.contains_key(id)

@@ -49,7 +49,9 @@ pub(crate) fn new_context(ctx: &Context) -> basalt_migration::Context {
         paused: ctx.paused_guests.clone(),
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
+        // The guests that the lease guard watches.
         guarded: Default::default(),
+        // Incoming instances that wait for the rest of their instance group.
         arrived: Default::default(),
     }
 }
@@ -63,6 +65,8 @@ impl Agent {
 
 #[async_trait]
 impl volume::Freezer for Agent {
+    /// Pauses the guests that write to the volume, and copies the last changes into `draft`, a copy that was made while
+    /// the volume was in use.
     async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError> {
         basalt_migration::pause::catch_up(self, volume, draft).await
     }
@@ -95,6 +99,7 @@ impl basalt_migration::Agent for Agent {
         let desired_state =
             for_instance(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
         if ctx.manages_host_network {
+            // Refuse to change the networking while guests run here that are missing from the replicated state.
             ctx.networks.unknown_guests.require_none(ctx).await?;
             ctx.networks.prepare_for_instance(ctx, view, instance).await?;
             ctx.networks.confine_instance(ctx, view, instance).await?;
@@ -102,6 +107,7 @@ impl basalt_migration::Agent for Agent {
         }
         let spec = spec::build(&self, view, instance, &desired_state, Purpose::Start).await?;
         ctx.drivers.prepare(&spec).await?;
+        // The overlay is this host's switch for logical networks.
         if let Some(overlay) = &ctx.overlay {
             overlay.bind_ports(view, instance).await?;
         }

@@ -23,6 +23,7 @@ const NEWER_RELEASE_MESSAGE: &str = "it was written by a newer release";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Backup {
+    /// The member's identity in the Raft group, and its copy of the replicated state.
     pub(super) replica: Replica,
     /// The name that identifies the state directory. Pools outside that directory can only be opened under this name.
     pub(super) storage: MemberName,

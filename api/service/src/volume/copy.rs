@@ -24,6 +24,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
         return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
     }
+    // Record the access to the source in the audit log.
     call.trace_volume("read-for-copy", &source);
     if body.source.refresh {
         let project = call.project()?;
@@ -42,7 +43,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (copy, snapshots) = plan_copy(source.id, source_snapshot, snapshots);
     let is_resized = volume.size() != source.size();
     let description = if body.description.is_empty() { source.description } else { body.description };
-    // Without a target, the copy is on the same member as its source.
+    // If the request names no target member, the copy is on the same member as its source.
     let owner = if call.target().is_some() { volume.owner } else { source.owner };
     let volume = CustomVolume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
     if is_resized {

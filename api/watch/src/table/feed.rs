@@ -106,7 +106,7 @@ struct Feed {
     is_cut_off: bool,
     /// Rows whose addresses have changed, or whose failover, standby or backup verdicts may have changed.
     outdated_rows: BTreeSet<InstanceId>,
-    /// Whether there are samples that the listeners have not seen.
+    /// Whether the listeners have not seen the latest samples, or that the quorum was lost or regained.
     has_unsent_samples: bool,
     /// Guests without an address, and when they were seen to start.
     starting_guests: BTreeMap<InstanceId, Instant>,
@@ -157,7 +157,8 @@ impl Feed {
         self.startup_sample_due_at =
             now + STARTUP_SAMPLE_INTERVAL.max(gather_time.saturating_mul(STARTUP_BACKOFF_FACTOR));
         if now >= self.usage_due_at {
-            // Verdicts also change with the time, and with the ages of copies.
+            // Verdicts (how well failover, standby copies and backups protect an instance) also change with the time,
+            // and with the ages of standby copies.
             let is_protected =
                 |row: &Row| row.protection.verdicts().iter().any(|(_, verdict)| verdict.level != Level::Off);
             self.outdated_rows
@@ -218,6 +219,7 @@ fn affected_instances(old_view: &StateView, new_view: &StateView) -> BTreeSet<In
     // The list of changed instances does not cover these tables.
     ids.extend(difference::changed_keys(&old_view.standbys, &new_view.standbys, PartialEq::eq));
     let changed_backup_series = difference::changed_keys(&old_view.series, &new_view.series, PartialEq::eq);
+    // An instance's root disk has the same id as the instance.
     ids.extend(changed_backup_series.into_iter().map(|(volume, _)| InstanceId(volume.0)));
     ids
 }

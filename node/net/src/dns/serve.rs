@@ -117,6 +117,7 @@ async fn serve_connection(mut stream: TcpStream, client: IpAddr, zones: &watch::
         let outcome = match reply_or_drop(&current_zones, &request, client, Transport::Tcp) {
             Reply::Drop => return,
             Reply::Message(message) => send(&mut stream, &message).await,
+            // A zone transfer consists of several messages.
             Reply::Transfer(mut transfer) => {
                 let mut outcome = Ok(());
                 while let Some(message) = transfer.next() {

@@ -18,10 +18,15 @@ pub(super) const TAG_VARIABLE: &str = "BASALT_BRIDGE";
 pub(super) struct Files {
     pub(super) pid: PathBuf,
     pub(super) leases: PathBuf,
+    /// The static DHCP leases.
     pub(super) hosts: PathBuf,
+    /// The DNS names of guests.
     pub(super) names: PathBuf,
+    /// The DNS names of the guests of all hosts, if the network spans several.
     pub(super) all_names: PathBuf,
+    /// DHCP options.
     pub(super) options: PathBuf,
+    /// The configuration of dnsmasq's DHCP tags, which are unrelated to the tag in the environment.
     pub(super) tags: PathBuf,
     /// The file with the user's `raw.dnsmasq` lines.
     pub(super) user_lines: Option<PathBuf>,
@@ -73,6 +78,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
         args.push(format!("--local=/{domain}/"));
         args.push(format!("--interface-name=_gateway.{domain},{bridge}"));
         args.push(format!("--addn-hosts={}", files.names.display()));
+        // `span` is set if other hosts have this network too.
         args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.all_names.display())));
     }
     let count_before_dhcp = args.len();

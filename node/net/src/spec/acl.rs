@@ -48,10 +48,11 @@ pub struct Verdict {
     pub log_prefix: Option<String>,
 }
 
-/// One rule. Subjects that are not addresses match nothing.
+/// One rule. Sources and destinations that are not addresses match nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclRule {
     pub direction: Direction,
     pub verdict: Verdict,
+    /// The sources, destinations and protocol that the rule matches.
     pub terms: ParsedRule,
 }

@@ -31,6 +31,7 @@ const MAX_SCREENSHOT_BYTES: u64 = 64 << 20;
 impl QemuDriver {
     /// Returns the protocols in which a VM that starts now can serve its screen.
     pub(super) async fn available_screen_protocols(&self, program: &Path, vm: &Vm) -> Result<ScreenProtocols, Error> {
+        // Leave out a protocol that the user sets up through `raw.qemu`.
         Ok(ScreenProtocols {
             spice: !replaces_spice(vm)? && self.can_serve(program, ScreenProtocol::Spice).await,
             vnc: !replaces_vnc(vm)? && self.can_serve(program, ScreenProtocol::Vnc).await,

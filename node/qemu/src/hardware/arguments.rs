@@ -22,7 +22,7 @@ impl Arguments {
         self.option("-device", device.to_string());
     }
 
-    /// Adds one of several devices that share a port.
+    /// Adds one of several devices that share a PCIe port.
     pub(super) fn pci_function(&mut self, port: u32, function: u32, mut device: Value) {
         device["bus"] = format!("port{port}").into();
         device["addr"] = format!("0.{function}").into();

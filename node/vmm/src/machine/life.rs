@@ -43,6 +43,7 @@ impl Machine {
         lock(&self.stage).0
     }
 
+    /// Sets the stage, and clears the reason for which the VM had paused by itself, which is stored with the stage.
     pub(super) fn set_stage(&self, stage: Stage) {
         *lock(&self.stage) = (stage, None);
     }
@@ -66,6 +67,7 @@ impl Machine {
         self.vm.set_entry_point(entry)
     }
 
+    /// Writes the VM generation ID to the guest's memory.
     pub(super) fn write_generation_id(&self) -> Result<()> {
         Ok(self.memory.write_slice(&self.generation_id, GuestAddress(GENERATION_ID))?)
     }
@@ -122,6 +124,7 @@ impl Machine {
         self.vm.vcpus.has_requested_stop.store(false, SeqCst);
         self.bus.reset();
         self.vm.restore(&lifecycle.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
+        // The notice says whether the guest agent had started before the reboot.
         self.notify_watchers(Notice::Rebooted { agent_began: self.agent_started.take_started() });
         self.load_kernel()?;
         if self.stage() == Stage::Running {
