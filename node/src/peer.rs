@@ -6,16 +6,22 @@
 
 pub mod backup_targets;
 pub mod client;
+// Estimates of the bytes that a move would send, and of the smallest size of a root disk.
 pub mod estimates;
 pub mod heartbeat;
+// The history of an instance's resource usage.
 pub mod history;
 pub mod images;
 pub mod join;
+// The live states of guests: resource usage and addresses.
 pub mod live;
 pub mod standbys;
+// Connections for volume transfers.
 pub mod streams;
 pub mod traffic;
+// The progress of volume transfers.
 pub mod transfers;
+// Upgrades HTTP requests to bidirectional byte streams.
 mod upgrade;
 pub mod vms;
 pub mod volumes;
@@ -35,15 +41,20 @@ const ROUNDS: &str = "/internal/rounds";
 const STANDBYS: &str = "/internal/standbys";
 /// Takes the snapshots of an instance group for the next update of its standby copies.
 const STANDBY_STATES: &str = "/internal/standbys/states";
+/// Opens a connection for a volume transfer.
 const STREAMS: &str = "/internal/streams";
 const TRAFFIC: &str = "/internal/traffic/{month}";
+/// The progress of volume transfers.
 const TRANSFERS: &str = "/internal/transfers";
 const VM_DESCRIPTION: &str = "/internal/machines/{id}/{epoch}";
 const VM_HARDWARE: &str = "/internal/machines/{id}/{epoch}/hardware";
 /// Opens one connection of a live migration; `{line}` names what it carries, such as the memory or a disk.
 const VM_LINE: &str = "/internal/machines/{id}/{epoch}/{line}";
+/// Asks the target of a move about its standby copy of a volume.
 const VOLUME_COPY: &str = "/internal/volumes/{id}/copy/{pool}";
+/// The bytes that a move of a volume to the member `{to}` would send.
 const VOLUME_ESTIMATE: &str = "/internal/volumes/{id}/estimate/{to}/{pool}";
+/// The smallest size that a root disk can have.
 const VOLUME_LEAST_SIZE: &str = "/internal/volumes/{id}/least-size";
 const VOLUME_USAGE: &str = "/internal/volumes/{id}/usage";
 /// Route of the public port.

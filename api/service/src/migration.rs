@@ -33,7 +33,7 @@ use crate::{incomplete_copies, volume_resource};
 /// Metadata key in which clients look for progress.
 const PROGRESS_KEY: &str = "fs_progress";
 
-/// Names of the two websockets of an operation.
+/// Names of the two websockets of an operation: one for control messages, and one for the volume's data.
 const CONTROL_SOCKET: &str = "control";
 
 const FILES_SOCKET: &str = "fs";
@@ -45,12 +45,11 @@ const FILES_SOCKET: &str = "fs";
 fn parse_peer(call: &Call, field: &str, target: Target) -> Result<RemoteOperation, Error> {
     let Target { operation, certificate, mut secrets } = target;
     let mut take_secret = |name: &str| {
-        let value = secrets.remove(name).filter(|take_secret| !take_secret.is_empty());
+        let value = secrets.remove(name).filter(|secret| !secret.is_empty());
         value.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
     };
     // `lxc` copies a volume between members as if they were two servers. The connection has no client certificate, so
-    // it
-    // reaches only what the caller can reach itself: the websockets whose secrets it has.
+    // it reaches only what the caller can reach itself: the websockets whose secrets it has.
     let policy = if is_own_operation(&call.view, &operation) { ServerPolicy::default() } else { call.server_policy()? };
     let peer = RemoteOperation {
         url: operation,
@@ -97,7 +96,8 @@ fn progress_reporter(handle: &OperationHandle) -> Box<ProgressSink> {
 }
 
 /// Starts an operation that sends a volume to `target`, or without a `target` to the server that connects to the
-/// operation. See [`payload::build_payload`] for `snapshot` and `without_snapshots`.
+/// operation. Sends the named `snapshot`, or else the current state, with its snapshots unless `without_snapshots` is
+/// set.
 pub(crate) fn send(
     call: &Call,
     volume: Volume<'_>,
@@ -119,6 +119,8 @@ pub(crate) fn send(
         async move {
             let report_progress = progress_reporter(&handle);
             let volume = payload.volume;
+            // An omission describes data that the copy will lack. It is stored as a warning before the transfer
+            // completes.
             let omission = OnceLock::new();
             let record_omission = |omitted_data: String| {
                 omission.get_or_init(|| omitted_data.clone());

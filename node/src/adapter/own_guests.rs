@@ -1,6 +1,6 @@
 //! Corrects the guest states that the API shows on a member without a quorum. Such a member cannot report that its
-//! guests have exited, were killed at the end of its lease, or were lost in a reboot. It therefore inspects the guests
-//! itself, and overrides their last reports in its local view.
+//! guests have exited, were killed at the end of its failover lease, or were lost in a reboot. It therefore inspects
+//! the guests itself, and overrides their last reports in its local view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

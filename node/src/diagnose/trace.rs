@@ -25,6 +25,8 @@ impl Diagnostics {
         let view = self.cluster.view();
         let no_southbound_error = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
         let remotes = self.southbound_address().await.ok_or_else(no_southbound_error)?;
+        // `rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the
+        // user.
         let logical_topology = topology::read(&view);
         let rows = topology::rows(view.cluster_id, &logical_topology);
         let mut names = Names::new(&logical_topology, &rows);
@@ -46,6 +48,8 @@ impl Diagnostics {
             }
         };
         let southbound = self.connections.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(chain(&e)))?;
+        // The network's objects in OVN have names that begin with this prefix. A binding assigns a port to a chassis
+        // (host).
         let prefix = network::northbound_prefix(request.network);
         let bindings = southbound.bindings(&prefix).await.map_err(|e| PortError::Unavailable(chain(&e)))?;
         let credential_arguments = self.write_credentials(&view, &remotes)?;

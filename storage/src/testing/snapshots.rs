@@ -5,6 +5,8 @@ use std::path::Path;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
+// `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `kind` returns the kind
+// of an expected error.
 use super::{Subject, id, kind, make_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Origin, Point, Root};
 
@@ -121,6 +123,7 @@ async fn restores(subject: &Subject) {
         let root = ok(open_root(store, id).await).expect("the volume exists");
         let write_result = std::fs::write(root.path.join("big"), random_bytes(96 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
+        // `subject.contents` is false for the fake pool.
         assert!(write_result.is_err() || !subject.contents, "the limit outlives a restore");
     }
     ok(store.volumes.destroy(id).await);
@@ -163,6 +166,7 @@ async fn image_volumes(subject: &Subject) {
     assert!(!ok(store.images.has(fingerprint).await));
     let root = root_of(snapshots.restore(id, snapshot_ids[1]).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b", "snapshots outlive the image");
+    // `subject.contents` says whether volumes get the content of their image.
     if subject.contents {
         assert!(root.path.join(super::SAMPLE_FILE.0).exists());
     }

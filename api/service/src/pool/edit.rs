@@ -28,6 +28,7 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     call.forward_to_target()?;
 
     let pool = call.find_pool(name)?;
+    // The member whose settings the request is about: the one in `target=`, or the only member of the cluster.
     let member = call.pool_request_member()?;
     call.check_etag(|| compute_etag(&pool, member))?;
     let body_config = body.config.unwrap_or_default();
@@ -40,6 +41,7 @@ async fn update(call: &Call, name: &str, body: Put, replaces_all: bool) -> Outco
     check_driver_keys(pool.kind, &spec::changed_values(&requested_config, &current_config))?;
     let is_changed_in_shared_pool =
         |key: &&str| pool.kind.is_shared() && current_config.get(*key) != requested_config.get(*key);
+    // `pool::CEPH` lists the keys that only ceph pools have.
     if let Some(key) = pool::CEPH.into_iter().find(is_changed_in_shared_pool) {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
     }
@@ -93,6 +95,7 @@ async fn grow_loop_file(
     requested_config: &Map,
 ) -> Result<Option<(NodeId, String)>, Error> {
     let mut size = None;
+    // The value of a `local` key may differ between members.
     for key in pool::TABLE.iter().filter(|entry| entry.local).map(|entry| entry.name) {
         let old_value = current_config.get(key);
         let new_value = requested_config.get(key);

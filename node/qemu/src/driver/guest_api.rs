@@ -35,13 +35,14 @@ impl QemuDriver {
             id,
             directory.path(),
             &vsock::host_port_socket(directory.path(), HOST_PORT),
+            // The user id and the group id of the socket's owner.
             [user; 2],
         );
         open_result.map_err(step_error(id, "create the socket of the guest API"))
     }
 
-    /// Enables or disables the guest API in a running guest. An agent that does not respond reads the setting at its
-    /// start.
+    /// Enables or disables the guest API in a running guest. The setting (`Access`) is sent to the guest agent, and
+    /// written to the guest's configuration share, from which an agent that does not respond reads it at its start.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let update = async {
             let state_directory = self.host.read_vm_record(guest.id)?.state;
@@ -80,6 +81,8 @@ impl Host {
 
 #[async_trait]
 impl GuestCalls for QemuDriver {
+    /// Returns the channel of incoming guest connections (calls), which can be taken once, and starts to listen for the
+    /// guests that already run.
     fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.guest_api_sockets.take_calls()?;
         for id in list_instance_ids(&self.host.engine_directory).unwrap_or_default() {

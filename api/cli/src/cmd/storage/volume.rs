@@ -4,6 +4,7 @@
 //! prefix: `container/web`.
 
 mod attach;
+// Copies and moves between clusters.
 mod between;
 mod copy;
 mod create;
@@ -11,6 +12,7 @@ mod export;
 mod file;
 mod info;
 mod list;
+// The source and the target of a copy or move.
 mod location;
 mod snapshot;
 
@@ -216,6 +218,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Get { selection, key } => object::get::<Volume>(&client, selection.path(), &key).await,
         Command::Set { selection, pairs } => {
+            // With `--property`, this call sets the properties and returns `None`. Only those can be changed in a
+            // snapshot.
             if selection.is_snapshot() && pairs.keys_or_set_properties(&client, selection.path()).await?.is_none() {
                 return Ok(());
             }
