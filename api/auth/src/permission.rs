@@ -53,11 +53,12 @@ pub fn list(call: &Call, entity_type: Option<&str>) -> Result<Vec<wire::Permissi
     if let Some(unknown_type) = entity_type.filter(|kind| !["server", "project"].contains(kind)) {
         return Err(Error::invalid("entity-type", format!("{unknown_type:?} is neither server nor project")));
     }
-    let scopes: Vec<Option<ProjectName>> = match call.parameters.project {
+    // `None` stands for the whole server.
+    let projects: Vec<Option<ProjectName>> = match call.parameters.project {
         Some(_) => vec![Some(call.project()?)],
         None => [None].into_iter().chain(call.view.projects.keys().cloned().map(Some)).collect(),
     };
-    let all_permissions = scopes.into_iter().flat_map(|project| {
+    let all_permissions = projects.into_iter().flat_map(|project| {
         Permission::grantable_roles(project.as_ref()).map(|role| Permission { project: project.clone(), role })
     });
     let mut groups_by_permission = std::collections::BTreeMap::<&Permission, Vec<String>>::new();

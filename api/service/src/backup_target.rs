@@ -10,6 +10,7 @@ mod series;
 pub mod stored;
 pub mod verify;
 pub mod verify_schedule;
+// The backups that a caller may list and restore.
 mod visible;
 mod volumes;
 
@@ -62,6 +63,8 @@ fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
     }
 }
 
+/// Returns the status of the backups of one volume: whether one is running, the time of the last success, and the error
+/// of the last attempt.
 fn run_to_wire(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire::Run> {
     let volume = view.volume(volume)?;
     let source = format!("{}{}", volume.path(), volume.project().query_suffix());
@@ -94,6 +97,7 @@ fn check_config(call: &Call, config: Map, old_config: &Map) -> Result<Map, Error
 
 /// Creates a backup target. For a directory, the member that handles the request becomes its owner.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
+    // The `target=` parameter names a member, not a backup target.
     call.forward_to_target()?;
     let kind = match body.driver.as_str() {
         "dir" => BackupTargetKind::Dir,
@@ -178,8 +182,8 @@ async fn update(call: &Call, old_target: &BackupTarget, description: String, con
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let backup_target = find(&call, &name)?;
-    let source = url(&backup_target.name);
+    let target_url = url(&backup_target.name);
     call.propose(Command::BackupTarget(BackupTargetCommand::Remove(backup_target.name))).await?;
-    call.publish_event("backup-target-deleted", source, None);
+    call.publish_event("backup-target-deleted", target_url, None);
     outcome::done()
 }

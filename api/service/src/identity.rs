@@ -1,6 +1,8 @@
 //! Identifies the callers of requests, and answers questions about their rights.
 
+// Detects that this member is isolated from the leader, and so does not learn of revoked access.
 pub mod isolation;
+// Ends a long-running stream when its caller loses its rights.
 pub mod lease;
 pub mod local_login;
 mod rights;
@@ -100,7 +102,7 @@ pub struct Identity {
     pub is_from_member: bool,
     /// Certificate of a TLS caller connected directly to this member.
     pub certificate: Option<Arc<PeerCertificate>>,
-    /// The right that the request needs.
+    /// The right that the request needs. It is `Need::Nothing` if the request needs no particular right.
     pub required_right: Need,
     pub rights: Arc<Rights>,
     /// Set for a login that exists only in this member's memory. Other members treat the caller like a client of the
@@ -184,7 +186,8 @@ impl Identity {
         }
     }
 
-    /// Returns the projects whose metrics the caller is restricted to.
+    /// Returns the projects whose metrics the caller is restricted to, or `None` if no such restriction applies.
+    /// `rights.metrics` permits reading the metrics of all projects.
     pub fn metrics_projects<'a>(&'a self, view: &'a StateView) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
         match &self.principal.access {
             Trust::Projects(projects) => (!self.rights.metrics).then_some(projects),

@@ -30,7 +30,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_while_joining()
             .with_target()
             .returns::<Checkup>(),
-        // Needs more than `Need::Inspect`, because the logs name clients and the objects of all projects.
+        // Reading objects that belong to no project (`Need::Inspect`) is not enough, because the logs name clients and
+        // the objects of all projects. `Need::Cluster` is the right to change such objects.
         Route::get(
             BUNDLE_PATH,
             Access::Admin,
@@ -69,6 +70,7 @@ async fn collect_results(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
         return Ok(check_this_host(call, path).await);
     }
     let result = check_members(call, path).await?;
+    // `station` is the name of the check that produced the finding.
     if !result.checkup.findings.iter().any(|finding| finding.station == NETWORKS_CHECK) {
         return Ok(result);
     }
@@ -127,7 +129,8 @@ async fn check_this_host(call: &HttpCall, path: &str) -> Bundle {
     Bundle { checkup, files: files.unwrap_or_default() }
 }
 
-/// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated.
+/// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated. The result
+/// is in the `metadata` field of the response.
 async fn request_check(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let timeout_error = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
     let request = call.get_from_member(member.id, path);

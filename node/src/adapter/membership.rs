@@ -127,6 +127,7 @@ impl Membership for NodeMembership {
             key: request.key,
             certificate: certificate.clone(),
             ca_certificate: secrets.ca_certificate.clone(),
+            // No key for a rotation of the CA is prepared.
             next: None,
         };
         let now = self.clock.now();
@@ -136,6 +137,7 @@ impl Membership for NodeMembership {
             certificate: pki::fingerprint(&certificate).map_err(internal_error)?,
             certificate_pem: certificate,
             joined_at: now,
+            // The first member has redeemed no join token, and the cluster does not await its first response.
             redeemed: None,
             awaited: false,
             duty: Duty::Active,

@@ -5,6 +5,7 @@
 //! a lease from the current leader. A new leader thus hears from all members within a [`HEARTBEAT_INTERVAL`].
 
 pub(crate) mod callback;
+// Transfers the leadership away from a leader whose cluster port the other voters cannot reach.
 pub mod unheard;
 
 use std::collections::BTreeMap;
@@ -109,6 +110,8 @@ async fn send_periodically(
         let requested_at = host_info::uptime();
         let view = cluster.view();
         let lease_length = rules::length(offline_threshold(&view));
+        // Keep the record of the leases that this member grants as leader up to date. `record_running` lets it detect a
+        // stall of this agent.
         leases.grants().set_length(lease_length, Instant::now());
         leases.grants().record_running(Instant::now());
         let raft_status = cluster.raft_status();

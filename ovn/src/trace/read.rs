@@ -28,7 +28,7 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         unresolved_neighbour: None,
         hop: None,
         rule: None,
-        is_for_router: false,
+        has_router_answered: false,
     };
     for line in text.lines() {
         if let Some(outcome) = reader.parse_line(line.trim()) {
@@ -41,9 +41,11 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
 }
 
 struct Reader<'a> {
+    /// Readable names for OVN's ports, datapaths and rules.
     names: &'a Names,
-    /// The current datapath.
+    /// The current datapath: a logical switch or router.
     datapath: String,
+    /// The last flow that matched.
     flow: Flow,
     steps: Vec<Step>,
     /// The next hop whose hardware address is being resolved. Once this is set, the trace follows the ARP request or
@@ -55,7 +57,7 @@ struct Reader<'a> {
     /// in the next.
     rule: Option<String>,
     /// Whether the router has answered the packet. From then on the trace follows the reply.
-    is_for_router: bool,
+    has_router_answered: bool,
 }
 
 impl Reader<'_> {
@@ -124,7 +126,7 @@ impl Reader<'_> {
             "ls_in_acl_eval" | "ls_out_acl_eval" if line == "reg8[16] = 1;" => self.record_allowing_rule(),
             "lr_in_ip_input" if line.starts_with("ip4.dst <-> ip4.src") || line.starts_with("ip6.dst <-> ip6.src") => {
                 self.add_step("is meant for the router itself");
-                self.is_for_router = true;
+                self.has_router_answered = true;
             }
             "lr_in_ip_routing" => {
                 if let Some(hop) = assigned_value("reg0").or_else(|| assigned_value("xxreg0")) {
@@ -174,7 +176,7 @@ impl Reader<'_> {
             ("localnet", None) => Some(PacketOutcome::LeftThroughUplink { port: port.to_owned() }),
             (_, Some(neighbour)) => Some(PacketOutcome::AwaitsNeighbour { neighbour }),
             // The reply from the router itself arrives.
-            _ if self.is_for_router => Some(PacketOutcome::AnsweredByRouter),
+            _ if self.has_router_answered => Some(PacketOutcome::AnsweredByRouter),
             _ => Some(PacketOutcome::Delivered { port: port.to_owned() }),
         }
     }

@@ -40,6 +40,7 @@ impl Daemon {
         extra_args: &[String],
     ) -> io::Result<Self> {
         chain.refuse_external_data()?;
+        // The first element holds the definitions of QEMU's block nodes.
         let nodes = chain.nodes(writable, Cache::default()).0;
         // Options take effect in order, so the monitor answers only after all other options have succeeded.
         let command = Invocation::new("sh")
@@ -106,6 +107,7 @@ impl Export {
             return Ok(Export { file: open_file(&chain.path(&chain.top))?, daemon: None });
         }
         block_in_place(|| File::create_new(mountpoint))?;
+        // The second element of `nodes` is the name of the topmost block node.
         let export = json!({
             "type": "fuse", "id": "disk", "node-name": chain.nodes(writable, Cache::default()).1,
             "mountpoint": mountpoint.to_string_lossy(), "writable": writable, "allow-other": "off",
@@ -139,6 +141,7 @@ impl Export {
 pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, kept_count: usize) -> io::Result<()> {
     // QEMU always writes a backing file name into the header. The name given is that of the list of layers, so that a
     // program that follows it finds no disk.
+    // `frozen_name` is the name of the read-only block node for the lowest `kept_count` layers.
     let job = json!({
         "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(kept_count), "backing-file": LIST_FILE,
     });

@@ -15,9 +15,11 @@ use crate::error::Error;
 use crate::load;
 use crate::outcome::{self, ObjectResult};
 
-/// Returns `None` for an instance without an owner, and for one that was placed below feature level 10.
+/// Explains why an instance is on its member. Returns `None` for an instance without an owner, and for one that was
+/// placed below feature level 10.
 pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     let Some(Placed { cause, from: source_member, why }) = instance.pending.placed.as_deref() else {
+        // An instance with the highest epoch 0 has never been moved or rebuilt.
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
         let cause = "import".into();
         let message = "Imported on this member".into();
