@@ -4,6 +4,7 @@
 mod merge;
 mod query;
 mod scan;
+// Generates the human-readable descriptions of records.
 mod words;
 
 use std::sync::Arc;
@@ -51,7 +52,8 @@ impl Log {
             let permit = self.scan_permits.clone().acquire_owned().await;
             let scan = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                // The writing task reports failures. Older records may still be readable.
+                // Write the queued records first. The writing task reports failures, and older records may still be
+                // readable.
                 let _ = log.write();
                 scan::scan(&log.directory, &query, before_sequence, deadline)
             });

@@ -44,7 +44,7 @@ pub(super) struct BackgroundTasks {
     /// Wakes the task that updates the bridges' DHCP leases, names and tunnels. Notified of every change of the state.
     bridge_guests: Notify,
     images: Notify,
-    /// Never notified: only the timer triggers a full pass.
+    /// Never notified: for the tasks that only the timer triggers.
     timer_only: Notify,
     /// Signals that a storage pool was checked.
     pool_checked: watch::Sender<()>,
@@ -72,7 +72,7 @@ impl BackgroundTasks {
         self.networks.notify_one();
     }
 
-    /// Wakes the task that keeps the bridges' leases, names and tunnels current.
+    /// Wakes the task that keeps the bridges' DHCP leases, names and tunnels current.
     pub(super) fn wake_bridge_updates(&self) {
         self.bridge_guests.notify_one();
     }
@@ -82,7 +82,7 @@ impl BackgroundTasks {
         self.images.notify_one();
     }
 
-    /// Waits until this host has tried to open all pools of an instance.
+    /// Waits until this host has tried to open all shared pools of an instance.
     pub(super) async fn wait_for_shared_pools(&self, ctx: &Context, id: basalt_model::InstanceId) {
         let mut pool_checked = self.pool_checked.subscribe();
         while find_untried_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && pool_checked.changed().await.is_ok() {
@@ -145,6 +145,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
         |background| &background.images,
         |agent| async move {
             agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
+            // Remove the unpacked images of tenants with a quota from the pools in which no instance uses them.
             agent.ctx.images.evict_uncharged(&*agent.ctx.cluster, &agent.ctx.pools).await;
         },
     );
@@ -153,6 +154,8 @@ pub(super) fn start(agent: &Arc<Agent>) {
         "full pass",
         |background| &background.timer_only,
         |agent| async move {
+            // Wakes every instance that is assigned to this host or has left traces on it, and every volume with work
+            // to do.
             agent.full_pass(&agent.ctx.cluster.view()).await;
         },
     );
@@ -176,6 +179,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
             |background| &background.bridge_guests,
             |agent| async move {
                 let version = agent.ctx.cluster.view().version;
+                // The host's networking is left unchanged while guests run that the cluster does not know.
                 if agent.ctx.networks.unknown_guests.require_none(&agent.ctx).await.is_ok() {
                     agent.ctx.networks.confine_all(&agent.ctx, CheckScope::Changes).await;
                     agent.ctx.networks.update_existing_bridges(&agent.ctx).await;
@@ -253,6 +257,7 @@ impl Agent {
                         view.pools.get(&name).map(|pool| Pool { status: Default::default(), ..pool.clone() })
                     };
                     let current_view = agent.ctx.cluster.view();
+                    // A pool is replaced if another one with the same name has taken its place.
                     let is_replaced = agent.ctx.pools.has_replaced_pool(&current_view, agent.ctx.me)
                         && current_view.version != checked_view.version;
                     if pool_definition(&current_view) != pool_definition(&checked_view) || is_replaced {

@@ -1,7 +1,9 @@
 //! Reads logical networks from the replicated state into `Facts`, the input from which the northbound rows are
 //! generated.
 
+// Reads ACLs, address sets, forwards, load balancers and peerings.
 mod objects;
+// Reads which destinations the interfaces of restricted projects may reach.
 mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +25,7 @@ const LEASE_SECONDS: u32 = 3600;
 /// network assigns.
 pub fn read(state: &ClusterState) -> Facts {
     let chassis = gateway_chassis(state);
+    // A network's `number` is its unique part in the names of its northbound rows.
     let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
     let mut networks: BTreeMap<u32, Network> =
         state.networks.values().filter(is_logical).map(|n| (n.number, network(state, n, &chassis))).collect();
@@ -50,8 +53,8 @@ pub fn read(state: &ClusterState) -> Facts {
     Facts { networks: networks.into_values().collect(), lists: objects::lists(state), sets: objects::sets(state) }
 }
 
-/// Returns the chassis that can be gateways. Members with the OVN role are preferred, and among them those that are not
-/// evacuated. A preference that no member meets is ignored.
+/// Returns the chassis (OVN's name for a host) that can be gateways. Members with the OVN role are preferred, and among
+/// them those that are not evacuated. A preference that no member meets is ignored.
 fn gateway_chassis(state: &ClusterState) -> Vec<String> {
     let chassis_members: Vec<&Member> =
         state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
@@ -120,6 +123,7 @@ fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis:
     let attachment6 = network.router.ipv6.zip(uplink_subnet6);
     let addresses4 = attachment4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
     let addresses6 = attachment6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
+    // The argument of `has_nat` is `is_ipv4`.
     let snat4 = if network.has_nat(true) { network.subnet4().zip(attachment4) } else { None };
     let snat6 = if network.has_nat(false) { network.subnet6().zip(attachment6) } else { None };
     let snat4 = snat4.map(|(net, (ip, _))| (IpNet::V4(net.trunc()), IpAddr::V4(ip)));
@@ -154,6 +158,7 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         routes: port.logical.routes.iter().chain(&port.logical.external_routes).copied().collect(),
         proxied_addresses: proxied_addresses_of(state, port, ipv4, ipv6),
         chassis: allowed_chassis(state, port.instance),
+        // `filter.mac` is the setting that drops packets with other source addresses. It is on by default here.
         has_port_security: port.filter.mac.unwrap_or(true),
         isolated: port.filter.isolated,
         rates: port.rates,

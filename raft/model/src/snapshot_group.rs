@@ -67,7 +67,8 @@ impl ClusterState {
         self.snapshot_groups.get(&(root.into(), id)).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the snapshot or backup of a root volume whose group contains this snapshot of a storage volume.
+    /// Returns the key (volume and snapshot id) of the root volume's snapshot or backup whose group contains `key`, the
+    /// snapshot of a storage volume.
     pub fn group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
         let mut groups = self.snapshot_groups.iter();
         groups.find(|(_, volumes)| volumes.iter().any(|volume| volume.key() == key)).map(|(root, _)| *root)

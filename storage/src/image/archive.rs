@@ -1,6 +1,6 @@
 //! Writes a tar stream: ustar headers, and pax records for everything that does not fit into them (long names, large
-//! numbers, fractions of seconds, extended attributes, holes in form 1.0). [`super::tarball`], GNU tar and Go's reader
-//! can read it.
+//! numbers, fractions of seconds, extended attributes, holes in GNU's sparse format 1.0). [`super::tarball`], GNU tar
+//! and Go's reader can read it.
 
 use std::io::{self, Write};
 

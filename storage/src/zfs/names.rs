@@ -11,7 +11,7 @@ use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 pub(super) const MEMBER: &str = "basalt:member";
 pub(super) const STATE_DIR: &str = "basalt:state-dir";
 pub(super) const POOL: &str = "basalt:pool";
-/// Stamps of a volume.
+/// Stamps of a volume: its id, and the epoch (the counter of its owners).
 pub(super) const INSTANCE: &str = "basalt:instance";
 pub(super) const EPOCH: &str = "basalt:epoch";
 /// Set once the volume is complete.

@@ -6,6 +6,9 @@ use basalt_types::network::Rename;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
+/// Returns the routes. `Access::Owner` admits a restricted client only if its project has its own images instead of
+/// sharing those of the default project. With `Access::Public`, the handler hides private images from untrusted
+/// callers.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/images/aliases", Access::Public, Need::Nothing, list, "Aliases of images.")

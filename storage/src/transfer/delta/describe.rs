@@ -54,7 +54,8 @@ pub(super) struct Options {
     /// Set when writing a checksum cache: the `old_cache` and `reliable_before` of a [`NewCache`]. Files that were
     /// changed from that second on get no checksums.
     pub(super) cache_update: Option<(ChecksumCache, i64)>,
-    /// Input for the earlier [`ExtentMap`], and output for the new one.
+    /// Input for the earlier [`ExtentMap`], and output for the new one. The map lets unchanged pieces of a disk keep
+    /// their checksums without being read.
     pub(super) extent_maps: Option<(Reader, Writer)>,
     /// Also receives all data of the state, as a stream of changes to an empty volume. The earlier map must then be
     /// empty.
@@ -85,6 +86,7 @@ pub(super) fn describe(
     })?;
     describer.describe_disk(view, extent_maps)?;
     if let Some(mut full_stream) = describer.full_stream {
+        // `End` ends the tree, and `Last` ends the stream.
         Record::End { entries: describer.packer.entries }.write(&mut full_stream)?;
         Record::Last.write(&mut full_stream)?;
         full_stream.end()?;
@@ -94,6 +96,7 @@ pub(super) fn describe(
 }
 
 struct Describer<'a> {
+    /// The output, and the count of entries, the hard links and the id translation of the tree.
     packer: Packer<'a>,
     checksum_cache: ChecksumCache,
     reliable_before: Option<i64>,
@@ -106,7 +109,8 @@ impl Describer<'_> {
         self.full_stream.as_mut().map_or(Ok(()), |stream| record.write(stream))
     }
 
-    /// Ends the data of the current file in `full_stream`.
+    /// Ends the data of the current file in `full_stream`. That data is a sequence of runs: byte ranges with their
+    /// content.
     fn end_runs(&mut self) -> io::Result<()> {
         self.full_stream.as_mut().map_or(Ok(()), |stream| Run::END.write(stream))
     }
@@ -128,6 +132,7 @@ impl Describer<'_> {
         }
         match self.checksum_cache.find(path, attributes) {
             Some(cached_checksums) => cached_checksums.copy_sums(self.packer.out),
+            // The arguments of `reopen` are `read`, `write` and `append`.
             None => self.write_checksums(&node.reopen(true, false, false)?, size, None),
         }
     }
@@ -194,6 +199,7 @@ impl Describer<'_> {
                     None => compute_checksum()?,
                 };
                 if let Some(checksum) = checksum {
+                    // Pieces are numbered from 1, because 0 ends the list.
                     out.put(&(start / PIECE_BYTES as u64 + 1).to_le_bytes())?;
                     out.put(&checksum)?;
                 }

@@ -68,6 +68,7 @@ pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
 }
 
 fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<String> {
+    // `span` is set if the bridge is joined with those of the other members.
     let Some(span) = &spec.span else { return Vec::new() };
     let from_tunnel = format!("iifname \"{tunnel}\"");
     let to_tunnel = format!("oifname \"{tunnel}\"");
