@@ -37,6 +37,7 @@ pub enum Availability {
 #[derive(Debug, Default)]
 pub struct FakeNorthbound {
     inner: Mutex<Inner>,
+    /// A counter that increases with each change of the rows or of the availability.
     version: watch::Sender<u64>,
 }
 
@@ -144,6 +145,7 @@ impl Northbound for FakeNorthbound {
             Availability::Up => self.apply(&operations).map_err(refusal_error),
             Availability::LosesReplies => {
                 self.apply(&operations).map_err(refusal_error)?;
+                // `Unknown` means that the request was sent, but its outcome is unknown.
                 Err(Error::Unknown { database: DATABASE_NAME.into(), why: "the connection broke".into() })
             }
         }

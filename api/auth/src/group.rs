@@ -10,6 +10,7 @@ use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 use basalt_types::network::Rename;
 
+// `reach` decides which groups and identities a caller may see and manage.
 use crate::{permission, reach};
 
 fn url(name: &AuthGroupName) -> String {
@@ -23,8 +24,9 @@ fn compute_etag(group: &Group) -> String {
 fn to_wire(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
     let access_state = &call.view.access;
     let mut identities = BTreeMap::<String, Vec<String>>::new();
-    for member in access_state.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id)) {
-        identities.entry(member.id.method.as_str().into()).or_default().push(member.id.id.clone());
+    for identity in access_state.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id))
+    {
+        identities.entry(identity.id.method.as_str().into()).or_default().push(identity.id.id.clone());
     }
     let may_inspect_server = call.caller.rights.has_on_server(Need::Inspect);
     let mapped_provider_groups =

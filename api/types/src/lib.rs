@@ -13,34 +13,42 @@ pub mod auth;
 pub mod backup;
 pub mod backup_file;
 pub mod backup_target;
+// Network forwards and load balancers.
 pub mod balance;
 pub mod certificate;
 pub mod cluster;
+// Faults and packet traces of logical networks.
 pub mod diagnosis;
 pub mod doctor;
 pub mod envelope;
 pub mod event;
 pub mod file_name;
+// Past resource usage.
 pub mod history;
 pub mod image;
 pub mod image_metadata;
 pub mod instance;
 pub mod login;
+// References to the manual in messages.
 pub mod manual;
+// The list of configuration keys.
 pub mod metadata;
 pub mod migration;
 pub mod multipart;
 pub mod network;
 pub mod operation;
+// Peerings of networks.
 pub mod peer;
 pub mod placement;
 pub mod pool;
 pub mod profile;
 pub mod project;
+// The state of failover, standby copies and backups.
 pub mod protection;
 pub mod recover;
 pub mod resources;
 pub mod server;
+// The live state of instances.
 pub mod state;
 pub mod volume;
 pub mod warning;

@@ -3,6 +3,7 @@
 mod disk;
 mod file;
 pub(super) mod nic;
+// Checks that the host paths and interfaces behind devices exist.
 mod source;
 pub(super) mod volume;
 
@@ -33,8 +34,9 @@ pub(super) struct GuestDevices {
 pub(super) type MissingDevices = Vec<(String, StepError)>;
 
 /// Builds the devices of an instance. Containers and VMs share profiles, so a profile's device that the engine does not
-/// support is skipped, as in Incus; such a device of the instance itself is an error. A running instance keeps
-/// its interface names and its volumes in unresponsive pools.
+/// support is skipped, as in Incus; such a device of the instance itself is an error. A running instance keeps its
+/// interface names and its volumes in unresponsive pools. `volatile_changes` collects the values, such as interface
+/// names, to be recorded in the instance's `volatile.*` keys.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
@@ -91,9 +93,9 @@ pub(super) async fn build(
                 .map(|disk| guest_devices.disks.extend(disk)),
             Device::Volume(disk) => {
                 volume::build(ctx, view, instance, &name, disk, is_running).await.map(|volume_disk| {
-                    let (disk, files) = volume_disk.unzip();
+                    let (disk, filesystem_volume) = volume_disk.unzip();
                     guest_devices.disks.extend(disk);
-                    guest_devices.volumes.extend(files.flatten());
+                    guest_devices.volumes.extend(filesystem_volume.flatten());
                 })
             }
             Device::Nic(nic) => {

@@ -1,5 +1,5 @@
 //! Keeps the recorded warnings in sync with the problems in the cluster. Members themselves report what is missing on
-//! their hosts: see `announce`.
+//! their hosts: see `node/src/announce.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,7 @@ impl Controller for ClusterWarnings {
         problems.extend(self.networks.borrow().clone());
         // A removed member cannot resolve its own warnings.
         let is_of_removed_member = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
+        // This controller raises and resolves the warnings that no member and no other controller reports.
         let is_managed_cause = |cause: &Cause| !cause.has_own_reporter() || is_of_removed_member(cause);
         for command in
             warning::update_commands(view, &problems, is_managed_cause, now, || WarningId(uuid::Uuid::new_v4()))

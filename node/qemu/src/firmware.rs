@@ -1,5 +1,6 @@
 //! Chooses the UEFI firmware of VMs: the code, which all VMs share, and the variables, of which each VM has a copy.
 
+// Enrolls Microsoft's Secure Boot certificates of 2023 in a VM's UEFI variables.
 mod certificates;
 
 use std::io;

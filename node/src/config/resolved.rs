@@ -1,4 +1,5 @@
-//! Validates the agent's configuration and applies the defaults. `Raw` describes the settings.
+//! Validates the agent's configuration and applies the defaults. `Raw` holds the settings as the user wrote them, and
+//! documents each one.
 
 use std::fmt;
 use std::net::SocketAddr;

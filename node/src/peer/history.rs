@@ -14,6 +14,7 @@ use basalt_watch::history::{PreviousOwners, Store};
 use http::StatusCode;
 
 use super::client::PeerClient;
+// `HISTORY` is the path template of the route, and `path_of` fills in its parameters.
 use super::{HISTORY, path_of};
 
 /// Time limit for a response. It is short, so that the caller does not miss its next sample.

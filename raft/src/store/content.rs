@@ -36,7 +36,10 @@ impl Content {
     }
 
     pub(super) fn truncate_after(&mut self, last_kept_index: Option<u64>) {
-        while self.entries.back().is_some_and(|e| last_kept_index.is_none_or(|a| e.log_id.index() > a))
+        while self
+            .entries
+            .back()
+            .is_some_and(|e| last_kept_index.is_none_or(|kept_index| e.log_id.index() > kept_index))
             && let Some(entry) = self.entries.pop_back()
         {
             self.bytes -= entry_bytes(&entry);

@@ -81,6 +81,7 @@ impl BackupMetrics {
                     .set(view.failed_trials(backup_target).is_empty().into());
                 self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(trial_secs);
             }
+            // The instances and storage volumes of this member that are backed up to this target.
             for source in view.backup_sources(local_member, &backup_target.name) {
                 let key = (source, backup_target.name.clone());
                 self.set_last_success(view, &key, last_good.get(&key));
@@ -88,6 +89,8 @@ impl BackupMetrics {
         }
     }
 
+    /// Sets the gauge for the last good backup of a series. `key` is the volume and its backup target. `contents` is
+    /// what was last read from the target, and is ignored if a backup has been made since.
     fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, contents: Option<&Contents>) {
         let Some(volume) = view.volume(key.0) else { return };
         let name = match volume.record {

@@ -26,6 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
             .takes::<wire::Rename>()
             .starts_operation(),
         Route::delete(OBJECT_PATH, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
+        // `Need::Guest` is the right to the data of guests. `Need::Protect` is the right to manage snapshots and
+        // backups.
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
             .with_parameters(&[Parameter::WithoutVolumes])
             .returns_raw(OCTET_STREAM),

@@ -24,6 +24,7 @@ pub(super) const RECORDS_DIRECTORY: &str = "proxies";
 pub(super) struct Record {
     /// The host's boot id.
     boot: String,
+    /// The process that serves the proxy device.
     process: Process,
     /// Init of the guest that the proxy serves.
     pub(super) init: Process,

@@ -13,6 +13,7 @@ pub fn id_maps(index: &Index) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortE
     index.check_size_limits().map_err(|reason| PortError::Invalid(format!("snapshots: the index {reason}")))?;
     let Config { container, snapshots, volume, volume_snapshots, .. } = &index.config;
     let empty_config = Map::new();
+    // A backup without an instance record is that of a storage volume.
     let Some(container) = container else {
         let key = volume::VOLATILE_IDMAP_LAST.name();
         let snapshot_id_map = |name: &String| {

@@ -14,7 +14,8 @@ use basalt_model::reason::Cause;
 
 use super::{Actual, Desired, HostStep, Message, Step, report, start_steps, steps_after_stop};
 
-/// Returns the steps that follow the guest's own state changes, and that apply configuration changes to it.
+/// Returns the steps that follow the guest's own state changes, and that apply configuration changes to it. In a
+/// report, `made` says that the instance's root volume has been created.
 pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let Some(last_report) = &desired.last_report else { return Vec::new() };
     let mut steps = Vec::new();
@@ -38,6 +39,7 @@ pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<S
             steps.push(Message::Report { phase: Phase::Frozen, made: true, reason }.into());
         }
     }
+    // The combined generation changes with the instance's own spec and with its profiles.
     if actual.guest.as_ref().is_some_and(|g| g.generation != desired.combined_generation) {
         // Limits and devices apply to a running guest at once; other changes wait for its next start.
         steps.insert(0, HostStep::UpdateRunning.into());
@@ -61,6 +63,7 @@ fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -
 
 /// Whether the guest has not run since the host has booted, but did before.
 pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
+    // `guest.start` is the number of the guest's last start, or 0 if it never started.
     guest.state == State::Stopped && !guest.started_in_this_boot && guest.start > 0
 }
 

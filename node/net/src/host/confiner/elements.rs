@@ -128,8 +128,8 @@ fn group_mark(group_number: u32) -> Field {
     Field::Mark(FIRST_MARK + group_number)
 }
 
-/// Returns the elements of an interface in the group with this number. `is_enclosed` means that its bridge has only the
-/// cluster's own guests.
+/// Returns the elements of a guest's interface (a bridge port) in the group with this number. `is_enclosed` means that
+/// its bridge has only the cluster's own guests.
 pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -> Vec<Element> {
     let interface_element = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
     let mut elements =
@@ -144,6 +144,7 @@ pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -
     elements
 }
 
+/// Returns the elements that restrict a bridge port to the source addresses from which its guest may send.
 fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<Element> {
     let Some(mac) = sources.mac else { return Vec::new() };
     let port_element = |set, field| Element::bridge(set, vec![Field::Interface(port.clone()), field]);
@@ -220,6 +221,7 @@ pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTree
     for port in endpoint_ports.chain(OVN_DATABASE_PORTS) {
         add_element("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
     }
+    // `span::PORT` is the VXLAN port of bridges that span several members.
     for port in [span::PORT, GENEVE_PORT] {
         add_element("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
     }
