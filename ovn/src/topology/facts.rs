@@ -34,6 +34,7 @@ pub enum Ipv6Mode {
 /// One logical network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
+    /// The network's number, which is part of the names and keys of its rows.
     pub number: u32,
     /// Shown in the rows for users. ACL rules refer to lists, sets and networks in this name's project.
     pub name: NetworkKey,
@@ -150,6 +151,7 @@ pub struct AccessRule {
     pub direction: Direction,
     pub action: Action,
     pub logged: bool,
+    /// The sources, destinations and protocol that the rule matches.
     pub terms: ParsedRule,
 }
 

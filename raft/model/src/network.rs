@@ -8,16 +8,21 @@
 //! ```
 //! Networks of type `Ovn` may belong to a project, see [`own`].
 
+// Network forwards and load balancers.
 pub mod balance;
 pub mod check;
 pub mod cluster_ports;
+// The search for free IPv4 addresses.
 pub(crate) mod free;
 pub mod listen;
 pub mod nat;
 pub(crate) mod nic;
+// Networks that belong to a project.
 pub mod own;
 pub mod peer;
+// The interfaces of instances whose addresses are stored in the cluster state.
 pub mod port;
+// Bridges that span the cluster.
 pub mod span;
 pub mod subnet;
 pub mod tunnel;

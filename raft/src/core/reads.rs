@@ -22,7 +22,7 @@ impl Core {
         let linearizer_request = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match self.wait_with_leader(READ_TIMEOUT, linearizer_request).await {
             Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            // The engine's own error messages dump its data structures, so they are replaced.
+            // The error messages of `openraft` dump its data structures, so they are replaced.
             Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 Err("the leader cannot reach a majority of the voters".into())
             }
@@ -87,7 +87,8 @@ impl Core {
         self.record_contact(false);
     }
 
-    /// Records contact with a leader. After a period without contact, the read index for catching up is reset.
+    /// Records contact with a leader; `is_relayed` means through a member that passes the log on to spare members.
+    /// After more than the longest election timeout without contact, the read index for catching up is reset.
     pub(super) fn record_contact(&self, is_relayed: bool) {
         let mut contact = self.leader_contact.lock();
         self.is_relayed.store(is_relayed, Ordering::Relaxed);

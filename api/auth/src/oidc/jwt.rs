@@ -79,6 +79,7 @@ pub(super) struct Jwt<'a> {
     header: Header,
     pub(super) claims: Claims,
     signing_input: &'a str,
+    /// Unused
     signature: &'a str,
 }
 

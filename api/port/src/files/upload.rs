@@ -23,7 +23,9 @@ const COPY_SIZE: usize = 1 << 20;
 
 /// New content of a file, which the guest does not see yet. It must be committed or discarded.
 pub struct Upload {
+    /// Access to the files of guests and volumes.
     files: Arc<dyn Files>,
+    /// The guest or volume that contains the file.
     tree: Tree,
     /// The target path, with links in its last component resolved.
     path: PathBuf,
@@ -138,6 +140,7 @@ impl Upload {
         if self.files.prepare_replacement(self.tree, &self.path, &self.temporary_path).await {
             return true;
         }
+        // A plain file has only one name and no extended attributes.
         self.temporary_file.sync().await.is_ok()
             && existing_file.is_plain().await
             && self.temporary_file.is_plain().await

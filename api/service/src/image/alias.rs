@@ -23,6 +23,7 @@ fn render(call: &Call, alias: &Alias) -> wire::Alias {
     }
 }
 
+/// Whether the alias points to one of the images that the request covers (`scope`).
 fn is_visible(call: &Call, scope: &ImageScope, alias: &Alias) -> bool {
     call.view.images.get(&alias.image()).is_some_and(|image| scope.includes(image))
 }

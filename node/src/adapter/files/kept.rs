@@ -9,7 +9,8 @@ use basalt_port::PortError;
 use basalt_port::files::{FileAttributes, FileError, OpenFile, SetAttributes, Tree};
 use bytes::Bytes;
 
-/// Checks that data written to the tree now will not be lost. Fails if the volume is busy or deleted.
+/// Checks that data written now to `tree`, the files of a guest, volume or snapshot, will not be lost. Fails if it is a
+/// storage volume that is busy or deleted.
 pub(super) fn check_writable(cluster: &dyn Cluster, tree: Tree) -> Result<(), PortError> {
     let Tree::Volume(id) = tree else { return Ok(()) };
     let view = cluster.view();
@@ -52,6 +53,7 @@ impl OpenFile for CheckedFile {
         self.file.sync().await
     }
 
+    /// Whether the file is known to have only one name and no extended attributes.
     async fn is_plain(&self) -> bool {
         self.file.is_plain().await
     }

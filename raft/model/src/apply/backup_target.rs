@@ -29,6 +29,7 @@ impl Change for BackupTargetCommand {
                 end(state, &(*volume, backup_target.clone()), run);
                 Ok(())
             }
+            // The volume's owner has checked what the target contains of the series.
             BackupTargetCommand::Checked { backup_target, volume, contents } => {
                 // The volume may have been deleted meanwhile.
                 if let Some(series) = state.series.get_mut(&(*volume, backup_target.clone())) {
@@ -36,6 +37,7 @@ impl Change for BackupTargetCommand {
                 }
                 Ok(())
             }
+            // The result of a trial restore.
             BackupTargetCommand::Verified { backup_target, verified, series } => {
                 let target =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(OBJECT_TYPE, backup_target))?;
@@ -143,6 +145,7 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
     }
     // The id makes the name unique.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
+    // `alone` omits the volume's snapshots from the backup.
     let options = Options { alone: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create =
         BackupCommand::Create { volume: *volume, id, name, options, at: started_at, expires_at: Timestamp::NEVER };
@@ -168,6 +171,7 @@ fn end(state: &mut ClusterState, key: &Key, run: Run) {
 fn request_snapshot_deletion(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
     if let Some(backup) = state.backups.get_mut(&key) {
         backup.stage = Stage::Deleting;
+        // A root disk has the id of its instance.
         state.instances.mark_changed(InstanceId(key.0.0));
     }
 }
