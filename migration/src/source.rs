@@ -15,13 +15,15 @@ use crate::context::Context;
 use crate::source::vm::abort;
 use crate::vm_transport::OutgoingId;
 
-/// Runs one pass for an instance that is being moved away and must stop running on this member.
+/// Runs one pass for an instance that is being moved away and must stop running on this member. A VM that moves with
+/// its memory is handled by the module `vm`.
 pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, current_move: &Move) -> Pass {
     let id = instance.id;
     let target_epoch = current_move.target_epoch;
     match current_move.stage() {
         Some(LiveStage::Stopping) => {}
-        // The instance's task is skipped while a VM is sent (see `vm`), so an earlier agent process set this stage.
+        // `Paused` is a stage of sending a VM with its memory (see `vm`). The instance's task does not run during that
+        // transfer, so an earlier agent process must have set this stage.
         Some(LiveStage::Paused) => {
             abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
@@ -36,6 +38,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, curre
         Err(stop_error) => {
             tracing::warn!(instance = %instance.name, why = %stop_error, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
+            // `ctx.me` is the id of this member.
             let reason = redact_for_record(view, id, ctx.me, &stop_error.to_string()).into();
             InstanceCommand::AbortMove { id, target_epoch, reason }
         }

@@ -28,7 +28,8 @@ pub(crate) struct ChangedPieces {
 }
 
 impl ChangedBlocks {
-    /// A state is identified by three numbers, which must be equal only for disks of equal size and content.
+    /// `state` and the base in `changes_since_base` are each three numbers, which must be equal only for disks of equal
+    /// size and content. ZFS uses the snapshot's GUID, the file's object number and its size.
     pub(crate) fn new(state: [u64; 3], changes_since_base: Option<([u64; 3], ChangedPieces)>) -> Self {
         let hash_state = |state: [u64; 3]| -> StateHash {
             let digest = Sha256::digest(state.map(u64::to_le_bytes).as_flattened());
@@ -40,7 +41,8 @@ impl ChangedBlocks {
         ChangedBlocks { state: hash_state(state), changes_since_base }
     }
 
-    /// Whether the piece at this offset still has the content that it had in state `old_state`.
+    /// Whether the piece at this offset still has the content that it had in state `old_state`. `was_zeros` says
+    /// whether that content was all zeros.
     pub(crate) fn is_unchanged(&self, offset: u64, old_state: StateHash, was_zeros: bool) -> bool {
         self.changes_since_base.as_ref().is_some_and(|(base, ChangedPieces { written, freed })| {
             *base == old_state && !written.contains(offset) && (was_zeros || !freed.contains(offset))

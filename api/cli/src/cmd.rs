@@ -23,24 +23,30 @@ pub(crate) mod init;
 pub(crate) mod list;
 pub(crate) mod login;
 pub(crate) mod manpage;
+// `config metadata` and `config template`: the image metadata and templates of an instance.
 mod metadata;
 pub(crate) mod migration;
 pub(crate) mod monitor;
 pub(crate) mod network;
+// The commands that all kinds of objects share, such as `show` and `edit`.
 pub(crate) mod object;
 pub(crate) mod operation;
 pub(crate) mod profile;
 pub(crate) mod project;
+// The arguments of `get`, `set` and `unset`.
 pub(crate) mod property;
 pub(crate) mod publish;
+// Builds the body of the `PUT` request that updates an instance.
 mod put_instance;
 pub(crate) mod query;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
+// `copy` and `move`.
 pub(crate) mod relocate;
 pub(crate) mod remote;
 pub(crate) mod remote_copy;
 pub(crate) mod snapshot;
+// Starts, stops, pauses, deletes and renames instances.
 pub(crate) mod state;
 pub(crate) mod storage;
 mod token;

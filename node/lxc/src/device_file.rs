@@ -72,6 +72,7 @@ pub(crate) fn host_ids_of_root(container: &Container) -> [Option<u32>; 2] {
 fn to_host_id(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
     let Some(container_range) = container.id_map else { return Some(id) };
     let contains_id = |ids: &&HostIds| ids.kind == kind && (ids.guest..ids.guest + ids.count).contains(&id);
+    // The entries of `raw.idmap` replace parts of the container's range.
     match container.low_level.host_ids.iter().find(contains_id) {
         Some(ids) => Some(ids.host + (id - ids.guest)),
         None => (id < container_range.size).then(|| container_range.base + id),

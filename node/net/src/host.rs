@@ -7,8 +7,10 @@
 //! interfaces take long to load, so they have locks of their own.
 
 mod acls;
+// Tells the host and its guests that an IP address has moved to another interface.
 mod announce;
 mod confiner;
+// Interfaces of the host that are ports of a bridge.
 mod external;
 mod hairpin;
 mod routes;
@@ -62,6 +64,7 @@ pub struct Host {
     bridge_changes: Mutex<()>,
     acl_changes: Mutex<()>,
     port_changes: Mutex<()>,
+    /// The state of the VXLAN tunnels that join bridges to those of other members.
     spans: span::TunnelState,
 }
 
@@ -95,28 +98,32 @@ impl Host {
             self.release_span(&state, &spec.name).await?;
         }
         let link = self.ensure_link(&state, spec).await?;
+        // Make the bridge's ACLs, if it has any, see the traffic between its ports.
         let filter_result = self.filter_bridged(&spec.name).await;
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
-        let lines_result = dnsmasq::store_user_lines(&*self.runner, &state, spec).await;
+        let raw_dnsmasq_result = dnsmasq::store_user_lines(&*self.runner, &state, spec).await;
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await?;
-        let ports_result = external::ensure(&state, &link, spec).await;
+        let external_interfaces_result = external::ensure(&state, &link, spec).await;
         let tunnels_result = tunnels::ensure(&state, &link, spec).await;
         let routes_result = routes::ensure(&state, &link, spec).await;
         self.ensure_span(&state, &link, spec).await;
-        filter_result.and(lines_result).and(ports_result).and(tunnels_result).and(routes_result).map_err(|error| {
-            match error {
+        filter_result
+            .and(raw_dnsmasq_result)
+            .and(external_interfaces_result)
+            .and(tunnels_result)
+            .and(routes_result)
+            .map_err(|error| match error {
                 Error::Partial { .. } => error,
                 other_error => {
                     Error::Partial { bridge: spec.name.clone(), mistake: basalt_runtime::chain(&other_error) }
                 }
-            }
-        })
+            })
     }
 
-    /// Updates only the static leases of an existing bridge, which is cheap enough for every new guest. The rest of the
-    /// specification must be the same as in the last [`Host::ensure_bridge`].
+    /// Updates only the static DHCP leases of an existing bridge, which is cheap enough for every new guest. The rest
+    /// of the specification must be the same as in the last [`Host::ensure_bridge`].
     pub async fn ensure_leases(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
         let _lock = self.bridge_changes.lock().await;
@@ -294,6 +301,7 @@ impl Host {
         link.is_kind("bridge") && (link.alias.as_deref() == Some(&self.alias) || state.exists())
     }
 
+    /// Creates the bridge interface if it is missing, and sets its MAC address, MTU and alias, and brings it up.
     async fn ensure_link(&self, state: &StateDirectory, spec: &BridgeSpec) -> Result<Link, Error> {
         let name = &spec.name;
         let existing_link = find_link(name).await?;

@@ -13,9 +13,10 @@ use crate::nb::{Rows, Table};
 /// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     for listener in &net.listeners {
+        // The default target gets the traffic to all the rest of the ports, which have no mapping.
         if let Some(target) = listener.default_target {
-            let row = Balancer { net, listener, name_suffix: "rest", protocol: None };
-            row.add(rows, &BTreeMap::from([(address(listener.address), vec![address(target)])]));
+            let balancer = Balancer { net, listener, name_suffix: "rest", protocol: None };
+            balancer.add(rows, &BTreeMap::from([(address(listener.address), vec![address(target)])]));
         }
         for protocol in [Transport::Tcp, Transport::Udp] {
             let protocol_name = protocol.as_str();
@@ -50,6 +51,8 @@ struct Balancer<'a> {
 }
 
 impl Balancer<'_> {
+    /// Adds the row, and attaches it to the network's router (`lr`) and internal switch (`ls-int`). `vips` maps each
+    /// virtual IP, an address that is listened on with an optional port, to its targets.
     fn add(&self, rows: &mut Rows, vips: &BTreeMap<String, Vec<String>>) {
         let net = self.net;
         let address = self.listener.address;

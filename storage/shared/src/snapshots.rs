@@ -1,4 +1,7 @@
 //! Snapshots of shared volumes. A restore clones the snapshot into a new current image, which is atomic and fast.
+//!
+//! A `State` describes a volume's content at one point: its image, its size and, for a disk only, `files`, the name of
+//! an archive with small files such as the firmware state.
 
 use std::fs::File;
 
@@ -27,6 +30,7 @@ impl LockedVolume<'_> {
         }
         // Mounting also replays the journal that a lost member has left.
         let root = self.attach().await?.volume().join(ROOTFS);
+        // Complete any change of the files' owners to another ID map that a crash has interrupted.
         self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
         self.pool.record_frozen(self.id);
         let snapshot_result = match self.export().set_frozen(true).await {
@@ -37,6 +41,7 @@ impl LockedVolume<'_> {
         snapshot_result.map(|()| manifest.current)
     }
 
+    /// Opens the volume's current content or one of its snapshots for reading.
     async fn view(&self, point: Point) -> Result<TreeView, Error> {
         let manifest = self.manifest()?;
         let backend = &*self.pool.backend;
@@ -65,11 +70,13 @@ impl SharedPool {
         state: &State,
         snapshot: Option<&Snapshot>,
     ) -> Result<TreeView, Error> {
+        // A temporary export: a local device for the image, which is closed some time after `scratch` is dropped.
         let scratch = Scratch::new(self);
         let export = scratch.export();
         let name = snapshot.map(|snapshot| snapshot.name.as_str());
         // Only the file system of a snapshot is certain to have an empty journal.
         let replays_journal = snapshot.is_none() && state.files.is_none();
+        // An overlay leaves the image unchanged: the writes of the journal replay go to a local file.
         export
             .start(if replays_journal { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) })
             .await?;
@@ -83,6 +90,7 @@ impl SharedPool {
             let view = TreeView::new(directory, id_map, Some(Box::new(scratch)));
             return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.begun)));
         };
+        // The register is the store in the pool for the volume's claims, manifests and archives.
         let bytes = self.register(id).get(&archive.key()).await?;
         let target_directory = directory.clone();
         self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &target_directory)).await?;
@@ -121,6 +129,7 @@ impl Snapshots for SharedPool {
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         let volume = self.lock_and_claim(id, Access::Change).await?;
         let manifest = volume.manifest()?;
+        // A draft is a new image under construction. `seal` closes it and returns its `State`.
         let mut draft = volume.new_draft(manifest.content);
         volume.clone_into(&mut draft, Point::Snapshot(snapshot)).await?;
         if manifest.content == Content::Files {

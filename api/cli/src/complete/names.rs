@@ -113,14 +113,15 @@ const COMMAND_OBJECT_ARGUMENTS: [&str; 13] = [
 /// Commands that take the name of a new object.
 const CREATING_COMMANDS: [&str; 4] = ["create", "token", "launch", "remote add"];
 
-/// Adds name completion to the arguments of a command and of its subcommands.
-pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
-    let is_guest_path = path.starts_with("file ");
+/// Adds name completion to the arguments of a command and of its subcommands. `command_path` is the command's full
+/// name, such as `storage volume copy`.
+pub(super) fn add_name_completion(command: Command, command_path: &str) -> Command {
+    let is_guest_path = command_path.starts_with("file ");
     // `file create` does not count: a new file is in an existing instance.
-    let creates_object = !is_guest_path && CREATING_COMMANDS.iter().any(|name| path.ends_with(*name));
-    let command_collection = COMMAND_COLLECTIONS
-        .iter()
-        .find(|(command_name, _)| path == *command_name || path.starts_with(&format!("{command_name} ")));
+    let creates_object = !is_guest_path && CREATING_COMMANDS.iter().any(|name| command_path.ends_with(*name));
+    let command_collection = COMMAND_COLLECTIONS.iter().find(|(command_name, _)| {
+        command_path == *command_name || command_path.starts_with(&format!("{command_name} "))
+    });
     let command_collection = if creates_object { None } else { command_collection.map(|(_, collection)| *collection) };
     let command = command.mut_args(|argument| {
         let id = argument.get_id().as_str();
@@ -128,7 +129,7 @@ pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
             ARGUMENT_COLLECTIONS.iter().find(|(name, _)| *name == id).map(|(_, collection)| *collection);
         let is_path = id == "paths";
         // In device commands, `name` is a device, which is not in the collection.
-        let is_device_name = path.contains(" device ") && id != "parent_name";
+        let is_device_name = command_path.contains(" device ") && id != "parent_name";
         let names_command_object =
             COMMAND_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !is_device_name;
         match argument_collection.or(if names_command_object { command_collection } else { None }) {
@@ -141,8 +142,8 @@ pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
         }
     });
     command.mut_subcommands(|command| {
-        let path = format!("{path} {}", command.get_name());
-        add_name_completion(command, path.trim_start())
+        let command_path = format!("{command_path} {}", command.get_name());
+        add_name_completion(command, command_path.trim_start())
     })
 }
 
@@ -169,6 +170,8 @@ impl ValueCompleter for NameCompleter {
             return remote_names.filter(|name| name.starts_with(typed_text)).map(CompletionCandidate::new).collect();
         }
         let words = super::typed_words();
+        // `LastWord::Name` is an object's name, which may begin with `REMOTE:`. `LastWord::Other` is any other word,
+        // and holds the remote of the preceding names.
         let last_word = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
         let is_source_image = self.collection == IMAGES && last_word != LastWord::Name;
@@ -202,6 +205,7 @@ impl ValueCompleter for NameCompleter {
 }
 
 impl NameCompleter {
+    /// Fetches the names in the collection. The words before the last one in `words` replace its `{}` placeholders.
     async fn read(&self, client: &Client, words: &[String]) -> Result<Vec<String>> {
         let mut parts = self.collection.split("/{}/");
         let mut path = Path::of(parts.next().unwrap_or_default());

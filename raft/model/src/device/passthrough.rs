@@ -38,7 +38,8 @@ pub struct UsbFilter {
     pub required: bool,
 }
 
-/// Passthrough needs an engine that emulates a machine with PCI and USB buses.
+/// Passthrough needs an engine that emulates a machine with PCI and USB buses. The check uses `Ability::Drives`, the
+/// ability to attach block devices of the host as disks.
 pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     ability: Ability::Drives,
     key: pci::TYPE.name(),
