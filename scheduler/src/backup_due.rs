@@ -35,6 +35,7 @@ impl DueTimes {
         series: Option<&Series>,
         created_at: Timestamp,
     ) -> bool {
+        // A backup that is in progress is not overdue.
         if series.is_some_and(|series| series.current.is_some()) {
             return false;
         }

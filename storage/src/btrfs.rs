@@ -14,10 +14,12 @@
 //! Needs Linux 5.15 and `mkfs.btrfs`. Sending also needs the program `btrfs`.
 
 pub mod apply;
+// Size limits of subvolumes, through quota groups.
 mod counted;
 pub(crate) mod open;
 mod receive;
 mod send;
+// Where a pool keeps its data: at the configured path, or in a loop file.
 mod source;
 pub mod stream;
 mod subvolumes;

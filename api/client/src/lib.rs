@@ -29,6 +29,7 @@ mod error;
 mod events;
 mod files;
 mod fingerprint;
+// A stream that stays readable after its writing side has failed.
 mod half_closed;
 mod identity;
 mod images;
@@ -36,9 +37,11 @@ mod instances;
 mod migration;
 mod moves;
 mod objects;
+// Reports the client's requests, and the warnings of members, to an observer.
 mod observe;
 mod operation;
 mod path;
+// Copies bytes between local streams and the websockets of exec and console.
 mod pump;
 mod recover;
 mod response;

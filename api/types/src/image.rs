@@ -134,7 +134,7 @@ pub struct ExportPost {
 pub struct Alias {
     pub name: String,
     pub description: String,
-    /// Fingerprint.
+    /// Fingerprint of the image that the alias refers to.
     pub target: String,
     #[serde(rename = "type")]
     pub kind: String,

@@ -11,6 +11,7 @@ use crate::host_checks::host::Host;
 /// User and group IDs that the agent gives to containers. It does not read `/etc/subuid`.
 const CONTAINER_IDS: Range<u64> = 1_000_000..1 << 31;
 
+/// Warns of users whose ranges in `/etc/subuid` or `/etc/subgid` overlap the IDs of containers.
 pub(crate) fn subordinate_ids(host: &Host) -> Vec<Finding> {
     let user_if_overlapping = |line: &str| {
         let [user, first_id, count] = line.trim().split(':').collect::<Vec<_>>()[..] else { return None };
@@ -30,6 +31,7 @@ pub(crate) fn subordinate_ids(host: &Host) -> Vec<Finding> {
     ["etc/subuid", "etc/subgid"].into_iter().filter_map(check_file).collect()
 }
 
+/// Checks the mount options and the file system type of the state directory.
 pub(crate) fn mount_options(host: &Host) -> Vec<Finding> {
     let mount_table = host.read("proc/self/mounts");
     let mounts = mount_table.lines().filter_map(|line| {
@@ -78,6 +80,7 @@ pub(crate) fn udev_rules(host: &Host) -> Vec<Finding> {
 
 pub(crate) fn dns_port(host: &Host) -> Vec<Finding> {
     let sockets = host.read("proc/net/udp");
+    // The local address 0.0.0.0:53, in hexadecimal.
     let is_taken = sockets.lines().any(|line| line.split_whitespace().nth(1) == Some("00000000:0035"));
     let problem = "a DNS server listens on all addresses, and can keep the dnsmasq of a bridge from starting";
     let remedy = format!(

@@ -28,6 +28,7 @@ impl SharedPool {
         let _guard = match self.capacity.measure_lock.try_lock() {
             Ok(guard) => guard,
             Err(_) => {
+                // Another task is measuring. Do not wait for it if the connection (`link`) to the storage is down.
                 self.backend.link().check_reachable()?;
                 self.capacity.measure_lock.lock().await
             }

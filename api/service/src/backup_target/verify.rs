@@ -131,7 +131,9 @@ async fn verify_backup(
     pool: &str,
     handle: &OperationHandle,
 ) -> Result<(), Error> {
-    let file = call.ports.backup_targets.open(&backup_target.name, id, true).await?;
+    let verifies_content = true;
+    let file = call.ports.backup_targets.open(&backup_target.name, id, verifies_content).await?;
+    // `container` holds the instance, also if it is a virtual machine.
     let is_instance = file.index().config.container.is_some();
     if is_instance {
         Box::pin(verify_instance(call, &backup_target.name, file, pool, handle)).await
@@ -160,8 +162,10 @@ async fn verify_instance(
         share_disks: false,
     };
     let index = isolated_index(file.index());
-    let mut restore_plan = plan_volume_restores(call, backup_target, true, &options, index).await?;
+    let verifies_content = true;
+    let mut restore_plan = plan_volume_restores(call, backup_target, verifies_content, &options, index).await?;
     restore_plan.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
+    // `preview` is the request with a view in which the planned volumes already exist.
     let (mut restored_instance, _, _) = import::build_records(&restore_plan.preview, &options, &restore_plan.index)?;
     restored_instance.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.local_member_id().to_string());
     let id = restored_instance.id;

@@ -30,11 +30,12 @@ async fn read_header(directory: &Path) -> std::io::Result<Option<Header>> {
 }
 
 impl MicroDriver {
-    /// Describes a VM that runs, or is paused.
+    /// Returns what another monitor must know to resume a VM that runs, or is paused.
     pub(super) async fn describe_running_vm(&self, id: InstanceId) -> Result<Description, Error> {
         self.require_running(id).await?;
         Ok(Description {
             engine: Engine::Vmm.as_str().to_owned(),
+            // A copy has no identity of its own as long as the guest still has that of its source.
             identity: if identity::is_pending(&self.host.directory(id)) { None } else { Some(id) },
             processor: self.host.monitor(id).request("describe it", Request::Processor).await?,
             hardware: self.host.read_record(id)?.hardware,
@@ -66,6 +67,7 @@ impl MicroDriver {
         let hardware = boot_hardware
             .adapt_to_saved(&description.hardware, is_copy)
             .map_err(|reason| Error::Unsupported(refusal_message(reason)))?;
+        // Copies that resume from the same content share one open memory file.
         let shared_files = Arc::clone(&self.host.shared_memory);
         let open_memory = move || {
             if is_copy { shared_files.open(&directory, content_id) } else { saved::open(&directory).map(Arc::new) }
@@ -78,8 +80,8 @@ impl MicroDriver {
     }
 
     async fn write_memory(&self, id: InstanceId, header: Header, max_bytes: Option<u64>) -> Result<(), Error> {
-        let directory = self.host.read_record(id)?.state;
-        let state_directory = directory.clone();
+        let state_directory_for_commit = self.host.read_record(id)?.state;
+        let state_directory = state_directory_for_commit.clone();
         let file = run_blocking(move || saved::create_memory_file(&state_directory))
             .await
             .map_err(step_error(id, SAVE_STEP))?;
@@ -87,7 +89,9 @@ impl MicroDriver {
             .monitor(id)
             .request_with_file::<()>(SAVE_STEP, Request::Save { limit: max_bytes }, Some(file.as_fd()))
             .await?;
-        run_blocking(move || saved::commit(&directory, &header)).await.map_err(step_error(id, SAVE_STEP))
+        run_blocking(move || saved::commit(&state_directory_for_commit, &header))
+            .await
+            .map_err(step_error(id, SAVE_STEP))
     }
 }
 
@@ -99,9 +103,11 @@ impl Stateful for MicroDriver {
             return refuse("it is paused: resume it first".into());
         }
         let description = self.describe_running_vm(id).await?;
+        // The first disk is the root disk, on whose volume the memory is saved.
         if let Some(disk) = description.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
             return refuse(format!("disk {} would no longer match it: make it read-only, or remove it", disk.name));
         }
+        // `name` is the agent's id for the saved memory and may be reused; `content` identifies this particular save.
         let result = self.write_memory(id, Header { name, content: Uuid::new_v4(), vm: description }, max_bytes).await;
         if result.is_err()
             && let Err(error) = self.resume_guest(id).await

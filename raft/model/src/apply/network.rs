@@ -29,6 +29,7 @@ impl Change for NetworkCommand {
                 let new_network = edited_network(state, name, *expect, description, config)?;
                 update(state, new_network, &[])
             }
+            // An update after which a bridge spans the cluster. `leases` are its current DHCP leases.
             NetworkCommand::Span { name, expect, description, config, leased: leases } => {
                 let new_network = edited_network(state, name, *expect, description, config)?;
                 update(state, new_network, leases)
@@ -49,6 +50,7 @@ impl Change for NetworkCommand {
                 new_state.networks.insert(new_key.clone(), renamed_network);
                 address::span::reassign_addresses(&mut new_state, name, &[])?;
                 address::span::reassign_addresses(&mut new_state, &new_key, &[])?;
+                // Updates the name in the restrictions of projects, and in saved configurations.
                 super::renamed::network(&mut new_state, name, to);
                 *state = new_state;
                 Ok(())
@@ -101,6 +103,7 @@ impl Change for NetworkCommand {
             NetworkCommand::Add(Network { project, .. })
             | NetworkCommand::Update { name: NetworkKey { project, .. }, .. }
             | NetworkCommand::Rename { name: NetworkKey { project, .. }, .. }
+            // Level 1 in the default project, level 2 in any other.
             | NetworkCommand::Remove(NetworkKey { project, .. }) => 1 + u32::from(!project.is_default()),
             NetworkCommand::Allocate { .. }
             | NetworkCommand::AllocateUplink { .. }
@@ -113,6 +116,7 @@ impl Change for NetworkCommand {
         }
     }
 
+    /// Returns the project whose limits the command could violate; `Scope::Nothing` if there is none.
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             NetworkCommand::Add(Network { project, .. })
@@ -155,6 +159,7 @@ impl Change for NetworkCommand {
             if *id != network.id() {
                 violations.push(format!("network {name} is kept under another name"));
             }
+            // `networks_numbered` is the last number that was given to a network.
             if network.number > state.networks_numbered || (network.number > 0 && !numbers.insert(network.number)) {
                 violations.push(format!("network {name} has a number that was not given out, or twice"));
             }
@@ -224,7 +229,8 @@ fn edited_network(
     })
 }
 
-/// Stores `new_network`, if everything that uses the network remains valid.
+/// Stores `new_network`, if everything that uses the network remains valid. Interfaces keep their addresses from the
+/// DHCP `leases` where possible.
 fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocation]) -> Outcome {
     check::network(state, &new_network)?;
     let id = new_network.id();
@@ -248,6 +254,7 @@ fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocati
             check_uplink_users(&new_state, &new_network)?;
             let has_assigned_ipv4 = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
             if has_assigned_ipv4 && !new_network.assigns_ipv4() && new_network.subnet4().is_some() {
+                // No filter or access control list may depend on an address that the network no longer assigns.
                 address::span::check_filters(&new_state, &new_network)?;
             }
             address::span::reassign_addresses(&mut new_state, &id, leases)?;

@@ -46,8 +46,8 @@ pub enum Side {
 }
 
 impl Proxy {
-    /// A proxy that listens on the host's wildcard address works on any member. Any other depends on its current
-    /// member.
+    /// Returns what the proxy depends on. A proxy that listens on the host's wildcard address works on any member. Any
+    /// other depends on its current member.
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
         match self.listen.ports() {
             Some(ports) if ports.ip.is_unspecified() && self.bind == Side::Member => Vec::new(),

@@ -14,7 +14,7 @@ pub struct VolumeDisk {
     pub volume: VolumeName,
     /// Path inside the volume; empty for the whole volume. It has no `..`, but symbolic links in it may point outside.
     pub subpath: String,
-    /// Where the guest sees the files. `None` for a disk.
+    /// Where the guest sees the files. `None` for a block or ISO volume.
     pub path: Option<String>,
     pub readonly: bool,
     /// Whether the instance cannot start without the volume.

@@ -31,7 +31,8 @@ pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
     Ok(ceph.link.parse_json::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
 }
 
-/// Checks that the OSD pool belongs to this pool. If the pool `is_new`, a missing OSD pool is created.
+/// Checks that the OSD pool belongs to this Basalt storage pool, and marks it if it has no owner yet. If the storage
+/// pool `is_new`, a missing OSD pool is created.
 pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
     let owner = ceph.marker_text.as_str();
     let marker = match read_marker(ceph).await {

@@ -45,7 +45,8 @@ pub(super) fn by_block_device(
         if pool.is_some_and(|pool| !pool.kind.can_limit_container_io()) {
             continue;
         }
-        // Earlier releases ignored these limits, and the container must still start. A project's ceiling is never ignored.
+        // Earlier releases ignored these limits, and the container must still start. A maximum that the project imposes
+        // is never ignored.
         let has_ceiling = view
             .projects
             .get(&instance.project)
