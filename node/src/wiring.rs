@@ -45,6 +45,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _lock = state_dir::create_and_lock(&config.state_dir)?;
     let BuiltNode { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
+    // Stops the task that writes the volume records, which must outlast the other tasks.
     let records_shutdown = services.records_shutdown.clone();
     let cluster = services.cluster.clone();
     let drivers = services.drivers.clone();
@@ -91,6 +92,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     if is_host_stopping {
         let stop_sequence = async {
             stop_guests(&drivers, &state).await;
+            // Ends the exports of the volumes in shared pools, while the network is still up for flushing.
             basalt_shared::end_exports(&HostRunner, &config.state_dir).await;
         };
         tokio::select! {

@@ -14,6 +14,7 @@ use crate::outcome::{self, ObjectResult};
 /// from callers without full access.
 fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
+    // `Need::Tenancy` is the right to manage restricted projects, and their groups and identities.
     let is_server_staff = rights.has_on_server(Need::View) || rights.has_anywhere(Need::Tenancy);
     if is_server_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
         return None;

@@ -104,7 +104,7 @@ impl CopySchedule {
         }
     }
 
-    /// Returns the owner for which the round waits.
+    /// Returns the owner of the instance, if the running round is waiting because that member is unreachable.
     fn awaited_owner(&self) -> Option<NodeId> {
         self.contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
     }
@@ -177,6 +177,7 @@ impl Scheduler {
             pool.and_then(|pool| space_by_pool.get(pool.as_str()).copied()).unwrap_or_default()
         };
         let due_entry = |(id, copy): (&InstanceId, &CopySchedule)| {
+            // The rounds of a group are scheduled under its first instance, and only while its copies can be updated.
             let (group, _) = updatable_group(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
             let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
             let is_due = copy.is_due(now, interval) || copy.has_more_space(|| pool_space(*id));

@@ -91,7 +91,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error>;
 
     /// Starts a prepared guest and returns once its init runs. Does nothing if the guest already runs under the same
-    /// `start`. If its memory was [saved](Stateful), the guest resumes from it.
+    /// start number (`guest.start`). If its memory was [saved](Stateful), the guest resumes from it.
     async fn start(&self, guest: &GuestSpec) -> Result<(), Error>;
 
     /// Stops the guest: cleanly within the mode's timeout, or at once with `force`. Stopping a stopped guest succeeds.

@@ -106,6 +106,7 @@ impl Doctor for NodeDoctor {
             timeout(DEADLINE, self.check_backup_keys(view))
         );
         if let Some(findings) = blocked_network_findings {
+            // Records that this check has run. Its findings are among those that are added next.
             checkup.add("firewall", []);
             checkup.add(NETWORKS_CHECK, findings.into_iter().chain(tunnel_finding));
         }
@@ -116,6 +117,7 @@ impl Doctor for NodeDoctor {
         checkup
     }
 
+    /// Connects to the two addresses of another member, and returns the result.
     async fn probe_link(&self, cluster_address: &str, api_address: &str) -> Link {
         crate::host_checks::link(cluster_address, api_address).await
     }

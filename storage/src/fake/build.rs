@@ -11,6 +11,7 @@ use super::{FakeStore, State, Volume, host_error, remove_directory, require_volu
 use crate::dir::make_empty;
 use crate::{Attached, Build, Error, Guid, NewVolume, disk};
 
+/// How error messages refer to the source of a new volume's content.
 const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 #[derive(Debug)]
@@ -103,6 +104,8 @@ fn has_snapshot(state: &State, id: VolumeId, snapshot: SnapshotId) -> bool {
 
 #[async_trait]
 impl Build for FakeBuild {
+    /// Begins the next version of the volume's content, for the caller to fill. This "state" is unrelated to `State`,
+    /// the records of the fake pool.
     async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         drop(self.store.lock_or_inject_fault("state")?);
         if !keep_content {

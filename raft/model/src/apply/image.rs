@@ -1,6 +1,8 @@
 //! Applies the commands for images and their aliases.
-//! \n A holder is a member that stores the files of an image. All projects that have an image share its files, so all
-//! images with the same fingerprint have the same holders.
+//!
+//! A holder is a member that stores the files of an image. All projects that have an image share its files, so all
+//! images with the same fingerprint have the same holders. An image's `tenant` is the project in which a restricted
+//! client added it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,6 +93,7 @@ impl Change for ImageCommand {
     }
 
     fn scope(&self, state: &ClusterState) -> Scope {
+        // The scope is the projects whose limits are checked. Only a new image can exceed a limit.
         let ImageCommand::Add(image) = self else { return Scope::Nothing };
         Scope::of_project_data(state, image.quota_project())
     }
@@ -214,6 +217,7 @@ fn check_member_exists(state: &ClusterState, node: NodeId) -> Outcome {
 }
 
 fn add(state: &mut ClusterState, image: &Image) -> Outcome {
+    // The project must exist, and have its own images instead of those of the default project.
     own::check(state, &image.project)?;
     if let Some(missing_project) = image.tenant.as_ref().filter(|tenant| !state.projects.contains_key(*tenant)) {
         return Err(not_found("project", missing_project));
