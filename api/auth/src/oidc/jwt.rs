@@ -79,7 +79,6 @@ pub(super) struct Jwt<'a> {
     header: Header,
     pub(super) claims: Claims,
     signing_input: &'a str,
-    /// Unused
     signature: &'a str,
 }
 
