@@ -20,6 +20,7 @@ impl Core {
     pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
         let core = Arc::clone(self);
         let _catch_up_task = basalt_runtime::spawn("raft-missed", async move { core.track_catch_up_index().await });
+        // Relays are members that pass the log on. This member follows one while the leader sends it nothing.
         let core = Arc::clone(self);
         let _follow_task = basalt_runtime::spawn("raft-follow", async move { core.follow_relays().await });
         let core = Arc::clone(self);
@@ -75,6 +76,7 @@ impl Core {
         }
     }
 
+    /// Publishes the leadership and the position for relaying the log, and updates the gauges.
     fn publish(&self, raft_metrics: &crate::types::Metrics) {
         let is_leader = raft_metrics.state.is_leader();
         let has_applied_own_term = raft_metrics
@@ -102,6 +104,7 @@ impl Core {
             self.metrics.leader.set(gauge_value(raft_metrics.current_leader.unwrap_or(0)));
             self.metrics.is_leader.set(i64::from(leadership.is_mine));
         }
+        // The vote and the last applied entry, which this member uses when it relays the log to spare members.
         let relay_position = if raft_metrics.vote.is_committed() {
             raft_metrics.last_applied.map(|last_applied| (raft_metrics.vote, last_applied))
         } else {
@@ -113,6 +116,7 @@ impl Core {
         self.metrics.last_log_index.set(gauge_value(raft_metrics.last_log_index.unwrap_or(0)));
     }
 
+    /// Publishes the voters and learners of the Raft group.
     fn publish_group(&self, stored_membership: &StoredMembership) {
         let membership = stored_membership.membership();
         self.dialer.learners.store(Arc::new(membership.non_write_voter_ids().collect()));
@@ -123,6 +127,7 @@ impl Core {
     /// Detects that this member was removed, and disables its elections, which would disturb the other members.
     fn check_removal(&self, view: &StateView) {
         let local_id = self.identity.node_id;
+        // `next_node` is the id of the next member to join, so a lower id has been given out already.
         let is_removed = view.is_initialised() && local_id.0 < view.next_node && !view.members.contains_key(&local_id);
         if is_removed && !self.published.removed.send_replace(true) {
             warn!("this member was removed from the cluster");

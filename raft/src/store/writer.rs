@@ -53,8 +53,11 @@ pub(crate) struct FullSegment {
 pub(crate) struct ActiveSegment {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
+    /// The header at the start of the segment's file.
     pub(crate) head: Head,
+    /// Position of the next write, in bytes.
     pub(crate) offset: u64,
+    /// Size of the file, in bytes.
     pub(crate) length: u64,
     pub(crate) last_index: Option<u64>,
 }
@@ -71,8 +74,10 @@ pub(crate) struct Writer {
     pub(crate) dir: PathBuf,
     pub(crate) current: ActiveSegment,
     pub(crate) full_segments: std::collections::VecDeque<FullSegment>,
+    /// Sequence number of the next frame.
     pub(crate) next_sequence: u64,
     pub(crate) hard_state: HardState,
+    /// The file that is prepared to become the next segment.
     pub(crate) spare: Arc<SpareSegment>,
     pub(crate) metrics: Metrics,
 }

@@ -27,6 +27,7 @@ enum Kind {
 #[derive(Debug)]
 struct Outage {
     kind: Kind,
+    /// x
     /// The purpose of the last failed call. Calls for other purposes may keep succeeding.
     purpose: Purpose,
     started_at: Instant,

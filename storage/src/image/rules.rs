@@ -134,6 +134,7 @@ impl Rules {
 
     /// The refusal for a stream that exceeds [`Rules::allowed_bytes`].
     pub(crate) fn size_refusal(&self) -> Refusal {
+        // A pool lowers `limits.bytes` to its free space minus the reserve.
         if self.allowed_bytes == self.limits.bytes {
             Refusal::NoSpace(self.allowed_bytes)
         } else {

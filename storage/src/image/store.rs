@@ -153,6 +153,7 @@ pub struct Import {
     store: ImageStore,
     hash: Sha256,
     size: u64,
+    /// Stops the upload before it uses the reserve of the file system.
     meter: reserve::ReserveMeter,
     file: tokio::fs::File,
     /// The metadata tarball or unified image, which `finish` renames into place.

@@ -21,6 +21,7 @@ impl Planner {
             let description = format!("project {name}");
             let config = self.without_invalid_keys(&description, keys::project::TABLE, &project.config);
             let mut project = Project { config, ..project.clone() };
+            // Sets the limits on numbers of objects, such as snapshots, that the recorded project lacks.
             quota::add_count_limits(&self.state, &mut project);
             let command = Command::Project(ProjectCommand::Add(project));
             match self.try_add_command(command) {
@@ -48,7 +49,8 @@ impl Planner {
         }
     }
 
-    /// Defines the pools that members have found and that the cluster lacks.
+    /// Defines the pools that members have found and that the cluster lacks, and waits until those members have opened
+    /// them. `chosen_copies` has the newest copy of each volume, whose record describes its pool.
     pub(super) fn plan_pools(
         &mut self,
         search_results: &BTreeMap<NodeId, SearchResult>,
@@ -73,6 +75,7 @@ impl Planner {
                             .find(|copy| copy.volume.pool == pool.name)
                             .map(|copy| &copy.record.pool);
                         let mut config = recorded_pool.map(|record| record.config.clone()).unwrap_or_default();
+                        // Keys that may differ between members (`local`) go into `member_config` instead.
                         config.retain(|key, _| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local));
                         let member_pools = new_pools
                             .iter()

@@ -52,6 +52,7 @@ pub(crate) fn release_retained(instance: &mut Instance) {
     let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.may_run();
     let has_succeeded =
         instance.is_settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
+    // `start` counts the requests that need a fresh guest: starts and restarts.
     let was_replaced = instance.run.start > retained.start && instance.runs() && has_succeeded;
     if has_stopped || was_replaced {
         instance.pending.retained = None;
