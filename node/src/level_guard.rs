@@ -151,7 +151,7 @@ fn is_exempt(request: &Request) -> bool {
 }
 
 /// Wraps the failover controller. While this member is held back, the controller grants leases and decides no
-/// failovers.
+/// failovers. It grants leases only after it has begun a failover round.
 #[derive(Debug)]
 pub(crate) struct LeasesFirst(pub(crate) Failover);
 

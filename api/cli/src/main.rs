@@ -14,21 +14,26 @@
 //! printed on standard error with their causes and, where one is known, a hint.
 
 mod args;
+// Commands that act on the whole cluster, and so refuse `--project`.
 mod cluster_wide;
 mod cmd;
 mod complete;
 mod conf;
 mod context;
 mod edit;
+// Rewords the server's error messages in terms of command-line options.
 mod flags;
 mod notice;
 mod number;
 mod output;
+// Arguments of the form `key=value`.
 mod pairs;
 mod progress;
+// Looks up the documentation of configuration keys.
 mod reference;
 mod retry;
 mod table;
+// Names of the form `REMOTE:NAME`.
 mod target;
 mod terminal;
 mod text;

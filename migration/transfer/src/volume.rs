@@ -15,6 +15,7 @@
 //! [`Pools::lock`]: basalt_pools::Pools::lock
 
 mod estimate;
+// Point-in-time copies of volumes in pools without instant snapshots.
 mod moment;
 mod request;
 mod sender;
@@ -151,6 +152,7 @@ pub async fn fetch(
         selection: source.selection.clone(),
         rate: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
     };
+    // `scratch` records the temporary snapshots of transfers.
     let scratch = ctx.volume_sender.scratch();
     let error_context = format!("pool {pool}");
     let target = Target { store, error_context: &error_context, to, refresh, scratch: &scratch, format };
@@ -195,8 +197,8 @@ pub fn clean_up(ctx: &Context) {
 }
 
 /// Returns the snapshots that are copied with a volume, oldest first, each as its source id and its target id, which
-/// are equal. Snapshots that a running refresh would replace are included, because they remain if the refresh's source
-/// is lost.
+/// are equal. Snapshots that a running refresh would replace (`Stage::Former`) are included, because they remain if the
+/// refresh's source is lost.
 pub fn snapshots_to_copy(
     view: &ClusterState,
     id: VolumeId,

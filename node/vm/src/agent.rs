@@ -18,6 +18,7 @@
 //! **Failure.** [`Error::Absent`] says that no agent answers: the guest has none, or it has not started yet.
 
 mod calls;
+// A CD image of the share, for guests that cannot mount the share.
 pub mod cd;
 mod client;
 mod error;
@@ -26,6 +27,7 @@ mod keys;
 mod port;
 mod pump;
 mod quiesce;
+// Prepares an uploaded file to replace another one.
 mod replacement;
 mod report;
 mod script;

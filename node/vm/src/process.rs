@@ -34,7 +34,8 @@ fn has_argument(process: Process, path: &Path) -> bool {
     line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
 }
 
-/// The record of start number `start`, which has just succeeded. `boot` is the host's boot id.
+/// The record of start number `start`, which has just succeeded. `boot` is the host's boot id. The engine's process is
+/// recorded as `init`, and its parent shell as `monitor`.
 pub fn start_record(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let started_at = Timestamp(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX));

@@ -15,7 +15,7 @@ use crate::northbound::Release;
 pub struct DesiredRowsCache {
     /// The id of the cluster that owns the rows.
     owner: Uuid,
-    /// Whether a port may be bound to several chassis.
+    /// Whether a port may be bound to several chassis (hosts).
     allows_several_chassis: bool,
     cached: Option<Cached>,
 }
@@ -23,6 +23,7 @@ pub struct DesiredRowsCache {
 #[derive(Debug)]
 struct Cached {
     version: Version,
+    /// The part of the state from which the rows were computed: logical networks, their ACLs and address sets.
     facts: Facts,
     rows: Arc<Rows>,
 }

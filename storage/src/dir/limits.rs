@@ -33,6 +33,7 @@ pub(crate) trait Limits: Debug + Send + Sync {
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()>;
 }
 
+// `Inner` is the state of an open directory pool.
 impl Inner {
     /// Applies the size limit to a volume under construction.
     pub(super) fn limit_new_volume(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {

@@ -27,7 +27,8 @@ pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
     Some(if unfinished_restores(view, project).any(|other_id| other_id != id) { 0 } else { available_bytes })
 }
 
-/// Returns the volumes of a project whose content is still being received.
+/// Returns the volumes of a project whose content is still being received from another program or server
+/// (`Origin::External`).
 fn unfinished_restores<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
     let instances = view.instances.values().filter(move |instance| {
         let is_pending = !instance.has_root_volume() && instance.run.intent != Intent::Deleted;

@@ -1,5 +1,5 @@
-//! Applies the commands for a network's forwards, load balancers and peerings. The whole network is validated after
-//! each addition or update.
+//! Applies the commands for a network's forwards, load balancers and peerings. Forwards and load balancers are
+//! identified by their listen address. The whole network is validated after each addition or update.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

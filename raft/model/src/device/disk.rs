@@ -52,6 +52,7 @@ impl Drive {
     }
 }
 
+// A `Requirement` names the engine ability that a device needs, and the key and error text for engines without it.
 pub(super) const CLOUD_INIT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
     key: SOURCE.name(),
@@ -74,6 +75,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     let path = PATH.text(device_config);
     let source = SOURCE.text(device_config);
     let options = MountOptions::parse(device_config)?;
+    // Checks the I/O settings.
     disk_io::check(device_config, path)?;
     if path == Some("/") {
         if let Some(source) = source {

@@ -3,6 +3,8 @@
 use super::check::{BOOL, LINE, MODE as PERMISSIONS, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
 
+// Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
+// take effect without a restart.
 table! {
     "device-proxy", "Proxies",
     "Devices of type proxy: `basalt config device set INSTANCE DEVICE`. They forward connections and datagrams from an \

@@ -3,6 +3,8 @@
 use super::check::TEXT;
 use super::{Family, table};
 
+// Each key: constant and type = name, accepted values, default, help text. The flag `live` marks a key whose changes
+// take effect without a restart.
 table! {
     "network_zone_record", "Records of network zones", "Set with `basalt network zone record set ZONE RECORD`.";
 
