@@ -2,6 +2,7 @@
 //! Measurements such as its load are not included.
 
 pub mod host_warnings;
+// Reads this host's capabilities for virtual machines, which the announcement has in its field `offer`.
 mod offer;
 pub mod soft_limits;
 
@@ -34,7 +35,7 @@ pub struct HostCapabilities {
     pub emulates_vms: bool,
     /// The driver of virtual machines. The CPU model is queried only after startup, because the query runs QEMU.
     pub vm_driver: Option<Arc<dyn InstanceDriver>>,
-    /// Whether the kernel discards soft limits on memory.
+    /// Whether the kernel ignores soft limits on memory.
     pub discards_soft_limits: bool,
 }
 

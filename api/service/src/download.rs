@@ -53,7 +53,8 @@ enum Stage {
 }
 
 impl Downloads {
-    /// Returns the running download of `offer`, or starts one.
+    /// Returns the running download of `offer`, the image that the server offers under the requested name, or starts
+    /// one.
     pub(crate) fn join_or_start(
         &self,
         remotes: &Arc<dyn Remotes>,

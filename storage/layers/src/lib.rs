@@ -14,7 +14,9 @@
 
 mod chain;
 mod daemon;
+// Chooses which frozen layers of a volume's chains to merge.
 mod family;
+// Layers as nodes of QEMU's block graph.
 mod nodes;
 
 use std::fmt::Debug;

@@ -4,6 +4,7 @@
 //! changes its modification time and would inherit a default ACL or a set-gid bit.
 
 mod content;
+// Handles the records that refer to files which the receiver already has.
 mod former;
 
 use std::collections::{BTreeSet, HashSet};
@@ -41,6 +42,7 @@ pub(super) fn apply_changes(
     progress: &Progress,
 ) -> Result<(), Error> {
     let io_error = |error| Error::io(error_context, "open directory", error);
+    // Removals also clear the immutable and append-only flags, which a privileged guest can set.
     let root = Tree::open(target.volume()).map_err(io_error)?.clearing_protection();
     let mut unvisited = entry_names(&root).map_err(io_error)?;
     unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|excluded_name| name == excluded_name));
@@ -71,8 +73,10 @@ struct Unpacker<'a> {
     unvisited: BTreeSet<OsString>,
     /// The directories from the root to the current one.
     open_directories: Vec<OpenDirectory>,
+    /// Number of tree entries so far, which must match the number in the `End` record. `Up`, `Disk` and `Mark` records
+    /// are not entries.
     entries: u64,
-    /// Whether the file system has refused an attribute, which is logged once.
+    /// Whether the file system has refused an extended attribute or a flag. Only the first refusal is logged.
     xattr_refused: bool,
     /// Device and inode numbers of the hard-linked files that a `Keep` record has named. A second `Keep` record for the
     /// same inode gets a separate copy.
@@ -135,6 +139,7 @@ impl<'a> Unpacker<'a> {
         self.entries += 1;
         match record {
             Record::Dir(meta) => self.enter_directory(meta),
+            // The end of the current directory.
             Record::Up => {
                 self.entries -= 1;
                 self.leave_directory()
@@ -161,6 +166,7 @@ impl<'a> Unpacker<'a> {
                 self.entries -= 1;
                 self.write_disk(size, input)
             }
+            // A number of unchanged bytes, for the progress report.
             Record::Mark(bytes) => {
                 self.entries -= 1;
                 self.progress.add(bytes);
@@ -170,10 +176,12 @@ impl<'a> Unpacker<'a> {
         }
     }
 
+    /// Finishes the tree. `entries` is the number of entries that the sender has counted.
     fn end(self, entries: u64) -> Result<(), Error> {
         if !self.open_directories.is_empty() || self.entries != entries {
             return self.stream_context(Err(malformed_error("is missing entries of a tree")));
         }
+        // Report how many Btrfs subvolumes have become plain directories.
         self.progress.record_flattened(self.subvolumes.flattened);
         self.remove_unvisited(self.root, &self.unvisited)
     }

@@ -54,7 +54,8 @@ impl ClusterState {
         shared_count > 0 && shared_count < group.volume_ids().count()
     }
 
-    /// Returns an instance on the holder that uses a shared volume, and so prevents a change of holder.
+    /// Returns an instance that uses a shared volume and is on its holder or moving there, and so prevents a change of
+    /// holder.
     pub fn user_on_holder<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
         self.instances_using(volume).find(|user| user.placement.concerns(volume.owner))
     }
@@ -62,6 +63,7 @@ impl ClusterState {
     /// Returns what a member may do with the data of a volume in a shared pool.
     pub fn custody(&self, node: NodeId, pool: &PoolName, id: VolumeId) -> Custody {
         let Some(volume) = self.volume(id) else {
+            // `leftovers` are the root disks of instances that were deleted while their member was fenced.
             if self.leftovers.get(&InstanceId(id.0)) == Some(&(node, pool.clone())) {
                 return Custody::Delete;
             }
@@ -103,7 +105,9 @@ impl ClusterState {
     }
 }
 
-/// Returns the access of the member that holds the volume under `epoch`.
+/// Returns the access of the member that holds the volume under `epoch`. A rebuild can leave the root volume with an
+/// older epoch: `former_root` is the root that a rebuild in progress will replace, and `kept_root` is the epoch of the
+/// root after a failed rebuild.
 fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
     let pending = volume.instance().map(|instance| &instance.pending);
     match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::vm::{Bus, Disk, Firmware, Nic, Vm, parse_mac};
 use super::xml::Element;
 
-/// `ResourceType` values of the OVF standard.
+/// `ResourceType` values of the OVF standard: the kind of a hardware item.
 const CPU: &str = "3";
 const MEMORY: &str = "4";
 const IDE: &str = "5";

@@ -30,7 +30,8 @@ pub(super) enum Direction {
 }
 
 impl Direction {
-    /// The buffers with the data of a request.
+    /// Returns the buffers with the data of a request, which is a virtio descriptor chain. A read from the disk fills
+    /// the writable buffers.
     pub(super) fn data_buffers<'c, 'm>(self, chain: &'c Chain<'m>) -> &'c Buffers<'m> {
         if self == Direction::Read { &chain.writable } else { &chain.readable }
     }
@@ -127,7 +128,7 @@ impl Disk {
         (&*self.file).seek(SeekFrom::End(0))
     }
 
-    /// Sets the limits. Returns whether the disk has grown.
+    /// Sets the limits, and adopts the size of the file if it has grown. Returns whether it has.
     pub(crate) fn update_limits_and_size(&self, limits: Limits) -> Result<bool> {
         *lock(&self.limits) = limits;
         let size = self.size_on_host()?;
