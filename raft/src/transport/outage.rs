@@ -19,6 +19,7 @@ const OUTAGE_EXPIRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
+    /// The member does not answer.
     Silent,
     /// The member answers with an error, e.g. because its disk is full.
     Refuses,
@@ -27,8 +28,8 @@ enum Kind {
 #[derive(Debug)]
 struct Outage {
     kind: Kind,
-    /// x
-    /// The purpose of the last failed call. Calls for other purposes may keep succeeding.
+    /// The purpose of the last failed call, such as replication or a snapshot.
+    /// Calls for other purposes may keep succeeding.
     purpose: Purpose,
     started_at: Instant,
     last_failure: Instant,
