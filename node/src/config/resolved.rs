@@ -1,5 +1,4 @@
-//! Validates the agent's configuration and applies the defaults. `Raw` holds the settings as the user wrote them, and
-//! documents each one.
+//! Validates the agent's configuration and applies the defaults. `Raw` is the contents of the configuration file.
 
 use std::fmt;
 use std::net::SocketAddr;
