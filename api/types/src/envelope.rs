@@ -64,6 +64,7 @@ pub struct Envelope<T> {
     pub metadata: Option<T>,
 }
 
+/// The default of `metadata`. Serde's plain `default` would require `T: Default`.
 fn none<T>() -> Option<T> {
     None
 }

@@ -15,7 +15,9 @@
 //! made during it. Two leaders cannot write at once: see `basalt_ovn::marker`.
 
 mod connection;
+// Synchronizes the northbound database with the replicated state.
 mod work;
+// Tracks which version of the replicated state the database holds.
 mod written;
 
 use std::collections::BTreeMap;

@@ -49,6 +49,7 @@ pub(super) fn routes(services: &Services) -> Router {
 async fn ready(State(control): State<Control>) -> EmptyResponse {
     let raft_status = control.cluster.raft_status();
     let is_catching_up = raft_status.stale && control.started_at.elapsed() < CATCH_UP_TIMEOUT;
+    // A node without a cluster has the default id. The agent is set once the node is a member.
     if raft_status.me == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {

@@ -13,7 +13,8 @@ use crate::{ClusterState, pem};
 /// Keys of the cluster's configuration whose values are certificates.
 pub const CERTIFICATE_KEYS: [&str; 2] = [NETWORK_OVN_CA_CERT.name(), NETWORK_OVN_CLIENT_CERT.name()];
 
-/// Returns a string that identifies the certificate's current key, so that its replacement can be detected.
+/// Returns a string that identifies the current key of a certificate that the API shows, so that the replacement of the
+/// key can be detected.
 fn key_identifier(state: &ClusterState, certificate: ShownCertificate) -> String {
     let config_value = |key: &str| state.config.get(key).map_or("", String::as_str);
     match certificate {
@@ -45,7 +46,8 @@ pub(crate) fn remove(state: &mut ClusterState) {
             state.secrets.exposed.insert(certificate, key);
         }
     }
-    // Only the certificates in this PEM text were ever served, so its key was not exposed.
+    // This is the certificate of the listener for browsers. Only the certificates in its PEM text were ever served, so
+    // its key was not exposed.
     if let Some(web) = &mut state.secrets.web {
         strip_private_keys(&mut web.certificate);
     }

@@ -8,8 +8,8 @@ use crate::instance::{Config, Devices, Instance, Kind, Spec};
 use crate::rejected::invalid;
 use crate::{ClusterState, Rejected, microvm};
 
-/// Refuses a profile change that would remove a disk or an interface from a running microVM. This cannot be left to the
-/// member, which cannot revert a profile.
+/// Refuses a profile change that would remove a disk or an interface from `instance`, if that is a running microVM.
+/// This cannot be left to the member, which cannot revert a profile.
 pub fn check_profile_user(
     old_state: &ClusterState,
     new_state: &ClusterState,

@@ -17,7 +17,8 @@ const SYSFS_BUS: &str = "/sys/bus/rbd";
 const DEVICE_PREFIX: &str = "/dev/rbd";
 const BUSY_MESSAGES: [&str; 2] = ["Device or resource busy", "Operation now in progress"];
 
-/// The mapping in the directory of an export.
+/// The mapping that is recorded in the directory of an export, which presents an image of the shared storage on this
+/// host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
 
@@ -36,11 +37,13 @@ impl Mapping<'_> {
         block_in_place(|| std::os::unix::fs::symlink(device, self.0.join("mapped")))
     }
 
+    /// Returns the recorded device, if it still maps the recorded image.
     pub(crate) fn device(self) -> Option<PathBuf> {
         let device = fs::read_link(self.0.join("mapped")).ok()?;
         self.has_image(device.to_str()?.strip_prefix(DEVICE_PREFIX)?).then_some(device)
     }
 
+    /// Whether the device with this number maps the recorded image itself, and not a snapshot of it.
     fn has_image(self, device_number: &str) -> bool {
         let read_attribute =
             |name| fs::read_to_string(format!("{SYSFS_BUS}/devices/{device_number}/{name}")).unwrap_or_default();

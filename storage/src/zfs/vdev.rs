@@ -62,6 +62,7 @@ pub(super) fn read_storage(
         (Source::File { path, is_default_path: true, .. }, None) => {
             let existing_name =
                 zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
+            // A new zpool is named after the member and the pool; the label of an existing file has priority.
             existing_name.unwrap_or_else(|| default_name(&host.member, pool))
         }
         (Source::File { .. } | Source::Device(_), None) => default_name(&host.member, pool),

@@ -54,8 +54,7 @@ pub(super) fn describe_conflict(
 }
 
 /// Returns a warning for each proxy in `devices` whose port is taken, unless it is unchanged from `current_devices`.
-/// Only
-/// restored configurations have such proxies, because new ones are refused.
+/// Only restored configurations have such proxies, because new ones are refused.
 pub fn warnings(state: &ClusterState, devices: &Devices, current_devices: &Devices) -> Vec<String> {
     let warning_for = |(name, properties): (&String, &Map)| {
         let why = describe_conflict(state, &parse_member_proxy(properties)?, devices, current_devices)?;

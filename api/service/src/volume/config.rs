@@ -32,6 +32,7 @@ pub(crate) fn for_new_volume(
     requested_config: Map,
 ) -> Result<Map, Error> {
     let mut config = check_keys(state, requested_config, &Map::new())?;
+    // The defaults are the pool's `volume.*` keys, without that prefix.
     for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| default_applies_to(content, key)) {
         config.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }

@@ -33,7 +33,8 @@ impl QemuDriver {
     }
 }
 
-/// Limits of the QEMU process, as opposed to those of the VM, which may be confined to `numa_nodes`.
+/// Returns the limits of the QEMU process, as opposed to those of the VM. Without a configured CPU set, the process is
+/// confined to the CPUs of `numa_nodes`, if there are any.
 pub(super) fn qemu_process_limits(guest: &GuestSpec, numa_nodes: &[u32]) -> Result<Limits, Error> {
     let Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, .. } = guest.limits.clone();
     let cpu_set = match cpu_set {

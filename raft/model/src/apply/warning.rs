@@ -37,6 +37,7 @@ impl Change for WarningCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
+            // `since` is the feature level that introduced this kind of warning.
             WarningCommand::Raise { cause, .. } => cause.kind.since(),
             WarningCommand::Resolve { .. } | WarningCommand::SetStatus { .. } | WarningCommand::Remove(_) => 2,
         }

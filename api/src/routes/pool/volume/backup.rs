@@ -10,6 +10,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 use crate::routes::backup::{self, create, delete, export, get, rename};
 use crate::volume_path::VolumePath;
 
+/// `VOLUME_EDITORS` is the access rule of requests that change volumes: a restricted client may change those of its own
+/// projects.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/backups";
     const ITEM_PATH: &str = "/{kind}/{volume}/backups/{backup}";

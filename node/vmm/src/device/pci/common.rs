@@ -7,9 +7,11 @@ use virtio_queue::{Queue, QueueState, QueueT};
 use crate::device::virtio::{DeviceKind, little_endian_number};
 use crate::memory::Memory;
 
+/// The feature bit `VIRTIO_F_EVENT_IDX`.
 pub(super) const EVENT_INDEX: u64 = 1 << 29;
 const DRIVER_OK: u8 = 4;
 const FEATURES_OK: u8 = 8;
+/// The MSI-X vector that disables an interrupt.
 const NO_VECTOR: u16 = 0xffff;
 /// Offset of the addresses of the selected queue.
 const QUEUE_ADDRESSES_OFFSET: u64 = 0x20;
@@ -73,6 +75,7 @@ impl CommonConfig {
         self.accepted_features().map(|_| self.config_vector)
     }
 
+    /// Returns the contents of all registers, in the layout of `virtio_pci_common_cfg`.
     pub(super) fn to_bytes(&self, offered_features: u64) -> Vec<u8> {
         let feature_word = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
         let [device_half, driver_half] = self.halves;
@@ -94,6 +97,7 @@ impl CommonConfig {
             .collect()
     }
 
+    /// Handles the driver's write to the register at `offset` in `virtio_pci_common_cfg`.
     pub(super) fn write(&mut self, offset: u64, data: &[u8], offered_features: u64) -> Option<WriteEffect> {
         let value = little_endian_number(data);
         let index = usize::from(self.selected);
