@@ -20,6 +20,7 @@ use crate::route::Need;
 pub(super) struct AuditedRequest {
     pub(super) method: Method,
     pub(super) uri: Uri,
+    /// The properties of the route that determine how its requests are recorded.
     pub(super) route_facts: RouteFacts,
     pub(super) is_forwarded: bool,
     route: Option<MatchedPath>,
@@ -78,7 +79,8 @@ impl AuditedRequest {
     }
 
     /// Returns the key for the rate limit: the request's project, or else the caller's first project. The identity is
-    /// not used, since a tenant can create new identities. Callers without a project share one key.
+    /// not used, since a tenant can create new identities. Callers without a project share one key. `None` if the
+    /// request is not limited, as for the provider's staff, whose rights reach beyond single projects.
     pub(super) fn rate_limit_key(&self) -> Option<String> {
         let is_limited = self.route_facts.is_recorded && !self.is_forwarded;
         let identity =

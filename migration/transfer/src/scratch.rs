@@ -38,7 +38,7 @@ impl TemporarySnapshots {
         tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
-    /// Removes a snapshot and its record. If that fails, the next agent tries again.
+    /// Removes a snapshot and its record. If that fails, the agent tries again after its next start.
     pub async fn remove_snapshot(&self, store: &Store, volume: VolumeId, snapshot: SnapshotId) {
         match store.snapshots.remove(volume, snapshot).await {
             Ok(()) => self.remove_record(volume, snapshot).await,

@@ -47,6 +47,7 @@ impl NodeImages {
             self.discard(&info.fingerprint).await?;
             return Err(PortError::Conflict("the snapshot was deleted in the meantime".into()));
         }
+        // Keep the cache's cleanup from removing the files before the image is added to a project.
         self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
         Ok(facts(info))
     }

@@ -56,6 +56,7 @@ pub struct DiskGeneration(Uuid);
 impl DiskGeneration {
     /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
     pub fn of(instance: &Instance) -> Self {
+        // During a restore, `former_spec` is the configuration from before it.
         let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
         DiskGeneration(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
     }
@@ -295,12 +296,12 @@ impl StandbyCopies {
     /// Forgets copies that this host does not keep any more.
     pub fn retain(&self, is_kept: impl Fn(InstanceId) -> bool) {
         self.records.lock().retain(|id, _| {
-            let should_keep = is_kept(*id);
-            if !should_keep {
+            let is_copy_kept = is_kept(*id);
+            if !is_copy_kept {
                 // If the removal fails, it is repeated after the next restart.
                 let _ = fs::remove_file(self.directory.join(id.to_string()));
             }
-            should_keep
+            is_copy_kept
         });
     }
 }

@@ -5,8 +5,11 @@
 //! there are other members, and only while its firewall rules are loaded. Guests work without it, so a failure is not
 //! an error of the bridge: the failure is kept for the host's warnings, and the next pass tries again.
 
+// Tests the tunnels to other members with real packets.
 mod probe;
+// Blocks reassigned IP addresses for their former holders.
 mod reassigned;
+// A routed VXLAN link between all members, for the traffic of network forwards.
 mod relay;
 mod rules;
 
@@ -42,7 +45,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// minimum, frames of guests that have not learned the network's MTU still reach the tunnel.
 const MIN_MTU: u32 = 1500;
 
-/// What a host remembers about its tunnels.
+/// What a host remembers about its tunnels. It is the field `spans` of `Host`.
 #[derive(Debug, Default)]
 pub(super) struct TunnelState {
     problems: Mutex<BTreeMap<IfName, String>>,
@@ -50,6 +53,7 @@ pub(super) struct TunnelState {
     addresses: Mutex<BTreeMap<String, IpAddr>>,
     /// This host's own address. It is remembered because it disappears briefly when the host restarts its network.
     own_address: Mutex<Option<IpAddr>>,
+    /// The interface and addresses over which the tunnels' packets arrive, for the check of other programs' firewalls.
     underlay: Mutex<Option<Underlay>>,
 }
 

@@ -13,6 +13,7 @@ use crate::netlink::{self, LinkChange, tunnels};
 use crate::state::StateDirectory;
 use crate::{BridgeSpec, Error, IfName, Link};
 
+/// The file in a bridge's state directory that lists the names of its tunnels.
 const TUNNELS_FILE: &str = "tunnels";
 
 /// Creates as many tunnels as possible, and returns the first error.
@@ -67,6 +68,7 @@ fn is_tunnel(link: &Link) -> bool {
     ["gretap", "ip6gretap", "vxlan"].iter().any(|kind| link.is_kind(kind))
 }
 
+/// Returns an `Error::Partial`, which says that the bridge works, but not as specified.
 fn tunnel_error(spec: &BridgeSpec, name: &IfName, problem: &str) -> Error {
     Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {problem}") }
 }

@@ -56,7 +56,8 @@ pub struct Zone {
 pub struct ZonePeer {
     /// Source address of its requests; `None` for any.
     pub address: Option<IpAddr>,
-    /// Decoded secret that signs its requests (RFC 8945); the key is named `ZONE_PEER.`.
+    /// Decoded secret that signs its requests (RFC 8945). The key's name is the zone's name, an underscore, the peer's
+    /// name and a trailing dot.
     pub key: Option<Vec<u8>>,
 }
 
@@ -114,7 +115,7 @@ pub fn parse_peer_key(key: &str) -> Option<(&str, PeerField)> {
     (!name.is_empty() && name.len() <= 63 && name.bytes().all(is_name_character)).then_some((name, field))
 }
 
-/// Checks a zone and its records by themselves. An error names the invalid key or field.
+/// Checks a zone and its records by themselves, at the feature level `level`. An error names the invalid key or field.
 pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
     let key_error = |key: &str, why: String| InvalidKey { key: key.into(), why };
     if let Err(errors) = keys::validate(keys::zone::TABLE, &zone.config, level)

@@ -72,6 +72,8 @@ impl ClusterState {
         {
             return epoch <= latest_epoch;
         }
+        // A tombstone records a deleted instance or volume. A leftover is an instance that was deleted while its member
+        // was fenced. A lost volume has a tombstone, but only because its member was removed by force.
         let is_deleted = self.tombstones.contains_key(&instance)
             || self.leftovers.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);

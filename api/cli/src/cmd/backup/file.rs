@@ -59,9 +59,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Pull { backup, mut paths, directories, dereference } => {
             let tree = backup.find_tree(&client).await?;
-            let target = paths.pop().unwrap_or_default();
+            let destination = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| make_remote_path(tree.clone(), path)).collect();
-            Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await
+            Box::pin(file::pull(context, &client, sources, &destination, directories, dereference.into())).await
         }
     }
 }

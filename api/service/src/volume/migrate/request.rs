@@ -96,7 +96,7 @@ impl ReceiveRequest {
     }
 
     /// Returns the records of the volume and of the snapshots in `names`, as `source_config` describes them, and
-    /// warnings about omitted settings.
+    /// warnings about omitted settings. The code that imports backup files builds them, from an index made up here.
     fn build_records(&self, call: &Call, source_config: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = source_config.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
