@@ -1,6 +1,7 @@
 //! Backups of instances and storage volumes, and their export as files.
 
 pub(super) mod receive;
+// Receives the backup files of an instance and its storage volumes in one request.
 pub(super) mod several;
 
 use axum::body::Body;

@@ -28,7 +28,8 @@ pub(crate) enum SessionLoss {
     Peer(io::Error),
 }
 
-/// Connects the session, and reconnects it after each failure until the application is done.
+/// Connects the session, and reconnects it after each failure until the transfer that uses the session is done. `link`
+/// opens the connections to the sender, and `session.window` holds the buffers of the session's two streams.
 pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<(), SessionLoss> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_new = true;
@@ -78,6 +79,7 @@ pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<
 async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result<Option<(Box<dyn Connection>, Hello)>> {
     let greet = async {
         let mut connection = link.open().await?;
+        // `unpacks` tells the sender whether this end accepts compressed chunks.
         let hello = Hello { is_new, unpacks: link.may_compress(), ..session.hello() };
         frame::write(&mut *connection, &Frame::Hello(hello)).await?;
         connection.flush().await?;

@@ -36,14 +36,19 @@ pub mod fetch;
 pub mod frame;
 mod limit;
 mod link;
+// A `Link` opens connections to a volume's owner.
 mod pack;
+// Compression of chunks.
 mod pipe;
+// The application's side of a session: bytes, JSON messages and delimited sections.
 mod request;
 mod scratch;
+// Temporary snapshots of transfers.
 mod session;
 mod sessions;
 pub mod volume;
 mod window;
+// A session's buffers, with sliding-window flow control.
 
 pub use error::Error;
 pub use export::{Freeze, VolumeExport, VolumeProvider};

@@ -1,5 +1,6 @@
-//! The requests that the target of a VM's live migration sends to the source: for the VM's hardware and description,
-//! and for the migration's connections, each of which is identified by a `Line`.
+//! The requests that the target of a VM's live migration sends to the source: for the VM's description and the record
+//! of its virtual hardware, and for the migration's connections. A `Line` is the purpose of a connection, such as the
+//! memory or one disk.
 
 use std::io;
 use std::sync::Arc;
@@ -108,6 +109,7 @@ impl VmTransport for PeerClient {
         description.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
     }
 
+    /// Asks the source how many rounds of disk changes it has copied.
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds> {
         transfers::rounds(self, owner, id.into()).await
     }

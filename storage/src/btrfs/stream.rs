@@ -145,6 +145,7 @@ impl<R: Read> Stream<R> {
             return Err(malformed_error("is damaged"));
         }
         let number = u16::from_le_bytes(kind_bytes);
+        // Command numbers in a stream start at 1, and the variants of `Kind` at 0.
         let kind = Kind::ALL.iter().find(|kind| **kind as u16 + 1 == number);
         let kind = kind.ok_or_else(|| malformed_error(&format!("has command {number}, which is not supported")))?;
         Ok(Command { kind: *kind, version: self.version, attributes: &self.attributes })

@@ -128,6 +128,7 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     {
         return Ok(());
     }
+    // If the volume was lost with this member in a failover, preserve its data before the removal.
     preserve::preserve_volume(&agent.migration, &latest_state, &store, pool, &local_copy).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     // If the volume is a standby copy, stop reporting the copy before it is destroyed.

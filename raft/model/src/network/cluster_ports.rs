@@ -49,6 +49,7 @@ impl fmt::Display for ClusterPort {
 /// Returns all ports that the cluster uses with its present configuration.
 pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     let northbound = state.config.get(NORTHBOUND_KEY).map(String::as_str).unwrap_or_default();
+    // `span::PORT` carries the VXLAN tunnels of the bridges that span the cluster.
     let mut tunnel_ports = BTreeSet::from([span::PORT]);
     if !northbound.is_empty() {
         tunnel_ports.insert(GENEVE_PORT);

@@ -69,6 +69,7 @@ struct OutgoingMigration {
     max_downtime_ms: Option<u64>,
     /// The tasks that forward the connections. They are cancelled when this is dropped.
     _relays: Vec<Task<()>>,
+    /// Reserves the host memory that sending the VM allocates, until this is dropped.
     _allocation: Option<Arc<Allocation>>,
 }
 
@@ -94,6 +95,8 @@ impl QemuDriver {
             let vm_drive = all_drives(devices.as_ref()).find(|drive| drive.name == device);
             let vm_drive =
                 vm_drive.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
+            // The changes are copied from a second, read-only block node of the disk in QEMU. `source` is what that
+            // node reads.
             let read_only_drive = changes::read_only_twin(vm_drive);
             let _layers_lock = self.layer_locks.lock(id).await;
             let source = match vm_drive.read_layers().map_err(step_error(id, step))? {
