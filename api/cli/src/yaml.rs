@@ -203,7 +203,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ValueDeserializer<'_, D> {
     }
 }
 
-/// Wraps a `Visitor`, `SeqAccess` or `MapAccess`, so that nested values are also read through [`ValueDeserializer`].
+/// Wraps a `Visitor`, `SeqAccess` or `MapAccess` (in `inner`), so that nested values are also read through
+/// [`ValueDeserializer`].
 struct Wrapper<'a, V> {
     visitor: V,
     position: Position<'a>,

@@ -90,7 +90,7 @@ impl Schedule {
         Ok(())
     }
 
-    /// Returns the feature level from which all members can read a valid schedule.
+    /// Returns the lowest feature level at which all members can read this valid schedule; 0 if every release can.
     pub fn since(text: &str) -> u32 {
         let aliases = || text.split(',').map(str::trim);
         let is_basic_alias = |word: &str| ALIASES.iter().any(|(alias, _)| *alias == word);

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use crate::export::{BUSY_PAUSE, find_daemons, is_mount_point, path_text};
 use crate::mapping::Mapping;
 
-/// Timeouts for flushing and for closing an export: after the member's lease has expired, and at host shutdown.
+/// Timeouts for flushing and for closing an export: after the member's failover lease has expired, and at host
+/// shutdown.
 const LEASE_END_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -50,6 +51,7 @@ async fn close_export(
 ) -> io::Result<()> {
     let base = fs::canonicalize(pool_directory)?;
     let [directory, volume_directory] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
+    // An export is served either by daemons or by a mapping, which is a block device of the kernel for an RBD image.
     let running_daemons = find_daemons(&directory)?;
     let mapping = Mapping(&directory);
     if (!running_daemons.is_empty() || mapping.device().is_some()) && is_mount_point(&volume_directory) {
@@ -71,6 +73,7 @@ async fn close_export(
         }
     }
     let unmap = async {
+        // `Ok(false)` means that the device is still busy.
         while matches!(mapping.unmap(runner, false).await, Ok(false)) {
             tokio::time::sleep(BUSY_PAUSE).await;
         }

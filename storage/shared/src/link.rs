@@ -17,10 +17,13 @@ const MAX_CONCURRENT_CALLS: usize = 8;
 /// The messages that are reported while the storage does not respond.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outage {
+    /// What is wrong.
     pub(crate) fault: &'static str,
+    /// What the operator should do about it.
     pub(crate) advice: &'static str,
 }
 
+/// A pool's connection to its storage: whether the storage is reachable, and the limits on concurrent calls.
 #[derive(Debug)]
 pub(crate) struct StorageLink {
     pub(crate) runner: Arc<dyn CommandRunner>,
@@ -44,7 +47,7 @@ impl StorageLink {
         }
     }
 
-    /// Describes the outage, if the last call has timed out.
+    /// Describes the outage, if the storage is marked as unreachable.
     pub(crate) fn fault(&self) -> Option<&'static str> {
         self.is_unreachable.load(Ordering::Relaxed).then_some(self.outage.fault)
     }

@@ -38,6 +38,8 @@ impl LockedVolume<'_> {
         let image = &manifest.current.image;
         self.pool.check_space().await?;
         self.check_claim(self.record().epoch).await?;
+        // `remote` means that QEMU opens the image with its own client. Otherwise it uses an export: a local file that
+        // a daemon backs with the image.
         if !manifest.remote {
             self.attach().await?;
             let device = export.device();
@@ -79,6 +81,7 @@ impl LockedVolume<'_> {
             }
             result => result?,
         }
+        // A draft is a new image under construction. `seal` closes it and returns its state.
         let mut draft = self.new_draft(manifest.content);
         self.clone_into(&mut draft, Point::Now).await?;
         draft.resize_with_content(size).await?;
@@ -100,7 +103,9 @@ impl Volumes for SharedPool {
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
         let record = match self.current_record(id).await? {
-            // A volume can be deleted before this member has ever used it, so check its keys in the shared storage.
+            // A volume can be deleted before this member has ever used it, so check whether its register, the key-value
+            // map with its claims and manifests in the shared storage, has any keys.
+            // `Custody::Delete` means that, according to the cluster's state, the user is deleting the volume.
             None if self.member.custodian.custody(id) == Custody::Delete => {
                 (!self.register(id).list_keys().await?.is_empty()).then(Record::default)
             }
@@ -112,12 +117,15 @@ impl Volumes for SharedPool {
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
         let mut build = match self.begin_build(volume).await? {
             Ok(build) => build,
+            // Not a failure: the volume is already complete.
             Err(attached) => return Ok(attached),
         };
         match origin {
             Origin::Empty => {
                 let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
                 build.reset_to_empty(volume.size.or(default_size)).await?;
+                // `fit` resizes the content to the volume's size. Its arguments are the minimum size for a volume
+                // without one, and the name of the origin for errors.
                 build.fit(0, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {

@@ -1,4 +1,4 @@
-//! Requests to the provider, and the cache of its endpoints and keys.
+//! Requests to the OpenID Connect provider, and the cache of its endpoints and signing keys.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(super) struct ProviderMetadata {
 struct FetchHistory {
     /// The last attempt, unless it succeeded.
     last_failure: Option<(Instant, Error)>,
-    /// The last fetch for an unknown key.
+    /// The last fetch that a token caused because its signing key was not in the cache.
     last_unknown_key_fetch: Option<Instant>,
 }
 
@@ -66,7 +66,7 @@ impl FetchHistory {
     }
 }
 
-/// The provider of one configuration.
+/// The client of the provider for one set of `oidc.*` settings.
 pub(super) struct Provider {
     pub(super) settings: Settings,
     https: Arc<dyn Https>,

@@ -41,7 +41,7 @@ pub(crate) fn deleted_profiles(view: &StateView, project: &ProjectName, spec: &S
     spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
 }
 
-/// Describes the omitted profiles and devices.
+/// Describes the omitted profiles and devices: the results of `deleted_profiles` and `devices_with_deleted_targets`.
 pub(crate) fn describe_omissions(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
     let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
     let devices = devices.iter().map(|(name, missing_object)| format!("device {name}, which needs {missing_object}"));

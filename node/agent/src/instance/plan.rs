@@ -15,6 +15,7 @@
 //! user's request comes last. Nothing runs under an epoch other than the desired one. A volume that was created once is
 //! never created again from its image.
 
+// Plans for an instance without a pending request: reactions to the guest's own state changes and to host boots.
 mod keep;
 
 use basalt_driver::{GuestStatus, State};
@@ -51,7 +52,7 @@ pub struct Desired {
     pub is_ephemeral: bool,
     /// Whether a volume of an earlier epoch is obsolete and must be replaced by a new one.
     pub replaces_root_volume: bool,
-    /// Epoch of the volume, if a failed rebuild has kept the volume of an earlier epoch.
+    /// Epoch of the root volume, if a failed rebuild has kept the volume of an earlier epoch.
     pub kept_volume_epoch: Option<Epoch>,
     /// Restore or refresh that is not settled yet.
     pub job: Option<Job>,
@@ -79,7 +80,7 @@ impl Actual {
         guest_epoch.max(self.volume.map(|volume| volume.epoch)).unwrap_or_default()
     }
 
-    /// Whether the guest last started during another boot of the host (or left no trace).
+    /// Whether the guest last started during another boot of the host, or the engine has no record of it.
     fn ended_with_host(&self) -> bool {
         self.guest.as_ref().is_none_or(|g| !g.started_in_this_boot)
     }
@@ -131,7 +132,7 @@ pub enum Message {
     JobEnded(u64),
     /// An ephemeral instance has just stopped and must be deleted.
     DeleteEphemeral,
-    /// Nothing is left of the instance.
+    /// Nothing is left of the deleted instance on this host, so the cluster may remove its record.
     Forget,
     /// Current state of the instance; settles the current request.
     Report {
@@ -187,6 +188,7 @@ pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>
         .collect()
 }
 
+/// Whether the last report said that the root volume has been created.
 fn is_creation_reported(desired: &Desired) -> bool {
     desired.last_report.as_ref().is_some_and(|report| report.made)
 }
@@ -211,6 +213,7 @@ fn plan_volume_and_guest(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let expand =
         |steps: Vec<VolumeStep>| steps.into_iter().flat_map(|step| expand_volume_step(desired, actual, step)).collect();
     match volume_plan(desired, actual) {
+        // The view is older than the volume on this host.
         Plan::Stale => Vec::new(),
         Plan::Unusable(_) if has_failed => plan_without_volume(desired),
         Plan::Unusable(reason) => {
@@ -294,6 +297,7 @@ fn start_steps() -> Vec<Step> {
 
 /// Plans a request that is not settled yet.
 fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    // `start` counts the start and restart requests. Equal numbers mean that the guest was started for the latest one.
     let is_requested_start = actual.guest.as_ref().is_some_and(|g| g.start == desired.run.start);
     let stop = Step::from(HostStep::Stop(desired.run.stop));
     match (desired.run.intent, actual.guest_state()) {

@@ -16,6 +16,7 @@ const PROVIDER_GROUP: &str = "identity provider group";
 /// Maximum length of a description, in bytes.
 const MAX_DESCRIPTION_BYTES: usize = 4096;
 
+/// A group of identities, and the permissions that they get from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     pub description: String,
@@ -89,13 +90,13 @@ impl Access {
         };
         update_matching(
             &mut self.identities,
-            |i| i.groups.contains(name),
-            |i| replace_group(&mut i.groups, &mut i.generation),
+            |identity| identity.groups.contains(name),
+            |identity| replace_group(&mut identity.groups, &mut identity.generation),
         );
         update_matching(
             &mut self.provider_groups,
-            |m| m.groups.contains(name),
-            |m| replace_group(&mut m.groups, &mut m.generation),
+            |mapping| mapping.groups.contains(name),
+            |mapping| replace_group(&mut mapping.groups, &mut mapping.generation),
         );
         Ok(())
     }
@@ -120,6 +121,7 @@ impl Access {
         expect: Expect,
         groups: &BTreeSet<AuthGroupName>,
     ) -> Outcome {
+        // Checks the length, and that there are no control characters.
         check_text("name", name)?;
         let old_generation = self.provider_groups.get(name).map(|mapping| mapping.generation);
         let generation = next_generation(PROVIDER_GROUP, name, old_generation, expect)?;
