@@ -203,7 +203,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ValueDeserializer<'_, D> {
     }
 }
 
-/// Wraps a `Visitor`, `SeqAccess` or `MapAccess` (in `inner`), so that nested values are also read through
+/// Wraps a `Visitor`, `SeqAccess` or `MapAccess` (in `visitor`), so that nested values are also read through
 /// [`ValueDeserializer`].
 struct Wrapper<'a, V> {
     visitor: V,
