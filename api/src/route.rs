@@ -68,6 +68,8 @@ macro_rules! verbs {
     };
 }
 
+// `Local` answers from this member's copy of the state, `Confirmed` starts from the state that a quorum has confirmed,
+// and `Merged` runs the handler again if another change came first.
 verbs!(
     get Get Consistency::Local,
     put Put Consistency::Confirmed,

@@ -12,6 +12,7 @@
 //! cancelled, a loop stops accepting, gives running requests `Limits::drain_timeout` to finish, and returns.
 
 mod connection_limit;
+// Sends a last response, such as a 408 or a 503, outside of hyper.
 mod final_response;
 mod proxy;
 pub mod tls;
@@ -112,7 +113,7 @@ pub struct OtherProtocol {
     /// The protocol's name in the TLS handshake (ALPN, RFC 7301).
     pub name: &'static [u8],
     /// Serves a connection to its end. Shutdown does not interrupt it.
-    pub serve: Arc<dyn Fn(Tls) -> BoxFuture<'static, ()> + Send + Sync>,
+    pub serve: Arc<dyn Fn(TlsConnection) -> BoxFuture<'static, ()> + Send + Sync>,
     /// Returns a separate TLS configuration for clients that offer only this protocol. Without one, the listener's
     /// configuration is used.
     pub config: Option<Arc<dyn Fn() -> TlsConfigFuture + Send + Sync>>,
@@ -237,7 +238,7 @@ pub async fn serve_tls(
     limits: Limits,
     shutdown: CancellationToken,
 ) {
-    let make_origin = |certificate, remote| Some(Origin::Tls { certificate, remote });
+    let make_origin = |certificate, remote| Some(Origin::TlsConnection { certificate, remote });
     serve_tcp(listener, settings.into(), Listener::new(router, limits, shutdown), HttpVersions::Http1, make_origin)
         .await;
 }
@@ -277,7 +278,7 @@ async fn serve_tcp<F>(
         };
         let Some(config) = settings.tls.load_full() else { continue };
         let is_proxied = settings.trusted_proxies.load().contains(&remote.ip().to_canonical());
-        let handshake_result = handshake(
+        let pending_handshake = handshake(
             stream,
             config,
             settings.other_protocol.clone(),
@@ -286,16 +287,16 @@ async fn serve_tcp<F>(
             is_proxied,
         );
         let Some(slot) = shared_state.slots.acquire().await else {
-            shared_state.refuse(async move { handshake_result.await.map(|(stream, ..)| stream) });
+            shared_state.refuse(async move { pending_handshake.await.map(|(stream, ..)| stream) });
             continue;
         };
         let listener_state = shared_state.clone();
         let other_protocol = settings.other_protocol.clone();
         shared_state.spawner.spawn_to_end("api tls connection", async move {
             let handshake_result = tokio::select! {
-                handshake_result = handshake_result => handshake_result,
-                () = slot.wait_for_eviction() => None,
-            };
+            handshake_result = pending_handshake => handshake_result,
+                            () = slot.wait_for_eviction() => None,
+                        };
             let Some((stream, certificate, client)) = handshake_result else { return };
             let Some(origin) = make_origin(certificate, client) else { return };
             match other_protocol
@@ -318,7 +319,7 @@ async fn pause_after_accept_error(error: &std::io::Error) {
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
 
-type Tls = tokio_rustls::server::TlsStream<TcpStream>;
+type TlsConnection = tokio_rustls::server::TlsStream<TcpStream>;
 
 /// Returns the stream, and the client's certificate and address. If the connection comes from a trusted proxy, the
 /// proxy reports the client's address.
@@ -329,7 +330,7 @@ async fn handshake(
     timeout: Duration,
     remote: SocketAddr,
     is_proxied: bool,
-) -> Option<(Tls, Option<Arc<PeerCertificate>>, SocketAddr)> {
+) -> Option<(TlsConnection, Option<Arc<PeerCertificate>>, SocketAddr)> {
     let _ = stream.set_nodelay(true);
     let accept_tls = async {
         let client = if is_proxied { proxy::read_client_address(&mut stream).await? } else { None };

@@ -26,18 +26,24 @@ mod capacity;
 pub mod evacuate;
 pub mod explain;
 pub mod filter;
+// Chooses one member for all instances that share storage volumes.
 mod group;
+// Reads an instance's configuration together with that of its profiles.
 mod layers;
+// Keeps the sums of the resources that are committed on each member.
 mod ledger;
 pub mod place;
 pub mod rebalance;
 pub mod request;
+// Checks whether the members have enough spare memory for failover.
 mod reserve;
 mod score;
+// Formats sizes for messages.
 mod size;
 pub mod snapshot_name;
 pub mod snapshot_schedule;
 mod standby;
+// Chooses the members that take over the instances of a lost member.
 mod takeover;
 
 pub use evacuate::{Destinations, Forecast, GuestEffect, evacuations, forecast, forecast_return, give_up_move};

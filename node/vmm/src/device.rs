@@ -14,6 +14,7 @@ mod pci;
 mod queue;
 pub(crate) mod rng;
 pub(crate) mod serial;
+// Gives the guest read-only access to its `config` directory, through 9P.
 pub(crate) mod share;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod testing;

@@ -39,6 +39,7 @@ const QCOW2_OPTIONS: &str = "extended_l2=on,cluster_size=128k";
 #[derive(Debug)]
 pub(super) struct StateDirectory {
     pub(super) directory: PathBuf,
+    /// Whether the disk consists of qcow2 layers instead of one raw file.
     pub(super) layered: bool,
 }
 
@@ -216,7 +217,8 @@ impl Inner {
         Ok(top.blocks() * 512 + self.exclusive_bytes(&directory.join(FILES_DIRECTORY), "snapshot")?)
     }
 
-    /// Returns frozen layers with the current content of a volume. They exist while the caller holds the chain lock.
+    /// Returns frozen layers with the current content of a volume. They exist while the caller holds the chain lock. If
+    /// the guest is `Suspended` (see `switch_guest`), its top layer cannot be frozen and is copied instead.
     fn freeze_layers(&self, id: VolumeId) -> Result<Chain, Error> {
         let io_error = |error| self.io_error("freeze layers", error);
         let mut chain = self.read_chain(&self.volume_path(id))?;
@@ -270,7 +272,7 @@ impl Inner {
     }
 
     /// Switches the volume's guest to the listed `chain`, checks that no lower layer has a writer, and removes unlisted
-    /// files.
+    /// files. Returns `Suspended` if the guest cannot switch until it resumes, because its memory was saved.
     fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<LayerSwitch, Error> {
         let switch_result =
             self.engine.as_ref().map(|engine| Handle::current().block_on(engine.switch_to_listed_layers(id)));

@@ -2,6 +2,7 @@
 //! creates the datasets that group volumes and images.
 
 pub(super) mod grow;
+// Takes over a pool whose state directory was lost.
 pub(super) mod take;
 
 use std::collections::BTreeMap;
@@ -52,8 +53,10 @@ impl Owner {
 
 struct PoolSetup {
     zfs: Zfs,
+    /// The file, device or existing dataset that holds the pool.
     storage: PoolStorage,
     owner: Owner,
+    /// The record in the state directory of where the pool was created.
     location: LocationRecord,
 }
 
@@ -65,6 +68,7 @@ pub(super) async fn open(
 ) -> Result<ZfsStore, Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if !setup.find_or_import().await? {
+        // Refuse to create an empty pool where one was created before.
         setup.location.check_not_lost()?;
         setup.create_zpool().await?;
     }
@@ -114,6 +118,7 @@ pub(crate) async fn remove(
 impl PoolSetup {
     async fn start(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let storage = read_storage(host, name, config)?;
+        // ZFS runs either in the kernel or as zfs-fuse.
         let flavour = Flavour::detect();
         let error_context = format!("pool {name}");
         daemon::ensure_running(&*host.runner, flavour, &error_context).await?;
@@ -246,6 +251,7 @@ impl PoolSetup {
     fn ownership(&self, properties: &parse::Properties) -> Result<Ownership, Error> {
         let owner = &self.owner;
         // The `POOL` stamp is set last. If it is missing, the dataset was never stamped, or stamping was interrupted.
+        // `local` ignores inherited values.
         let Some(pool) = properties.local(POOL) else {
             let differs = |(name, value): &argv::Property<'_>| {
                 properties.local(name).is_some_and(|stamped_value| stamped_value != *value)
@@ -264,6 +270,8 @@ impl PoolSetup {
             return Ok(Ownership::Ours);
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
+        // If the stamped state directory still exists as another directory with that name, this one is only a copy of
+        // it.
         let is_copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
         let is_copy =
             is_copy.transpose().map_err(|error| self.io_error("look for the pool's previous directory", error))?;

@@ -30,6 +30,7 @@ type Connections = JoinSet<io::Result<()>>;
 pub(super) async fn forward_all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
     let mut tasks = JoinSet::new();
     for (socket, (listen, upstream)) in sockets.into_iter().zip(proxy.socket_pairs()) {
+        // `tells_client`: each connection begins with a PROXY protocol header.
         tasks.spawn(serve_socket(socket, listen, upstream, proxy.tells_client));
     }
     match tasks.join_next().await {

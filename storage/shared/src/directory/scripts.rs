@@ -1,5 +1,6 @@
 //! Runs shell scripts in the pool's directory, and manages its marker: the file that names the cluster and pool that
-//! own the directory.
+//! own the directory. `self.link` limits the number of concurrent commands, and records whether the file server is
+//! reachable.
 
 use std::io;
 use std::time::Duration;

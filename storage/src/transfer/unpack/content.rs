@@ -1,5 +1,7 @@
-//! Writes the data of files and disks from a volume stream. The data arrives as runs: byte ranges that are either data
-//! or holes.
+//! Writes the data of files and disks from a volume stream. The data arrives as runs: byte ranges that are data, holes,
+//! or unchanged (`RunKind::Same`).
+//!
+//! `entry_context` converts an error from writing an entry, and `stream_context` an error from reading the stream.
 
 use std::fs::File;
 use std::io;
@@ -37,6 +39,8 @@ impl Unpacker<'_> {
         let time = Timespec { tv_sec: meta.modified.0, tv_nsec: meta.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
         self.entry_context(&meta.name, fs::futimens(file, &times))?;
+        // The flags that `chattr` sets. `check_protection` handles an immutable or append-only flag that cannot be
+        // stored.
         let flags = Properties::decode(&meta.xattrs).flags();
         if is_new && flags.is_empty() {
             return Ok(());

@@ -12,7 +12,8 @@ use super::{AttributeArgs, DirectoryArgs, RemotePath, write};
 use crate::context::Context;
 use crate::progress;
 
-/// Copies local files.
+/// Copies local files. `target.tree` is the instance or volume, and `overrides` has the owner and mode that the user
+/// has set.
 pub(crate) async fn push(
     context: &Context,
     client: &Client,
