@@ -1,5 +1,6 @@
 //! Checks the paths at which a container can mount a directory or file of its member.
-//! \n LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and finally cgroups and terminals. A disk mounted
+//!
+//! LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and finally cgroups and terminals. A disk mounted
 //! over `/dev`, `/proc` or `/sys` would break the container, and a disk at the path of a cgroup or terminal would be
 //! hidden. Any other path can be added in `/dev`. In `/proc` and `/sys`, no file or directory can be created: a disk
 //! must be mounted over an existing one.
