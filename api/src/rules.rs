@@ -24,6 +24,7 @@ pub(crate) struct Rules {
     pub(crate) access: Access,
     /// The permission that the caller must have.
     pub(crate) need: Need,
+    /// How the route reads and changes the replicated state.
     pub(crate) consistency: Consistency,
     pub(crate) without_cluster: ServedWithoutCluster,
 }

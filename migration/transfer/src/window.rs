@@ -148,8 +148,8 @@ impl Window {
         }
     }
 
-    /// Returns what to send next on a connection that has carried the chunks below `next_number`, and the
-    /// acknowledgement of the chunks below `acknowledged_count`.
+    /// Returns what to send next on a connection that has already sent the outgoing chunks below `next_number`, and has
+    /// acknowledged the incoming chunks below `acknowledged_count`.
     pub(crate) fn next_frame(&self, next_number: u64, acknowledged_count: u64) -> io::Result<NextFrame> {
         let state = self.state.lock();
         let index = next_number

@@ -76,6 +76,7 @@ impl GuestIdMap {
 }
 
 impl GuestNamespaces {
+    /// Opens the mount namespace and reads the ID maps of the guest whose init process is `init`.
     pub(crate) fn open(init: Process) -> io::Result<Self> {
         let mounts = File::open(format!("/proc/{}/ns/mnt", init.pid))?;
         let users = GuestIdMap::read(init, "uid_map")?;

@@ -44,6 +44,7 @@ pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct Export<'a> {
     pub(crate) backend: &'a dyn Backend,
+    /// The directory of the export, with the files in the diagram above.
     pub(crate) directory: PathBuf,
     /// The volume's own directory: the mount point of a file system, or the small files of a disk, such as its firmware
     /// state.
@@ -56,7 +57,7 @@ pub(crate) enum Source<'a> {
     Writable(&'a str),
     /// An image, or one of its snapshots.
     ReadOnly(&'a str, Option<&'a str>),
-    /// An image that stays unchanged: writes go to a local file.
+    /// An image that stays unchanged: writes go to a local file. `State` has the name and the size of the image.
     Overlay(&'a State),
 }
 
@@ -103,6 +104,8 @@ impl Export<'_> {
         }
     }
 
+    /// Removes the kernel's devices of the image. Returns `false` if one is being removed, or is in use and not
+    /// `is_forced`.
     async fn unmap(&self, is_forced: bool) -> Result<bool, Error> {
         let result = self.mapping().unmap(self.backend.runner(), is_forced).await;
         result.map_err(|error| Error::exec(self.backend.error_context(), "unmap image", error))
@@ -146,7 +149,7 @@ impl Export<'_> {
         })
     }
 
-    /// Creates an empty overlay on an image, and returns its node.
+    /// Creates an empty overlay on an image, and returns its QEMU block node.
     async fn create_overlay(&self, state: &State) -> Result<Value, Error> {
         let file = path_text(&self.directory.join("overlay"));
         let mut backing = self.backend.block_node(&state.image, None);
@@ -208,6 +211,7 @@ impl Export<'_> {
 
     /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
+        // The free function `mount` only looks up what is mounted there.
         let previous_mount = mount(&self.volume_directory);
         // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;

@@ -10,8 +10,8 @@ use crate::error::Error;
 use crate::image::source;
 use crate::pull;
 
-/// Returns the image of another server that a source names. If the image is already here, returns `None` and changes
-/// the source to name the local image.
+/// Returns the image of another server that a source names. If the image is already in this cluster, returns `None` and
+/// changes the source to name the local image. `kind` is the type of the instance.
 pub(crate) fn resolve_remote_image(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
     let Some(remote_image) = source::parse_instance_source(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;

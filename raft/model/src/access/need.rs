@@ -9,6 +9,7 @@ pub enum Need {
     View,
     /// Starting and stopping instances.
     Power,
+    /// Access to the consoles of instances.
     Console,
     /// Access to the data of guests: running programs, files, logs and exports.
     Guest,

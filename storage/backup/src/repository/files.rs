@@ -33,7 +33,8 @@ struct ChangeStream {
 }
 
 impl Repository {
-    /// Lists the files of a backup. This reads the backup and all its bases. Returns `None` if the backup is of a disk.
+    /// Lists the files of the backup whose snapshot has `guid`. This reads the backup and all the earlier backups that
+    /// it is based on. Returns `None` if the backup is of a disk.
     pub async fn list_files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
         let mut catalog = Catalog::default();
         let mut streams = Vec::new();
@@ -58,7 +59,8 @@ impl Repository {
 }
 
 impl SavedFiles {
-    /// Returns the content of one of these files. Only the parts that hold it are fetched.
+    /// Returns the content of one of these files, whose `Layout` says where its data is in the change streams. Only the
+    /// parts that hold it are fetched.
     pub fn read(self: Arc<Self>, file: Arc<Layout>) -> impl Stream<Item = Result<Bytes, Error>> + Send {
         stream::try_unfold((self, file, 0), |(files, file, position)| async move {
             let bytes: Bytes = match file.segment(position) {

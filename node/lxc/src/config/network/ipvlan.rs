@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use basalt_model::device::{Gateway, Ipvlan};
 
 /// Returns the keys and values with which LXC adds addresses and routes in the guest. If the host routes the guest's
-/// packets, LXC also adds proxy ARP/NDP entries on the link.
+/// packets, LXC also adds proxy ARP/NDP entries on `ipvlan.link`, the parent interface on the host.
 pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, String)> {
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
     let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.link.clone())];
