@@ -35,20 +35,20 @@ pub mod external;
 pub mod fetch;
 pub mod frame;
 mod limit;
-mod link;
 // A `Link` opens connections to a volume's owner.
-mod pack;
+mod link;
 // Compression of chunks.
-mod pipe;
+mod pack;
 // The application's side of a session: bytes, JSON messages and delimited sections.
+mod pipe;
 mod request;
-mod scratch;
 // Temporary snapshots of transfers.
+mod scratch;
 mod session;
 mod sessions;
 pub mod volume;
-mod window;
 // A session's buffers, with sliding-window flow control.
+mod window;
 
 pub use error::Error;
 pub use export::{Freeze, VolumeExport, VolumeProvider};
