@@ -1,5 +1,6 @@
 //! The interface through which the leader's network controller reads and writes the OVN northbound database.
 
+// The real database, through an OVSDB session.
 mod live;
 
 use std::fmt;

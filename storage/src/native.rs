@@ -16,8 +16,8 @@ pub trait Native: Send + Sync + Debug {
     /// Name of the stream format. Only a pool that reports the same name can receive the streams.
     fn format(&self) -> &'static str;
 
-    /// Returns a sender for the same pool with a more compact format, which earlier releases and other servers cannot
-    /// read. The builds that the returned value starts accept both formats.
+    /// Returns a variant of this interface for the same pool that sends a more compact format, which earlier releases
+    /// and other servers cannot read. The builds (volumes under construction) that it starts accept both formats.
     fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
         None
     }
@@ -54,9 +54,9 @@ pub trait Native: Send + Sync + Debug {
 /// A volume under construction that receives its snapshots as native streams.
 #[async_trait]
 pub trait NativeBuild: Build {
-    /// Reads the next snapshot from a stream, and stores it as snapshot `point`. A damaged stream, or an incremental
-    /// stream that is not based on the build's current content, is [`Error::Invalid`]. `progress` counts the bytes
-    /// read.
+    /// Reads the next snapshot from a stream, and stores it as snapshot `point`; `guid` identifies its content in all
+    /// copies. A damaged stream, or an incremental stream that is not based on the build's current content, is
+    /// [`Error::Invalid`]. `progress` counts the bytes read.
     async fn receive(
         &mut self,
         point: SnapshotId,

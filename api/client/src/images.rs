@@ -89,7 +89,7 @@ impl Client {
         self.in_project(None).get(list_path).await
     }
 
-    /// One image, by its fingerprint or a prefix of it.
+    /// One image with its `ETag`, by its fingerprint or a prefix of it.
     pub async fn image(&self, fingerprint: &str) -> Result<Tagged<Image>> {
         self.get_tagged(path(fingerprint)).await
     }

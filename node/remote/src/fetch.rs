@@ -51,7 +51,8 @@ const CLIENT_NAME: HeaderValue =
 #[derive(Debug, Clone)]
 pub struct ServerAccess {
     pub tls: Arc<ClientConfig>,
-    /// Networks that the operator allows although the module `guard` would refuse them.
+    /// Networks that the operator allows although the checks against server-side request forgery (module `guard`) would
+    /// refuse them.
     pub allowed: Vec<IpNet>,
     pub proxies: Proxies,
     /// The project's restrictions on servers.
@@ -80,6 +81,7 @@ pub struct OpenResponse {
 #[derive(Debug)]
 pub(super) struct Connection {
     sender: SendRequest<Body>,
+    /// The task that performs the connection's I/O.
     _driver: Task<()>,
 }
 

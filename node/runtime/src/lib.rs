@@ -21,11 +21,14 @@
 mod backoff;
 pub mod clock;
 mod command;
+// Connects blocking readers and writers with async streams.
 pub mod feed;
 pub mod fs;
+// Counts running work, so that a shutdown can wait for it.
 mod gate;
 pub mod host_info;
 mod idle_cache;
+// The open files and ignored signals that this program was started with.
 pub mod inherited;
 mod keyed_locks;
 pub mod metrics;

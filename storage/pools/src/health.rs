@@ -57,6 +57,7 @@ pub struct PoolWatch {
 /// Monitoring state of one pool.
 #[derive(Debug, Default)]
 struct PoolMonitor {
+    /// The history of the pool's free space.
     growth: Growth,
     /// Start time of the running health check.
     check_started: Option<Instant>,

@@ -15,7 +15,7 @@ use crate::directory::{self, Directory};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub(crate) name: PoolName,
-    /// The text in the pool's marker, which identifies the owner of the storage.
+    /// The text of the marker, a record in the storage that shows which pool and cluster own it.
     marker_text: String,
     storage: Storage,
 }

@@ -17,6 +17,7 @@ pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// Returns the dynamically assigned addresses of an instance, including its `former_addresses`.
 pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addresses {
+    // `fixed` is the pair of IPv4 and IPv6 addresses that the user has set.
     let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
     let mut addresses = former_addresses(&instance.spec);
     addresses.extend(ports.filter_map(|port| Some((port.device, port.address?.ipv4?))));
@@ -38,6 +39,7 @@ pub(crate) async fn reassign(call: &Call, id: InstanceId, saved_addresses: &Addr
     let mut allocations = Vec::new();
     for port in port::addressed_ports_of(&view, instance) {
         let Some(&address) = saved_addresses.get(&port.device) else { continue };
+        // Skip interfaces whose IPv4 address is set by the user, is turned off, or is already the saved one.
         if port.fixed.0.is_some() || port.filter.no_ipv4 || port.addresses().0 == Some(address) {
             continue;
         }

@@ -42,11 +42,13 @@ async fn next_progress_text(tasks: &TaskContext, volume: VolumeId) -> Option<Str
     transfer_progress(tasks, volume).await.map(|(text, _)| text)
 }
 
-/// Returns the progress text of a volume's transfer and the elapsed time; `None` for whichever is unknown.
+/// Returns the progress text of a volume's transfer, and the elapsed time if it is known; `None` if there is nothing to
+/// report.
 pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<(String, Option<Duration>)> {
     let view = tasks.view();
     let node = receiving_member(&view, volume)?;
     let name = &view.members.get(&node)?.name;
+    // A root disk has the id of its instance.
     let current_move = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
     let rounds = async {
         match current_move.and_then(Move::stage) {

@@ -28,7 +28,9 @@ impl Host {
         for script in scripts {
             let Some(table_name) = missing_table(&script, &listing) else { continue };
             info!(table = table_name, "the firewall table was missing; reloading it as it was");
+            // Add the interfaces that were confined after the script was saved.
             let script = self.with_late_interfaces(script).await?;
+            // Creating and deleting the marker table identifies the transaction as Basalt's own.
             let marked_script = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
             let load_result = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked_script)).await;
             outcome = outcome.and(load_result.map(drop).map_err(|source| Error::Firewall { source }));

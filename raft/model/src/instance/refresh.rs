@@ -12,7 +12,8 @@ pub struct Refresh {
     pub source: Option<CopyOf>,
     /// Config keys that describe the image of the new content.
     pub image: Config,
-    /// Number of the request for this refresh. The refresh ends when the owner has settled that request.
+    /// Number of the request for this refresh. The refresh ends when the instance's owner has reported the result of
+    /// that request.
     pub request: u64,
 }
 
