@@ -32,7 +32,8 @@ const MAX_ATTEMPTS: usize = 20;
 pub(crate) const MEMBERS_LOCK: &str = "members";
 
 /// Runs the handler of a request as the route's consistency rule requires: once, with retries after conflicting
-/// changes, or serialized on the leader.
+/// changes, or serialized on the leader. The confirmed state is the state as confirmed by a quorum, whereas the local
+/// state is this member's copy.
 ///
 /// # Errors
 /// Other changes take too long, or the leader cannot be reached.

@@ -94,10 +94,10 @@ impl Reason {
         self.problems().iter().all(|problem| problem.cause == Cause::Deferred)
     }
 
-    /// Returns the reason with only the problems that `should_keep` accepts; `None` if none is left.
-    pub fn filter(&self, should_keep: impl Fn(&Problem) -> bool) -> Option<Reason> {
+    /// Returns the reason with only the problems that `predicate` accepts; `None` if none is left.
+    pub fn filter(&self, predicate: impl Fn(&Problem) -> bool) -> Option<Reason> {
         let (mut problems, logged_on) = self.clone().into_parts();
-        problems.retain(should_keep);
+        problems.retain(predicate);
         if problems.is_empty() { None } else { Some(Reason::Problems { problems, logged_on }) }
     }
 
@@ -116,6 +116,7 @@ impl fmt::Display for Reason {
             Reason::Text(text) => f.write_str(text),
             Reason::Problems { problems, logged_on: None } => f.write_str(&Problem::join(problems)),
             Reason::Problems { problems, logged_on: Some(member) } => {
+                // The hint around the member's name says that its log has the details.
                 write!(f, "{}{}{member}{}", Problem::join(problems), stored_text::HINT_START, stored_text::HINT_END)
             }
         }

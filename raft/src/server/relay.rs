@@ -47,7 +47,8 @@ struct Subscription<F> {
     core: Arc<Core>,
     /// The vote for the leader and the last applied entry, up to which this member may relay the log.
     relay_position_changes: watch::Receiver<Option<(Vote, LogId)>>,
-    /// The member's request; its field `after` advances with each reply.
+    /// The member's request. `from` is the member's id, `after` is the index of the last entry that it has and advances
+    /// with each reply, and `until` is the optional index at which the stream ends.
     follow_request: FollowRequest,
     check_access: F,
     /// When the last reply was sent, and when the next entries may be sent; `None` if a reply is due at once.
@@ -104,6 +105,7 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         let Some((previous_id, entries)) =
             self.core.log.entries_after(self.follow_request.after.min(committed_index), committed_index)
         else {
+            // Record that the member has asked for purged entries.
             self.core.lag_notices.add(self.follow_request.from);
             return Err(Status::out_of_range("the entries were purged"));
         };

@@ -223,7 +223,7 @@ impl ImageCache {
         }
     }
 
-    /// Preserves the files of all images that are missing from the replicated state.
+    /// Moves the files of all images that are missing from the replicated state to a directory that `sweep` ignores.
     async fn preserve_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
         let mut unknown_images = self.store.list().await.map_err(|error| error.to_string())?;
         // The protection is checked before the state is read, because an image enters the replicated state before its
@@ -240,6 +240,7 @@ impl ImageCache {
     /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or
     /// unpacked are left for the next sweep.
     pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
+        // A state that was recovered may lack images that users still need.
         if forgotten_images::follows_recovery(self.store.directory(), view.version).await
             && let Err(error) = self.preserve_forgotten(cluster).await
         {

@@ -23,11 +23,13 @@ impl Streams for FakeStore {
             return Ok(attached);
         }
         let mut build = FakeBuild::new(self, new_volume, false);
-        for (old_id, new_id) in &selection.snapshots {
-            let directory = self.directory_at(&state, from, Point::Snapshot(*old_id))?;
-            let guid = self.guid(&state, from, *old_id)?;
-            build.add_snapshot(&directory, *new_id, guid)?;
+        for (source_snapshot, copied_snapshot) in &selection.snapshots {
+            let directory = self.directory_at(&state, from, Point::Snapshot(*source_snapshot))?;
+            let guid = self.guid(&state, from, *source_snapshot)?;
+            build.add_snapshot(&directory, *copied_snapshot, guid)?;
         }
+        // `state_directory` holds the current content of the new volume. It is unrelated to `state`, the pool's
+        // records.
         copy_directory(&self.directory_at(&state, from, selection.point)?, &build.state_directory())?;
         build.install(&mut state)
     }

@@ -16,6 +16,7 @@ const READ_BYTES: usize = 1 << 10;
 const XDR: u8 = 1;
 /// Four bytes each for the encoding, the version and the flags.
 const NVLIST_HEADER_BYTES: usize = 12;
+/// Type code of a string value in an nvlist.
 const STRING_TYPE: usize = 9;
 
 /// The name of the zpool on a file or device. `None` if `vdev` does not exist or has no label.
@@ -80,6 +81,7 @@ fn parse_name(list: &[u8]) -> Option<String> {
         let pair = pairs.get(8..length)?;
         let (key, value) = xdr_string(pair)?;
         if key == "name" {
+            // A value begins with its type and its number of elements, four bytes each.
             return (xdr_number(value)? == STRING_TYPE).then(|| Some(xdr_string(value.get(8..)?)?.0.to_owned()))?;
         }
         pairs = pairs.get(length..)?;

@@ -29,7 +29,9 @@ pub fn describe_account(call: &Call) -> Account {
 /// A change of credentials in progress, begun after the user's password was checked.
 struct CredentialEdit<'a> {
     user: IdentityId,
+    /// The credentials before and after the change, for a compare-and-swap.
     credentials: CredentialsSwap,
+    /// The password check, which counts as a failed attempt until `uncount` is called.
     attempt: CountedAttempt<'a>,
 }
 
@@ -55,6 +57,7 @@ impl<'a> CredentialEdit<'a> {
         let user = self.user;
         let credentials = Box::new(self.credentials);
         let url = format!("/1.0/auth/identities/{user}");
+        // A new password ends all logins of the user except the one in `keep`.
         propose_login_command(
             call,
             LoginCommand::SetCredentials { user, credentials, keep: call.caller.principal.login },

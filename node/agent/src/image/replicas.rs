@@ -50,16 +50,16 @@ pub async fn run(local_member: NodeId, cluster: Arc<dyn Cluster>, image_cache: A
 
 /// Waits for a change that affects which members hold copies.
 async fn wait_for_relevant_change(cluster: &dyn Cluster, old_view: &StateView) {
-    let digest = |view: &StateView| {
+    let replication_inputs = |view: &StateView| {
         let images: Vec<_> = view.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
         let members: Vec<_> = view.members.keys().filter(|node| view.is_online(**node)).copied().collect();
         (images, members, view.image_replicas())
     };
-    let old_digest = digest(old_view);
+    let old_inputs = replication_inputs(old_view);
     let mut version = old_view.version;
     loop {
         let view = cluster.settings_changed_since(version).await;
-        if digest(&view) != old_digest {
+        if replication_inputs(&view) != old_inputs {
             return;
         }
         version = view.version;

@@ -22,7 +22,8 @@ pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
         let mut control = SendAncillaryBuffer::new(&mut space);
         // Cannot fail: the buffer was sized for this message.
         control.push(message);
-        // Does not wait for the receiver: the kernel stores more of these short messages than a proxy needs.
+        // Does not wait for the receiver: the kernel buffers more of these short messages than are needed for the
+        // sockets of a proxy device.
         sendmsg(&sender, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     }
     drop(sender);

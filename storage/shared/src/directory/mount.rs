@@ -16,6 +16,7 @@ const DESCRIBE_MOUNT_SCRIPT: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=
         [ -z "$said" ] || echo no-io-uring; esac"#;
 
 impl Directory {
+    /// Checks the mount of the pool's directory. The check runs even while the file server is marked as unreachable.
     pub(super) async fn check_mount(&self) -> Result<(), Error> {
         let command = shell_command(DESCRIBE_MOUNT_SCRIPT, &[&self.source, RECOVER_LOST_LOCKS, IO_URING_DISABLED]);
         let description = self.run_as_probe("inspect mount", command).await?;

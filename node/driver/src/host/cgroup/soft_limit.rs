@@ -14,14 +14,14 @@ const PROBE_LIMIT: &str = "1073741824";
 
 impl Layout {
     /// Whether `limits.memory.enforce=soft` has no effect on this host. This can only be probed, with a separate empty
-    /// group.
+    /// cgroup.
     pub fn discards_soft_limits(&self) -> io::Result<bool> {
         let Some(mount) = self.v1.get("memory") else { return Ok(false) };
         // Several nodes may run on one host.
-        let group = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
-        fs::create_dir(&group)?;
-        let discards = discards(&group.join(FILE));
-        fs::remove_dir(&group)?;
+        let probe_cgroup = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
+        fs::create_dir(&probe_cgroup)?;
+        let discards = discards(&probe_cgroup.join(FILE));
+        fs::remove_dir(&probe_cgroup)?;
         discards
     }
 }
