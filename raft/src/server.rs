@@ -176,6 +176,7 @@ impl Raft for Service {
         encode_reply(&core.raft.handle_transfer_leader(rpc).await.map_err(engine_stopped_error)?)
     }
 
+    /// Records that the caller is shutting down.
     async fn depart(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.authorize_request(request)?;
         core.shutdown_notices.add(message.from);
@@ -189,6 +190,7 @@ impl Raft for Service {
             return Err(Status::invalid_argument("a snapshot must begin with a header"));
         };
         let core = self.authorize(certificate.as_ref(), head.from, head.sender_level)?;
+        // The sender has put its vote into one of two fields: see `transport::level`.
         let vote: Vote = decode(level::used_field(&head.vote, &head.gated_vote))?;
         let meta: SnapshotMeta = decode(&head.meta)?;
         if history::predates_recovery(meta.last_log_id, core.applied()) {
@@ -217,6 +219,7 @@ impl Raft for Service {
 
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowReply, Status>> + Send>>;
 
+    /// Streams the committed entries to a spare member.
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let certificate = certificate(&request).cloned();
         let follow_request = request.into_inner();

@@ -178,6 +178,7 @@ const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
+    // `Need::Guest` is the right to access the data of guests.
     // The ETag includes a hash of secret values, which would let a viewer test guesses.
     let may_read_secrets = call.caller.has_right(Need::Guest, &instance.project);
     let etag = if may_read_secrets { volatile::compute_etag(&instance) } else { instance.generation.to_string() };
@@ -217,8 +218,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
 }
 
 /// Whether a body removes all profiles: the LXD and Incus clients send `null` for that. Without the field, an instance
-/// gets the
-/// default profile.
+/// gets the default profile.
 fn removes_profiles(body: &[u8]) -> bool {
     let Ok(Value::Object(fields)) = parse_value(body) else { return false };
     fields.iter().any(|(name, value)| name.eq_ignore_ascii_case("profiles") && value.is_null())

@@ -71,7 +71,8 @@ pub enum Freeze {
     Taken(SnapshotId),
 }
 
-/// Serves one request for a volume.
+/// Serves one request for a volume. `scratch` records the temporary snapshots. A `Refusal` with `passes: false` is
+/// permanent, so the receiver does not retry.
 pub(crate) async fn send(
     provider: &dyn VolumeProvider,
     scratch: &TemporarySnapshots,
@@ -81,6 +82,7 @@ pub(crate) async fn send(
     mut input: Input,
     mut output: Output,
 ) -> Result<(), Error> {
+    // The buffers of the session's two streams.
     let window = output.window();
     // Release the volume's lock as soon as the receiver is done or lost, or the export is recalled.
     let cancelled = async {
@@ -177,6 +179,7 @@ async fn snapshot_present_state(
     }
 }
 
+/// The volume that one request reads, with the choices of how to send it.
 struct Source<'a> {
     store: &'a Store,
     request: &'a Request,
@@ -212,6 +215,8 @@ impl Source<'_> {
         let mut previous_snapshot = plan.base_snapshot.map(|(snapshot, _)| snapshot);
         for StateToSend { point, snapshot, guid } in &plan.states {
             let Point::Snapshot(source_snapshot) = *point else { continue };
+            // A native stream needs a snapshot id even for the last state. The receiver has chosen one in
+            // `request.last`.
             let snapshot = Some(snapshot.unwrap_or(self.request.last));
             output.write_message(&StateHeader { snapshot, guid: *guid, disk: None }).await?;
             let mut section = output.section();

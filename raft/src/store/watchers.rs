@@ -26,6 +26,7 @@ pub(crate) struct Channels {
     /// Version of the last change that was not about a single instance. It is sent after the `view` that contains the
     /// change.
     pub(crate) settings: watch::Sender<Version>,
+    /// The proposals of this member that are under way.
     pub(crate) proposals: Proposals,
 }
 

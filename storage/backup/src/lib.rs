@@ -13,7 +13,9 @@
 //! repository.
 
 pub mod archive;
+// Reads the files inside a backup.
 pub mod browse;
+// Removes the instances and volumes that an interrupted restore has left.
 pub mod leftovers;
 pub mod metrics;
 pub mod repository;

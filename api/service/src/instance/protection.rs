@@ -17,8 +17,8 @@ const FILTER_KEYS: [&str; 4] = [
 ];
 
 /// Adds to the interfaces that `spec` inherits from profiles the traffic filters that they had in `saved_devices`, the
-/// expanded devices at the time of the snapshot, backup or copy. An additional interface is masked if it would bypass
-/// the filters.
+/// expanded devices at the time of the snapshot, backup or copy. An additional interface that would bypass the filters
+/// is masked: overridden by a device of type `none`.
 pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_devices: &Devices) {
     let was_filtered = saved_devices.values().any(is_filtered);
     for (name, properties) in view.expanded_devices(project, spec) {
