@@ -1,13 +1,18 @@
 //! The life cycle of containers, through LXC's programs. A monitor is the LXC process that supervises one container.
 
+// Explains from LXC's log why a guest did not start.
 mod cause;
+// Applies a new configuration to a running guest.
 mod change;
 mod discover;
 mod files;
+// Hot-plugs and unplugs devices until a guest has its desired devices.
 mod follow;
 mod guest_api;
 mod lxcfs;
+// Modes of `ipvlan` interfaces.
 mod modes;
+// Proxy ARP and NDP entries for routed interfaces.
 mod neighbours;
 mod plug;
 mod proxies;
@@ -58,6 +63,7 @@ pub struct LxcDriver {
     host: HostFacts,
     apparmor: apparmor::Loader,
     pub(crate) programs: Programs,
+    /// An immutable in-memory copy of the program `lxc-attach`.
     pub(crate) sealed_attach_cache: SealedCopyCache,
     boot_id: String,
     watcher: Watcher,
@@ -113,6 +119,7 @@ impl LxcDriver {
     /// The init of a running guest.
     pub(crate) async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
+        // The argument `true` waits for a guest that is starting, rebooting or ending.
         self.discover(&stamp, true).await?.init.ok_or(Error::NotRunning { id })
     }
 
@@ -125,6 +132,8 @@ impl LxcDriver {
         Ok(())
     }
 
+    /// Returns a guest's status. With `wait_for_transition`, first waits for a guest that is starting, rebooting or
+    /// ending.
     async fn status(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestStatus, Error> {
         let processes = self.discover(stamp, wait_for_transition).await?;
         let is_same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
@@ -161,11 +170,13 @@ impl LxcDriver {
             stop::await_or_kill_monitor(monitor).await.map_err(step_error(id, "wait for the monitor"))?;
         }
         self.stop_proxies(id).await;
+        // Staged mounts are bind mounts that the host has prepared for the guest's disks.
         staged::remove_all(self.directory(id).path()).map_err(step_error(id, "remove the mounts on the host"))?;
         let group = self.cgroup(id);
         if group.exists() {
             group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
+        // `host_names` are the host ends of the guest's network interfaces.
         stop::wait_for_links_gone(&stamp.host_names).await.map_err(step_error(id, "wait for the network interfaces"))
     }
 

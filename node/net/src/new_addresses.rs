@@ -61,6 +61,7 @@ fn record_address(known_addresses: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bo
     }
     let length = read_u16(ATTRIBUTE_OFFSET).map_or(0, usize::from);
     let Some(address) = message.get(ATTRIBUTE_OFFSET..ATTRIBUTE_OFFSET + length) else { return false };
+    // The message type is at offset 4 of the netlink header.
     if read_u16(4) == Some(libc::RTM_NEWADDR) {
         return known_addresses.insert(address.to_vec());
     }

@@ -17,7 +17,7 @@ pub fn paused_refusal(obstacle: &str) -> String {
     format!("it is paused, and a move would discard its memory ({obstacle}): resume or stop it first")
 }
 
-/// Returns the keys that contradict another key.
+/// Returns the keys that contradict another key, each as the path of its field and a message.
 pub fn key_conflicts(config: &Config) -> Vec<Fault> {
     let mut faults = Vec::new();
     if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) && !microvm::is_microvm(config) {
@@ -68,6 +68,7 @@ impl ClusterState {
         if !self.can_move_paused(instance) {
             return None;
         }
+        // The key records whether the VM could be migrated without being resumed, when it was last paused.
         let obstacle = match VOLATILE_VM_MIGRATES_PAUSED.of(&instance.spec.config) {
             Some(true) => self.live_migration_blocker(instance)?,
             Some(false) => VSOCK_NEEDS_RUNNING_GUEST.to_owned(),

@@ -3,10 +3,10 @@
 //! ```text
 //!  head of the instance | head of each volume | rest of each volume | rest of the instance
 //! ```
-//! Each file is split into a head, which contains its index, and the remainder, called its rest. All indexes are thus
-//! checked before any data is stored. The rests arrive in the order of the restore, so no file has to be kept on the
-//! server. A decoder may take hundreds of megabytes, so only one file is open at a time: each is closed after its
-//! index, and reopened for its restore.
+//! Each file is split into a head, which contains its index (the description of the backup), and the remainder, called
+//! its rest. All indexes are thus checked before any data is stored. The rests arrive in the order of the restore, so
+//! no file has to be kept on the server. A decoder may take hundreds of megabytes, so only one file is open at a time:
+//! each is closed after its index, and reopened for its restore.
 
 use std::io::{self, Cursor};
 use std::sync::Arc;
@@ -148,11 +148,13 @@ impl BackupFile for ClosedFile {
     }
 }
 
-/// The volume in a [`ClosedFile`]. The file is reopened when the volume is delivered.
+/// The volume in a [`ClosedFile`]. The file is reopened when the volume is delivered, which stores its content in a
+/// pool.
 struct DeferredVolume {
     file: ClosedFile,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
+    /// How far the restored volume may exceed its size.
     growth: GrowthAllowance,
 }
 

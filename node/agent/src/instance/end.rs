@@ -35,7 +35,8 @@ pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> 
     })
 }
 
-/// Returns the shutdown or crash that `steps` react to, if any. A guest that ended with its host does not count.
+/// Returns the shutdown or crash that `steps`, the planned steps of a pass, react to, if any. A guest that ended with
+/// its host does not count. `desired` is what the cluster state asks for, and `actual` what was found on the host.
 pub(super) fn detect_shutdown_or_crash(
     view: &ClusterState,
     local_member: NodeId,

@@ -1,12 +1,16 @@
-//! Managed bridges on this host, built from the replicated definition, with static leases for the instances here.
+//! Managed bridges on this host, built from the replicated definition, with static DHCP leases for the instances here.
 
 mod acls;
+// Detects firewall rules of other programs that block guests' traffic.
 mod blocked;
 mod confine;
+// Keeps bridges current between two passes.
 mod follow;
 mod forwards;
+// Announces that an IP address has passed to another interface.
 mod owners;
 mod reconnect;
+// Restores the saved firewall tables.
 mod saved_tables;
 mod spec;
 
@@ -52,9 +56,12 @@ pub struct Networks {
     address_assignments: Mutex<BTreeMap<IfName, owners::MacByAddress>>,
     /// The firewall rules that isolate the guests of restricted projects.
     confinement: tokio::sync::Mutex<confine::Enforcement>,
+    /// Background maintenance of those rules.
     pub(crate) confinement_upkeep: confine::Upkeep,
     pub(crate) nat_proxies: NatProxies,
+    /// The cached list of guests on this host that the cluster state does not know.
     pub(crate) unknown_guests: UnknownGuests,
+    /// The last versions of the state that this host has applied.
     pub applied_versions: AppliedVersions,
 }
 
@@ -244,6 +251,7 @@ impl Networks {
         desired_spec: BridgeSpec,
         result: Result<(), basalt_net::Error>,
     ) -> Result<(), String> {
+        // `Partial` means that the bridge works, but not as specified.
         let is_usable = matches!(result, Ok(()) | Err(basalt_net::Error::Partial { .. }));
         let result = result.map_err(|e| basalt_runtime::chain(&e));
         if let Err(error) = &result {
@@ -357,6 +365,7 @@ impl Networks {
             })
             .collect();
         let is_guest_port = |name: &str| {
+            // The prefix is followed by 10 characters.
             name.starts_with(nic::HOST_INTERFACE_PREFIX) && name.len() == nic::HOST_INTERFACE_PREFIX.len() + 10
         };
         let names = links.iter().map(|link| link.name.as_str());

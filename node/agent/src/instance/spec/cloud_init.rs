@@ -38,8 +38,9 @@ config:
   - type: dhcp
 ";
 
-/// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed. An instance that was last
-/// started by an earlier release keeps its ID until the next change.
+/// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed, which is detected by
+/// their checksum, the seed. An instance that was last started by an earlier release keeps its ID until the next
+/// change. New values of both `volatile.*` keys are added to `volatile_changes`.
 pub(super) fn get_or_renew_instance_id(
     view: &StateView,
     config: &Config,
@@ -99,6 +100,7 @@ pub(super) async fn create_cd_disks(
     let image = iso::build_image(ISO_LABEL, &files);
     let directory = state_directory.parent().unwrap_or(state_directory).to_owned();
     let source = directory.join(ISO_FILE);
+    // `NodeMetadata` reads and writes side files, which are small files in the volume's directory, beside its root.
     let volume =
         NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: Some(directory) };
     let existing_image = volume.read_side_file(instance.id, ISO_FILE).await.ok().flatten();
