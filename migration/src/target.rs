@@ -37,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the final query of the source's round count, during which the VM is still paused.
 const ROUND_COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Runs one pass for an instance that is being moved here.
+/// Runs one pass for an instance that is being moved here. A move in the stage `Lost` is a failover: the source is
+/// gone, and the data comes from this member's standby copy.
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, current_move: &Move) -> Pass {
     let ctx = agent.migration_context();
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
@@ -104,6 +105,7 @@ async fn receive_instance(
 ) -> Result<(), StepError> {
     let ctx = agent.migration_context();
     match current_move.stage() {
+        // The source has sent the paused VM completely: only check that it was received and is on disk.
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
         Some(LiveStage::Paused) => return Err("the agent of the target member was restarted".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
@@ -135,6 +137,7 @@ async fn receive_instance(
         // The guest would be down for the whole transfer.
         return Err(Problem::new(Cause::TargetRestarted, TARGET_RESTARTED).into());
     }
+    // Creates missing storage volumes from this member's standby copies.
     moving_volumes.seed(view, instance).await?;
     if current_move.stage() != Some(LiveStage::Lost) {
         moving_volumes.check_space().await?;
@@ -149,8 +152,8 @@ async fn receive_instance(
         is_guest_running: false,
     };
     let new_volume = layout::root_volume(view, instance, current_move.target_epoch, &root);
-    // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
-    // snapshots.
+    // `is_idle` allows updates in place. An interrupted in-place update loses the volume and orphans its snapshots, so
+    // it is allowed only without snapshots.
     let new_volume = NewVolume { is_idle: source.selection.snapshots.is_empty(), ..new_volume };
     let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &new_volume).await?;
     if current_move.stage() == Some(LiveStage::Lost) {
@@ -217,6 +220,7 @@ async fn keep_or_remove_root(
         }
         // Left by an earlier attempt or placement: the valid volume is on the current owner.
         Some(_) => {
+            // If the instance failed over from this member, its old volume is kept under a new name.
             preserve::preserve_root(ctx, view, instance).await?;
             store.volumes.destroy(instance.id.into()).await?;
             Ok(false)
@@ -293,8 +297,8 @@ impl IncomingVolume<'_> {
         }
     }
 
-    /// Copies the volume of a running guest until few changes remain, or only once if `is_single_round` is set. Returns
-    /// the number of rounds.
+    /// Copies the volume of a running guest until few changes remain, or only once if `is_single_round` is set.
+    /// `budget` is how long the last changes may take to copy. Returns the number of rounds.
     async fn precopy(
         &self,
         source: Source,

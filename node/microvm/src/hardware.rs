@@ -59,6 +59,7 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
     let vm = guest.vm()?;
     let build_disk = |name: &str, path: PathBuf, readonly, medium| {
         let configured_limits = vm.disk_limits.get(name).copied().unwrap_or_default();
+        // Each pair has the limit for reads, then that for writes.
         let limits = Limits {
             bytes: [configured_limits.read_bytes, configured_limits.written_bytes],
             requests: [configured_limits.reads, configured_limits.writes],
@@ -69,6 +70,7 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let shared = medium == Medium::Shared;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
+    // A disk with qcow2 layers is a directory. `REMEDY` advises the engine QEMU.
     if fs::is_dir(&vm.disk) {
         return Err(Error::Unsupported(format!(
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
@@ -95,7 +97,8 @@ impl Hardware {
         let build_card = |nic| {
             let tap = Tap::from_nic(nic)?;
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
-            // A userspace switch reads packets as the guest wrote them.
+            // A userspace switch, which a tap with `registration` commands belongs to, reads packets as the guest wrote
+            // them.
             let offloads = tap.registration.is_empty();
             Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
@@ -192,6 +195,7 @@ impl Hardware {
             arguments: micro.arguments,
             disks: self.disks.clone(),
             interfaces: self.cards.iter().map(to_interface).collect(),
+            // The directory that the guest can read over 9P.
             share: vm.state_directory.join("config"),
         })
     }

@@ -16,13 +16,16 @@
 //! far. The same call may be repeated.
 
 mod direct;
+// x
 mod download;
 pub mod error;
 pub mod fetch;
 mod guard;
 pub mod https;
 pub mod image_facts;
+// The progress of a transfer, as text for clients.
 pub mod meter;
+// Persistent connections to one server.
 pub mod pool;
 pub mod proxy;
 mod push;
@@ -152,6 +155,7 @@ impl Remotes for NodeRemotes {
         let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
         let mut download = download::Download::new(import, self.size_limit(), notify);
         download.download_all(&self.fetcher, &access, offer).await?;
+        // Keep the cache's sweep from removing the files before the image is added to a project.
         if let Some(fingerprint) = &offer.fingerprint {
             self.image_cache.protect(fingerprint.clone(), &self.cluster.view());
         }

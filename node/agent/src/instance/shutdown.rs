@@ -49,6 +49,8 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// Keeps instances on this member while its agent is stopped or its host reboots: no other member takes over, and their
 /// guests need no lease. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
 /// changes.
+///
+/// An instance is "guarded" if the lease guard process kills its guest when the member's lease ends.
 pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let release = async {
         // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.

@@ -18,7 +18,8 @@ use super::script::script_request;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Arguments: the mount table, the mount point that must freeze, and the seconds after which the file systems are
 /// thawed unconditionally, because nobody could log in to a guest that its host left frozen. The script prints a line
-/// once they are frozen, and fails if they did not stay frozen until the end.
+/// once they are frozen, and fails if they did not stay frozen until the end. `all` lists the file systems on block
+/// devices as `DEVICE=MOUNT_POINT`, and `held` lists those that were frozen.
 const SCRIPT: &str = r#"
 trap '' PIPE
 set -f

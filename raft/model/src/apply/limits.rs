@@ -8,6 +8,7 @@ use crate::project::Project;
 use crate::{ClusterState, quota, restriction};
 
 /// Records the resources that running VMs still occupy, if the change from `old_state` has lowered their limits.
+/// `scope` names the projects that the change can affect.
 pub(super) fn record_retained(old_state: &ClusterState, state: &mut ClusterState, scope: &Scope) {
     if state.feature_level < LEVEL_11 {
         return;
@@ -39,13 +40,16 @@ pub(super) fn check(old_state: &ClusterState, state: &ClusterState, scope: &Scop
     match scope {
         Scope::Nothing => Ok(()),
         Scope::Project(name) => state.projects.get(name).map_or(Ok(()), check_project),
+        // Lost objects are being recovered: only the restrictions apply.
         Scope::Recovered(name) => state.projects.get(name).map_or(Ok(()), |project| restriction::check(state, project)),
+        // The project stores more data with the same configuration: only the quotas apply.
         Scope::StoredData(name) => {
             // A snapshot or backup of an instance may include volumes of the default project.
             let volume_project = Some(state.volume_project(name)).filter(|project| project != name);
             let mut projects = volume_project.iter().chain([name]).filter_map(|name| state.projects.get(name));
             projects.try_for_each(|project| quota::check(old_state, state, project))
         }
+        // All projects that use the profiles of `profile_project`.
         Scope::Profiles(profile_project) => state
             .projects
             .values()
