@@ -1,7 +1,7 @@
 //! Serves the web console and the manual at `/ui/`, from the directory that holds the console's build output.
 //!
-//! Only the files listed in the directory's manifest are served, so a request cannot reach other paths. Nothing is
-//! cached: a console that is installed or upgraded later takes effect with the next request.
+//! Only the files listed in the directory's manifest are served, so a request cannot reach other paths. The server
+//! caches nothing: a console that is installed or upgraded later takes effect with the next request.
 
 pub(crate) mod headers;
 

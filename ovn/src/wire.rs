@@ -43,6 +43,7 @@ pub struct Decoder {
     limit: usize,
     /// The position up to which the buffer has been scanned.
     scan_position: usize,
+    /// The number of brackets and braces that are open at `scan_position`.
     depth: usize,
     string_state: StringState,
 }

@@ -32,6 +32,7 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let Some(group) = settled_group(core, &pending_removals) else { return };
     let local_id = core.identity.node_id.0;
     let mut departed_members = core.shutdown_notices.current();
+    // `election_max` is the longest election timeout.
     let silence_limit = SILENCE_LIMIT.max(core.election_max);
     departed_members.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= silence_limit));
     let Some(change) =

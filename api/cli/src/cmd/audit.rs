@@ -161,6 +161,7 @@ fn csv_table(records: &[Record]) -> Result<Table> {
         let format_cell = |name: &str| match &object[name] {
             Value::Null => String::new(),
             Value::String(text) => escape_line_breaks(text),
+            // `keys`, the names of the changed configuration keys, is the only array in a record.
             Value::Array(_) => escape_line_breaks(&record.keys.join(" ")),
             other => other.to_string(),
         };
@@ -203,6 +204,7 @@ fn action_text(record: &Record) -> &str {
 
 fn result_text(record: &Record) -> String {
     let result = match (record.kind, record.status, record.error.as_str()) {
+        // The status is 0 if the client left before the response.
         (_, 0, error) => error.to_owned(),
         (Kind::Operation, 200, _) => "finished".into(),
         (Kind::Operation, _, error) => format!("failed: {error}"),

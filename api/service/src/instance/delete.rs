@@ -49,6 +49,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         at: clock::now(),
     });
     match &offline_error {
+        // `running::DELETE` is the error message for an instance that is running.
         None => stopped::require_stopped(&call, &instance, &delete_command, running::DELETE)?,
         Some(_) if call.view.is_owner_fenced(&instance) || call.parameters.force => {}
         Some(offline_error) => {
@@ -56,6 +57,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             return Err(Error::Unavailable(why));
         }
     }
+    // If a copy of the instance to another server was left incomplete, the first deletion is refused.
     incomplete_copies::check_deletion(&call, instance.id.into()).await?;
     call.propose(delete_command).await?;
     match offline_error {
@@ -65,10 +67,10 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 }
 
 fn start_deletion(call: &Call, instance: Instance) -> Outcome {
-    let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
+    let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
     let operation_spec = call.instance_operation("Deleting instance", &instance);
     call.continue_in_operation(operation_spec, |call, _| async move {
-        wait::gone(&call.tasks, instance.id, request).await?;
+        wait::gone(&call.tasks, instance.id, request_number).await?;
         call.publish_instance_event("instance-deleted", &instance);
         Ok(Map::new())
     })

@@ -9,10 +9,10 @@ use super::{Agent, Error};
 
 /// How long a guest may take for a short script.
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Its argument is the time in seconds since 1970.
+/// The script that sets the guest's clock. Its argument is the time in seconds since 1970.
 const SET_CLOCK: &str = r#"date -s "@$1""#;
 /// Attempts to set the clock: the guest agent may not be reachable at once.
-const ATTEMPTS: usize = 10;
+const SET_CLOCK_ATTEMPTS: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the exec request for a script.
@@ -38,10 +38,10 @@ pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: 
         .map_err(|_| Error::Timeout { doing: action.into(), after: limit })?
 }
 
-/// Sets the clock of a guest that resumes from saved memory to the host's time, if it has an agent. Otherwise the clock
-/// keeps its old value, and programs that correct it may take hours.
+/// Sets the clock of a guest that resumes from saved memory to the host's time, if it has a guest agent. Otherwise the
+/// clock keeps its old value, and programs that correct it may take hours.
 pub async fn set_clock(id: InstanceId, find_agent: impl Fn() -> Option<Agent>) {
-    for _ in 0..ATTEMPTS {
+    for _ in 0..SET_CLOCK_ATTEMPTS {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         if let Some(agent) = find_agent()
             && let Ok(code) = run_script(&agent, SET_CLOCK, &[&now.to_string()], SCRIPT_TIMEOUT).await

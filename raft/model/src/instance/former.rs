@@ -13,6 +13,7 @@ pub struct FormerRoot {
     /// Epoch of its volume.
     pub epoch: Epoch,
     pub architecture: String,
+    /// The source of its initial content, such as an image.
     pub origin: Origin,
     /// Config keys that describe its image.
     pub image: Config,
@@ -21,6 +22,7 @@ pub struct FormerRoot {
 impl Instance {
     /// Whether a new root file system replaces the one left by an earlier epoch.
     pub fn replaces_root(&self) -> bool {
+        // `pending.rebuild` is the epoch under which the root file system is rebuilt.
         self.pending.rebuild.is_some() && self.pending.rebuild == self.placement.owner().map(|(_, epoch)| epoch)
     }
 

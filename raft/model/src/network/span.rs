@@ -1,7 +1,7 @@
 //! Bridges that span the cluster (`bridge.scope=cluster`): the bridges of all members form one network over VXLAN.
 //!
-//! Each member is the gateway and the DHCP server of its own guests, so no member can choose addresses by itself. Apply
-//! assigns them, in the tables that logical networks use.
+//! Each member is the gateway and the DHCP server of its own guests, so no member can choose addresses by itself. The
+//! replicated state machine assigns them, in the tables that logical networks use.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -3,6 +3,8 @@
 use super::check::{BOOL, TEXT, number};
 use super::{Family, Key, table};
 
+// Each entry: constant, name, value format, default and description. `live`: a change takes effect at once. A `Family`
+// is all keys that match a pattern.
 table! {
     "network_load_balancer", "Load balancers", "Set with `basalt network load-balancer set NETWORK ADDRESS`.";
 

@@ -13,7 +13,8 @@ use crate::error::Error;
 use crate::routes::backup::receive as backup_file;
 use crate::routes::peek;
 
-/// Handles `POST …/volumes/custom` with a file as its body.
+/// Handles `POST …/volumes/custom` with a file as its body. The header `X-Incus-type` or `X-LXD-type` declares its
+/// type.
 pub(super) async fn post(call: HttpCall, pool: &Pool) -> Outcome {
     match prefixed_header(&call.headers, "type").unwrap_or_default() {
         "iso" if !is_iso_backup(&call).await? => upload_iso(call, pool).await,

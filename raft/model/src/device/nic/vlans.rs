@@ -21,6 +21,7 @@ pub struct Vlans {
 }
 
 impl Vlans {
+    /// Reads the VLANs of a device. `filter` says which source addresses the interface's packet filter checks.
     pub(super) fn parse(device_config: &Properties, filter: Filter) -> Result<Self, InvalidKey> {
         let untagged = nic::VLAN.checked(device_config)?;
         let tagged = nic::VLAN_TAGGED.text(device_config).map(parse_vlan_ids).transpose();
