@@ -16,7 +16,6 @@
 //! far. The same call may be repeated.
 
 mod direct;
-// x
 mod download;
 pub mod error;
 pub mod fetch;
