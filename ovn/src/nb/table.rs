@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ovsdb::value::{Atom, Datum};
 
 /// A table in which Basalt creates rows.
-/// XX
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     HaChassis,

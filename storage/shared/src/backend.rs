@@ -50,10 +50,12 @@ pub(crate) trait KernelClient: Sync + Debug {
 /// The storage of one pool. A missing image or key is [`Error::NotFound`], except that removing it is a success.
 #[async_trait]
 pub(crate) trait Backend: Send + Sync + Debug {
+    /// Returns the pool's connection to its storage, which tracks whether the storage is reachable.
     fn link(&self) -> &StorageLink;
 
     fn fence(&self) -> Fence<'_>;
 
+    /// Returns the means to map images as block devices, if this backend has one.
     fn kernel_client(&self) -> Option<&dyn KernelClient>;
 
     /// Returns QEMU's block node for an image or one of its snapshots, without its name.
@@ -90,6 +92,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
 
     /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of its ancestors.
+    /// `parent` names the image that has the snapshot.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error>;
 
     /// Grows or shrinks an image. Only allowed for an image that is not the current image of any volume.

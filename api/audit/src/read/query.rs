@@ -32,6 +32,9 @@ impl ReaderScope {
         ReaderScope::Tenant { identity, projects }
     }
 
+    /// Returns the record without the fields that the reader may not see; `None` if it may not see the record at all.
+    /// An outsider is a caller without access to the record's project. `record.owner` is the identity that an API token
+    /// belongs to.
     fn redact(&self, mut record: Record) -> Option<Record> {
         let ReaderScope::Tenant { identity, projects } = self else { return Some(record) };
         if projects.get(&record.project) != Some(&record.project_created_at) || record.role == Some(Role::Outsider) {

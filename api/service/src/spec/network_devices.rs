@@ -46,6 +46,7 @@ pub(super) fn check(state: &ClusterState, devices: &Devices, current_devices: &D
 /// Returns the error for a proxy that listens on a port that the cluster uses. The addresses of all members count,
 /// because the instance can move to any of them.
 fn cluster_port_conflict(state: &ClusterState, device: &Proxy) -> Option<(&'static str, String)> {
+    // `bind` is the side on which the proxy listens.
     if device.bind != Side::Member {
         return None;
     }

@@ -16,6 +16,7 @@
 //! Templates come with images, which are not trusted. A template sees only the instance's own configuration, its steps
 //! and output size are limited, and its output is written with the rights of the guest's own root user.
 
+// Supports pongo2, the template language of LXD and Incus.
 mod pongo;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ pub(super) async fn render(
         Guest::Vm(vm) => vm.state_directory.parent(),
     };
     let volume_directory = volume_directory.map(Path::to_owned);
+    // Reads the image metadata, the templates and the side files in the root volume.
     let volume_files =
         NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: volume_directory };
     let metadata = volume_files.metadata(instance.id).await.map_err(|e| e.to_string())?;
@@ -276,7 +278,7 @@ async fn write(
     if needs_sync { file.sync().await } else { Ok(()) }
 }
 
-/// Access to the small files in the volume's directory that only [`render`] needs.
+/// Access to the side files: the small files in the volume's directory that only [`render`] needs.
 impl NodeMetadata {
     /// Returns the instance that last completed its first start on this volume.
     async fn read_first_started_instance(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {

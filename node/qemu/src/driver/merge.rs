@@ -29,6 +29,7 @@ pub(super) fn can_be_private(vm: &Vm, devices: &Devices, vsock: &Vsock, overcomm
 
 /// Checks that no helper program needs to map the memory of a VM that will use merging.
 pub(super) fn check_no_shared_memory_users(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
+    // A disk with a `path` is a directory or file that the host shares with the guest.
     if let Some(directory) = disks.iter().find(|disk| disk.path.is_some()) {
         let reason =
             format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);

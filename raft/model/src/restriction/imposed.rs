@@ -53,6 +53,7 @@ impl ClusterState {
         for (_, rule) in rules(self, project) {
             devices.values_mut().for_each(|device_config| rule(self, project, device_config));
         }
+        // There is an action only while the project is over its traffic limit.
         if traffic::action(project) == Some("throttle") {
             let rate = LIMITS_TRAFFIC_RATE.text(&project.config).unwrap_or(LIMITS_TRAFFIC_RATE.entry.default);
             let is_metered_nic = |device_config: &&mut Config| is_metered(device_config) == Some(true);
