@@ -365,7 +365,7 @@ impl Networks {
             })
             .collect();
         let is_guest_port = |name: &str| {
-            // The prefix is followed by 10 characters.
+            // `host_interface_name` appends 10 hexadecimal digits of a hash to the prefix.
             name.starts_with(nic::HOST_INTERFACE_PREFIX) && name.len() == nic::HOST_INTERFACE_PREFIX.len() + 10
         };
         let names = links.iter().map(|link| link.name.as_str());

@@ -32,7 +32,6 @@ const MAX_CONCURRENT_ESTIMATES: usize = 4;
 pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::Plan> {
     call.forward_to_leader()?;
     let instance = call.find_instance(&name)?;
-    // `body.target` can name another server; `is_move` is false for a mere rename.
     if send::targets_other_server(&call, &body) || !is_move(&call, &body) {
         let why = "only a move to another member, pool or project of this cluster can be planned";
         return Err(Error::Refused(why.into()));
