@@ -19,6 +19,7 @@
 //! 503. A panic in a handler becomes a 500.
 
 mod api;
+// Lets clients read their own writes: waits until this member has applied a change that another member made.
 mod applied;
 mod audit;
 pub mod auth;
@@ -28,24 +29,30 @@ mod call;
 mod dialect;
 mod error;
 mod forward;
+// The API that guests reach at `/dev/lxd/sock`.
 pub mod guest;
 mod gzip;
 mod handler;
 mod lenient_json;
+// Merges a `PATCH` into an object that other clients may change at the same time.
 mod merge;
 mod metrics;
 #[cfg(test)]
 mod openapi;
+// The reference of all configuration keys.
 mod reference;
+// Relays the events of other members to the listeners of this member.
 mod relay;
 mod reply;
 mod route;
 pub mod router;
 mod routes;
+// A route's authorization and consistency requirements.
 mod rules;
 pub mod serve;
 mod stream;
 pub mod ui;
+// Requests that are served before this host is in a cluster.
 mod uninitialized;
 mod volume_path;
 

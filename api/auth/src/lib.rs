@@ -11,7 +11,9 @@
 mod authenticator;
 pub mod group;
 pub mod identity;
+// One-time links that log a user in, or let a user choose a password.
 pub mod link;
+// Local users, who log in with a password.
 pub mod local;
 pub mod login;
 mod name;
@@ -19,6 +21,7 @@ pub mod oidc;
 pub mod permission;
 pub mod provider_group;
 mod random;
+// Decides which groups and identities a caller may manage.
 pub mod reach;
 pub mod token;
 

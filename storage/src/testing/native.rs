@@ -9,10 +9,14 @@ use super::streams::{check_snapshots, create_origin};
 use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
+/// Runs the tests on the pool of `subject`. `ok` unwraps a result, `kind` returns the kind of an expected error, and
+/// `id` returns a new random volume id.
 pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let Some(native) = &store.native else { return };
+    // A volume with two snapshots, whose marker files say `a` and `b`. `read_marker` returns that text, followed by the
+    // names of the `only-*` files, of which each snapshot adds one.
     let (from, source_snapshots) = create_origin(store).await;
     let mut full_stream = Vec::new();
     let mut incremental_stream = Vec::new();

@@ -56,6 +56,7 @@ pub fn merge(
     limit: usize,
 ) -> (Vec<Record>, Option<Cursor>) {
     member_pages.iter_mut().for_each(|(_, member_page)| member_page.records.reverse());
+    // The position of a member's newest remaining record, or else `rest`, the position at which its scan stopped.
     let next_position =
         |member_page: &MemberPage| member_page.records.last().map(|(position, _)| *position).or(member_page.rest);
     let mut page = Vec::new();
@@ -68,6 +69,7 @@ pub fn merge(
         page.push(entry);
     }
     cursor.0.extend(member_pages.iter().map(|(member, member_page)| {
+        // `before` is the position's sequence number.
         (*member, next_position(member_page).map_or(0, |log_position| log_position.before))
     }));
     let has_more = member_pages.iter().any(|(member, _)| !cursor.has_finished(*member));

@@ -1,4 +1,4 @@
-//! What the provider states about a user.
+//! What the OpenID Connect provider states about a user.
 
 use std::collections::BTreeSet;
 

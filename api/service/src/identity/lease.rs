@@ -46,7 +46,8 @@ impl RightsLease {
     /// or disabled, its login has ended, its credential has expired, or it has lost the required right in a project. A
     /// stream that is not read-only also ends when this member is isolated and cannot learn of such changes.
     pub async fn wait_until_ended(&self) {
-        // Callers on the host itself have no credential in the state, and untrusted callers have no rights to lose.
+        // Callers on the host itself have no credential in the replicated state, and untrusted callers have no rights
+        // to lose. `caller.login` is the session of a browser.
         let is_on_unix_socket = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
         if is_on_unix_socket || self.caller.access == Trust::Untrusted {
             return local_login::wait_until_ended(self.local_login.clone()).await;

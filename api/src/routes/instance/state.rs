@@ -10,6 +10,7 @@ use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
+/// Returns the routes, with paths relative to a prefix such as `/1.0/instances`.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::put(

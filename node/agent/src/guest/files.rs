@@ -18,8 +18,11 @@
 //! uses the new state. File systems served by the guest itself (FUSE in a user namespace) refuse the host: permission
 //! denied.
 
+// Runs file access under the host IDs of a guest's root user.
 mod identity;
+// Converts uids and gids between the guest's and the host's values.
 mod owner;
+// The root directory of a guest's files, and the permission checks for access to it.
 mod root;
 
 use std::ffi::OsString;
@@ -60,7 +63,7 @@ pub struct NodeFiles {
 }
 
 impl NodeFiles {
-    /// Finds the current location of the files.
+    /// Opens the root directory of the instance, volume or snapshot that `tree` names, wherever it currently is.
     async fn open_root(&self, tree: Tree) -> Result<Root, FileError> {
         match tree {
             Tree::Instance(id) => self.open_instance_root(id).await,
@@ -252,7 +255,7 @@ fn to_guest_attributes(host_attributes: &Attributes, owners: &OwnerMappings) -> 
 struct GuestFile {
     file: Arc<File>,
     root: Arc<Root>,
-    /// The storage pool that holds the file.
+    /// The storage pool that holds the file, for error messages. `None` if the file is not on the root file system.
     pool: Option<PoolName>,
 }
 
@@ -308,6 +311,8 @@ impl OpenFile for GuestFile {
         run_blocking("sync a guest's file", move || file.sync_all()).await
     }
 
+    /// Whether the file can be replaced by a new one without loss: it has one name, no extended attributes, and an
+    /// owner that the guest's root may act as.
     async fn is_plain(&self) -> bool {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);

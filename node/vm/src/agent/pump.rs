@@ -79,7 +79,7 @@ impl Streams {
             Streams::Terminal(local_socket, socket) => {
                 let (input, output) = local_socket.into_split();
                 let (mut sink, source) = socket.split();
-                // The agent reports the end only after this socket is closed.
+                // The guest agent reports the process's exit only after this socket is closed.
                 let copy_streams =
                     async move { run_with_side_task(receive(source, output), send(input, &mut sink)).await };
                 (tokio::join!(wait_for_exit, copy_streams).0, true)

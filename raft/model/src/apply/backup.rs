@@ -17,6 +17,7 @@ pub(super) type Key = (VolumeId, SnapshotId);
 
 impl Change for BackupCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
+        // A root volume has the id of its instance. For a custom volume, the id matches no instance.
         state.instances.mark_changed(InstanceId(self.volume().0));
         match self {
             BackupCommand::Create { .. } => create(state, self),
@@ -29,6 +30,7 @@ impl Change for BackupCommand {
         if matches!(self, BackupCommand::Create { options, .. } if options.with_volumes) { LEVEL_10 } else { LEVEL_9 }
     }
 
+    /// Returns the projects whose limits the command could violate. Only a creation can violate any.
     fn scope(&self, state: &ClusterState) -> Scope {
         let BackupCommand::Create { volume, .. } = self else { return Scope::Nothing };
         Scope::of_volume_data(state, *volume)
@@ -55,6 +57,7 @@ impl Change for BackupCommand {
             if holds_name(backup) && !names.insert((backup.volume, name)) {
                 violations.push(format!("two backups of one volume are called {name}"));
             }
+            // These stages are for snapshots that arrive or become obsolete when a volume's content is replaced.
             if matches!(backup.stage, Stage::Receiving | Stage::Former) {
                 violations.push(format!("backup {name} comes or goes with a volume, and backups never do"));
             }
@@ -91,6 +94,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     let subject = capture_subject(state, volume)?;
     check_name_free(state, volume, name)?;
     if options.with_volumes {
+        // Each `part` is the backup of one of the instance's storage volumes, which is created with the instance's own.
         snapshot_group::begin(state, InstanceId(volume.0), id, |state, part| {
             let (volume, id) = part.key();
             let name = BackupName::new(id.to_string()).map_err(|error| invalid("name", error.why))?;
@@ -109,6 +113,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         expires_at: *expires_at,
         options: *options,
         subject,
+        // An in-place backup needs no snapshot: the volume itself is read during the download.
         stage: if options.in_place { Stage::Ready } else { Stage::Pending },
     };
     state.backups.insert((volume, id), backup);
@@ -190,6 +195,8 @@ pub(super) fn remove_deleted_record(state: &mut ClusterState, key: Key) -> bool 
     let Some(backup) = state.backups.get(&key) else { return false };
     if backup.stage == Stage::Deleting {
         state.backups.remove(&key);
+        // A tombstone remembers a recently removed id. `snapshots_removed` counts all removals, and so orders the
+        // tombstones.
         add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
     }
     true

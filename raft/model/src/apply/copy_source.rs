@@ -11,6 +11,7 @@ pub(super) fn check_not_being_copied(
     snapshot: Option<SnapshotId>,
 ) -> Outcome {
     let id = id.into();
+    // `state.copies` maps each unfinished copy of an instance to its source instance.
     let root_copies =
         state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
             let target = state.instances.get(target)?;

@@ -47,7 +47,8 @@ pub struct Confinement {
     /// The project itself, and the projects in its `restricted.networks.reachable`.
     pub projects: BTreeSet<ProjectName>,
     pub subnets: Vec<IpNet>,
-    /// False if an administrator has switched the address filters off.
+    /// Whether guests are prevented from using addresses that are not their own. False if an administrator has switched
+    /// the address filters off.
     pub filters_addresses: bool,
 }
 
@@ -134,6 +135,7 @@ fn member_addresses(member: &Member) -> Vec<IpAddr> {
     let keys = [member::CORE_DNS_ADDRESS, member::CORE_METRICS_ADDRESS, member::CORE_WEB_ADDRESS];
     let configured_addresses = keys.iter().filter_map(|key| key.text(&member.config));
     let endpoints =
+        // The default port 1 is arbitrary: only the IP address is used.
         announced_addresses.into_iter().chain(configured_addresses).filter_map(|text| parse_listen(text, 1).ok());
     endpoints.map(|endpoint| endpoint.ip()).filter(|ip| !ip.is_unspecified()).collect()
 }
