@@ -22,14 +22,20 @@ pub struct Api {
     pub(crate) audit: Arc<basalt_audit::Log>,
     pub(crate) authenticator: basalt_auth::Authenticator,
     pub(crate) oidc: basalt_auth::oidc::Oidc,
+    /// Subscriptions to the other members' events.
     pub(crate) event_relay: Relay,
+    /// The current console sessions.
     pub(crate) consoles: Consoles,
+    /// The recorded output of programs that were run in guests.
     pub(crate) recordings: Recordings,
     pub(crate) instance_table: InstanceTable,
+    /// The history of resource usage on this member.
     history: Arc<Store>,
     pub(crate) registry: Registry,
     pub(crate) metrics: ApiMetrics,
+    /// The standby copies that the members reported after the previous scrape of the metrics.
     pub(crate) standby_copy_cache: StandbyCopyCache,
+    /// Memory that the large bodies of all requests share.
     pub(crate) body_buffers: BodyBuffers,
     pub(crate) started_at: Instant,
 }

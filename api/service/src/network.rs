@@ -5,17 +5,22 @@
 
 pub mod acl;
 pub mod address_set;
+// The addresses in use on all managed networks.
 pub mod allocation;
 pub mod balancer;
 mod dnsmasq;
 pub mod forward;
 pub mod host;
 pub mod lease;
+// Checks that forwards and load balancers share.
 mod listen;
 pub mod logical;
 pub mod peer;
+// Warnings about forwards of bridges that do not span the cluster.
 mod reach;
+// Limits what a tenant sees of the default project's networks.
 mod shared;
+// Bridges that span the cluster.
 mod span;
 mod subnet;
 pub mod zone;
@@ -236,6 +241,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         call.set_pending(object, kind.as_str(), member, body.config).await?;
         return outcome::created(&location);
     }
+    // A new bridge spans the cluster (`bridge.scope=cluster`) by default.
     let requested_config = span::with_default_scope(kind, with_pending_parent(&call, &id, kind, body.config)?, None)?;
     let config = subnet::resolve_auto(&call.view, &id.project, kind, requested_config, None)?;
     let warnings = tunnel::incomplete_warnings(&config);
@@ -248,9 +254,9 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let owned_call = call.clone();
     let created_id = id.clone();
     let creation = async move { owned_call.await_network_or_undo(created_id, commit.version, removal).await };
-    let pending_members = call.complete_pending(pending_object(&id), creation).await?;
+    let unconfirmed_members = call.complete_pending(pending_object(&id), creation).await?;
     call.publish_project_event("network-created", path(&id), &id.project);
-    outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), warnings)
+    outcome::with_warnings(unconfirmed_members.add_warning(outcome::created(&location)), warnings)
 }
 
 /// Refuses a classless reverse zone (RFC 2317). It would get no records, because no address's reverse name is in it.
@@ -339,6 +345,7 @@ async fn update(
     let leased_addresses =
         if becomes_cluster_wide { span::leased_addresses(call, current_network).await } else { Vec::new() };
     let update = if becomes_cluster_wide {
+        // After this update the bridge spans the cluster, and its interfaces keep the addresses of their DHCP leases.
         NetworkCommand::Span {
             name: current_network.id(),
             expect: expected_generation,

@@ -45,7 +45,7 @@ pub(crate) enum CopyOutcome {
 }
 
 /// Copies a guest's output to a socket until the output ends, or until shortly after `exited` is cancelled. Then sends
-/// the barrier and closes the socket.
+/// the barrier and closes the socket. The cancellation tokens serve as signals: cancelling one announces its event.
 ///
 /// Cancels `output_complete` before the barrier: a client may close the socket as soon as it sees the barrier, long
 /// before the program exits, and this must not count as a disconnection.

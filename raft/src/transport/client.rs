@@ -1,4 +1,5 @@
-//! The client side of the Raft protocol: the consensus engine's calls to one member, each with a deadline.
+//! The client side of the Raft protocol: the calls of the consensus engine (`openraft`) to one member, each with a
+//! deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +77,9 @@ pub(crate) struct PeerNetwork {
     target: u64,
     address: String,
     purpose: Purpose,
-    /// Only accessed through `get_mut`. The engine requires this type to be `Sync`. `Link` holds a future, which is
-    /// not, so it is wrapped in a mutex.
+    /// The connection for entries or heartbeats, which outlives the engine's calls. Only accessed through `get_mut`:
+    /// the engine requires `PeerNetwork` to be `Sync`, and `Link` holds a future that is not, so it is wrapped in a
+    /// mutex.
     link: tokio::sync::Mutex<Link>,
 }
 
@@ -200,6 +202,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                 from: peer.dialer.local_id.0,
                 to: peer.target,
                 vote: vote.plain,
+                // From feature level 11, this field replaces `vote`, so that a member of an earlier release cannot act
+                // on it.
                 gated_vote: vote.gated,
                 sender_level: FEATURE_LEVEL,
                 meta: encode(&snapshot.meta)?,

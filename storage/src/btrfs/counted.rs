@@ -49,12 +49,14 @@ impl FileSystem {
     fn subvolume_usage(&self, id: u64) -> io::Result<Option<QgroupUsage>> {
         let item = self.quota_item(USAGE_ITEM, id)?;
         Ok(item.and_then(|item| {
+            // The offsets are those of `rfer` and `excl` in `btrfs_qgroup_info_item`.
             Some(QgroupUsage { referenced: call::number(&item, 8)?, exclusive: call::number(&item, 24)? })
         }))
     }
 
     fn limit(&self, id: u64) -> io::Result<Limit> {
         let item = self.quota_item(LIMIT_ITEM, id)?.unwrap_or_default();
+        // A `btrfs_qgroup_limit_item` has flags that say which limits are set, and then the limits.
         let flags = call::number(&item, 0).unwrap_or(0);
         let read_limit = |flag: u64, offset| if flags & flag != 0 { call::number(&item, offset) } else { None };
         Ok(Limit { referenced: read_limit(1, 8), exclusive: read_limit(2, 16) })

@@ -34,6 +34,7 @@ const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS_FILE];
 #[derive(Debug)]
 struct DraftFiles {
     directory: TempDirectory,
+    /// Tracks the state of each copied entry, so that a pass copies only changes.
     mirror: Mirror,
 }
 
@@ -92,7 +93,8 @@ impl DirStore {
         let progress = progress.clone();
         let mirror_volume = move |inner: &Inner, cancellation: &Cancellation| {
             let result = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
-            // After a failure, the draft may have filled the pool.
+            // Remove the temporary directories that were dropped.
+            // Remove the temporary directories that were dropped: after a failure, the draft may have filled the pool.
             inner.remove_unused();
             result
         };
@@ -118,6 +120,7 @@ impl Draft for DirDraft {
             let mut has_moved_files = false;
             let result = inner.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
                 has_moved_files = true;
+                // `false` says that the result does not consist of qcow2 layers.
                 files.move_to(inner, to).map(|()| false)
             });
             let DraftFiles { directory, mirror } = files;
@@ -142,6 +145,7 @@ impl Draft for DirDraft {
         let to = *to;
         let progress = progress.clone();
         let copy = move |inner: &Inner, cancellation: &Cancellation| {
+            // `false` says that the result does not consist of qcow2 layers.
             let mut move_content = |directory: &Path| files.move_to(inner, directory).map(|()| false);
             let result = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut move_content);
             drop(files);
@@ -153,6 +157,8 @@ impl Draft for DirDraft {
 }
 
 impl Inner {
+    /// Copies a volume while its guests run. Returns `None` if it needs no draft: the pool's copies are atomic, or the
+    /// volume has no file tree.
     fn mirror_running_volume(
         &self,
         id: VolumeId,
@@ -165,6 +171,7 @@ impl Inner {
         if self.capabilities.trees.has_atomic_copies() || !root.is_dir() {
             return Ok(None);
         }
+        // Complete a change of the files' owners (ID shift) that a crash has interrupted.
         shift::finish_interrupted(&root)?;
         let spare = match recurrence {
             Recurrence::Once => None,
