@@ -41,9 +41,11 @@ fn start() -> anyhow::Result<()> {
         if command == guard::COMMAND {
             return basalt_node::run_guard(&arguments());
         }
+        // The holder keeps the multifd channels of a migrating VM open, even if the agent is killed.
         if command == holder::SUBCOMMAND {
             return Ok(holder::run(&arguments())?);
         }
+        // A confined rsync, for the migration protocol of LXD and Incus. `run` returns only with an error.
         if command == basalt_lxd_migration::COMMAND {
             match basalt_lxd_migration::run(&arguments())? {}
         }

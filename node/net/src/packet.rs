@@ -11,6 +11,7 @@ use nix::sys::time::TimeVal;
 use crate::{HwAddr, IfName};
 
 const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
+/// The first bytes of an ARP message for IPv4 over Ethernet. The last two are the operation.
 const ARP_REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
 const ARP_REPLY: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 2];
 const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];

@@ -36,6 +36,7 @@ const SERVER_FEED: u64 = 0;
 
 /// The state of one link.
 pub(super) struct Link {
+    /// The state that the session's handles share with its background task.
     shared: Arc<Shared>,
     /// The number of this link within its session.
     epoch: u64,
@@ -128,6 +129,7 @@ impl Link {
             let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
+        // This fails if the caller has cancelled the request while it was queued.
         if state.try_take() {
             let id = self.begin_request();
             self.append_output(&body);
@@ -151,6 +153,7 @@ impl Link {
             if let Some(feed) = weak_feed.upgrade()
                 && !self.feeds.contains_key(&id)
             {
+                // Begin with the newest monitor method. `handle_monitor_reply` falls back to older ones.
                 self.feeds.insert(id, ActiveFeed { feed: weak_feed, method: MonitorMethod::Since });
                 self.start_feed(&feed, MonitorMethod::Since);
             }

@@ -17,6 +17,7 @@ impl ClusterState {
         };
         let group = self.cpu_group(instance, owner);
         let model = group.and_then(|group| CPU_BASELINE.of(&group.config));
+        // A bound device depends on the instance's current member, so the VM cannot move and needs no common CPU.
         let is_automatic = model.is_none() && self.bound_device(&instance.project, &instance.spec).is_none();
         Baseline {
             group: group.map(|group| group.name.clone()),
@@ -49,6 +50,7 @@ impl ClusterState {
         let is_possible_target = |member: &&Member| {
             group.is_none_or(|group| member.groups.contains(&group.name))
                 && allowed_groups.as_ref().is_none_or(|allowed_groups| !allowed_groups.is_disjoint(&member.groups))
+                // `offer` holds the VM capabilities that the member announces.
                 && (!needs_nesting || member.announced.offer.is_some_and(|offer| offer.nested))
                 && SCHEDULER_INSTANCE.of(&member.config) != "manual"
         };

@@ -57,6 +57,7 @@ pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, option
 pub(crate) async fn register_stored_image(call: &Call, facts: ImageFacts, options: &ImageOptions) -> OperationResult {
     let fingerprint = facts.fingerprint.clone();
     let size = facts.size;
+    // No image server has offered this image, so the `Offer` is empty.
     pull::add_image_record(&call.tasks, facts, &Offer::default(), options).await?;
     add_aliases_and_publish(call, &fingerprint, size, options).await
 }

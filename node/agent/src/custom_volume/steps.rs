@@ -46,6 +46,7 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
     let is_created = record.is_ready();
     let desired = Desired {
         epoch: record.epoch,
+        // Only a root disk keeps an older epoch, after a failed rebuild.
         kept_epoch: None,
         is_created,
         replaces_earlier_epoch: false,
@@ -62,6 +63,7 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
                 .map(Step::Notify)
                 .collect()
         }
+        // The volume is usable. Its remaining steps come after the report of its creation, and after resizing.
         Plan::AfterOtherWork(_) if !is_created => vec![Step::Notify(Report::Ready)],
         Plan::AfterOtherWork(_) if !actual.is_size_applied => vec![Step::Host(HostStep::Resize(record.size()))],
         Plan::BeforeOtherWork(steps) | Plan::AfterOtherWork(steps) => {
