@@ -18,6 +18,7 @@ use basalt_types::network as wire;
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    // Restricted clients may do so only if their project has its own networks, instead of those of the default project.
     const MAY_MODIFY_NETWORKS: Access = Access::Owner(ProjectFeature::Networks);
     vec![
         Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")
@@ -63,6 +64,7 @@ pub(crate) fn routes() -> Vec<Route> {
     .chain(trace::routes())
     .chain(zone::routes())
     .map(Route::in_project)
+    // The route with which members ask each other what they have applied.
     .chain(state::applied_routes())
     .collect()
 }

@@ -1,7 +1,9 @@
 //! Access to the files of this member's guests and storage volumes. The host accesses those of containers and volumes
 //! directly, and those of virtual machines through the guest agent.
 
+// Refuses writes to storage volumes that are about to be replaced or moved.
 mod kept;
+// Refuses access to paths of a stopped container that lie on its disk devices, which are not mounted.
 mod unmounted;
 
 use std::path::{Path, PathBuf};
@@ -25,6 +27,7 @@ use super::guests;
 /// Forwards each call to the implementation for volumes, or for the guest's kind.
 #[derive(Debug)]
 pub struct AllFiles {
+    /// Also serves storage volumes and snapshots.
     containers: NodeFiles,
     vms: ServedFiles<GuestAgents>,
 }
@@ -79,6 +82,7 @@ impl FileServers for GuestAgents {
         let files = self.drivers.for_instance(instance).and_then(|driver| driver.files());
         let files =
             files.ok_or_else(|| PortError::Invalid("this kind of instance does not support file access".into()))?;
+        // Retries if this member has paused the guest meanwhile.
         self.pause_locks.retry_after_pause(id, || files.sftp(id)).await.map_err(guests::to_port_error)
     }
 }

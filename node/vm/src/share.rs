@@ -41,6 +41,7 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
         std::fs::create_dir_all(directory)?;
         return Ok(());
     };
+    // The TLS keys for the connection between the host and the guest agent.
     let keys = Keys::load_or_make(&vm.state_directory)?;
     let mut rendered_templates = read_rendered_templates(&vm.rendered_templates)?;
     let metadata = rendered_templates.remove(METADATA);

@@ -57,14 +57,14 @@ fn description(record: &Record) -> String {
 fn describe_request(verb: &str, route: &str) -> String {
     if let Some((.., text)) = REQUEST_DESCRIPTIONS
         .iter()
-        .find(|(table_key, route_suffix, _)| *table_key == verb && route.ends_with(route_suffix))
+        .find(|(table_segment, route_suffix, _)| *table_segment == verb && route.ends_with(route_suffix))
     {
         return (*text).to_owned();
     }
     let Some(segment) = route.rsplit('/').find(|segment| !segment.is_empty() && !segment.starts_with('{')) else {
         return verb.to_owned();
     };
-    let noun = match SEGMENT_NOUNS.iter().find(|(table_key, _)| *table_key == segment) {
+    let noun = match SEGMENT_NOUNS.iter().find(|(table_segment, _)| *table_segment == segment) {
         Some((_, noun)) => (*noun).to_owned(),
         None => segment.trim_suffix('s').replace('-', " "),
     };

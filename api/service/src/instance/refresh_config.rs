@@ -20,9 +20,8 @@ use crate::error::Error;
 use crate::spec;
 
 /// Returns the spec of `copy` after a refresh, given `new_spec`, the spec that a new copy would have. The copy keeps
-/// its
-/// identity, its pool, its data protection settings, and `boot.autostart`. Disks that cannot shrink, such as those of
-/// VMs, keep their size.
+/// its identity, its pool, its settings for backups, standby copies and deletion protection, and `boot.autostart`.
+/// Disks that cannot shrink, such as those of VMs, keep their size.
 pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new_spec: Spec) -> Spec {
     let project = &copy.project;
     let current_spec = &copy.spec;
@@ -109,6 +108,7 @@ async fn propose_spec(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Er
     call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expect, spec })).await.map(drop)
 }
 
+/// Returns the size of the root disk in bytes. Without a configured size, a container's is unlimited.
 fn effective_root_size(kind: Kind, root: &Map) -> u64 {
     disk::SIZE.of(root).filter(|size| *size > 0).unwrap_or(if kind == Kind::Container {
         u64::MAX

@@ -14,6 +14,7 @@ use crate::wait::owner_offline_error;
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
 pub fn custom(call: &Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
+    // Refuses an unknown member in `target=`.
     call.remote_target_member()?;
     custom_on_member(call, params, call.target())
 }

@@ -1,7 +1,10 @@
 //! Checks which instance devices may be attached to which network.
 
+// Addresses that are statically configured for interfaces.
 pub(crate) mod fixed;
+// Addresses of interfaces without a network, to which their members route.
 mod routed;
+// Subnets that a member routes to an interface on a managed bridge.
 mod routes;
 
 use std::collections::BTreeMap;
@@ -12,7 +15,7 @@ use ipnet::IpNet;
 use super::check::OVN_ONLY_REASON;
 use super::subnet::{is_usable4, is_usable6};
 use super::{Network, NetworkKind, listen};
-use crate::acl::KEYS;
+use crate::acl::KEYS as ACL_KEYS;
 use crate::device::{ManagedSettings, Nic, Parent};
 use crate::keys::{InvalidKey, nic};
 use crate::level::LEVEL_10;
@@ -63,7 +66,7 @@ pub(crate) fn check_on_network(
     if let Some(missing_acl) =
         settings.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
     {
-        return key_error(KEYS[0], format!("there is no network ACL {missing_acl}"));
+        return key_error(ACL_KEYS[0], format!("there is no network ACL {missing_acl}"));
     }
     check_routes(state, network, settings)
 }
@@ -145,9 +148,11 @@ fn check_bridged(
     let ovn_only_keys = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
     check_keys_unset(ovn_only_keys, device_config, "only works on networks of type ovn")?;
     if network.is_none() {
-        check_keys_unset(&KEYS, device_config, "only works on managed networks")?;
+        check_keys_unset(&ACL_KEYS, device_config, "only works on managed networks")?;
     }
     let key_error = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
+    // In a subnet of up to /64, the IPv6 address is derived from the MAC address. `fixes_ipv4` and `fixes_ipv6` tell
+    // whether the device sets its address, or disables it with `none`.
     let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
     if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) {
         return key_error(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
@@ -165,7 +170,7 @@ fn check_bridged(
 /// change.
 fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
     let Nic { filter, managed: settings, .. } = device;
-    let acl_error = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
+    let acl_error = |why: String| Err(InvalidKey { key: ACL_KEYS[0].into(), why });
     if !settings.has_acls() {
         return Ok(());
     }
