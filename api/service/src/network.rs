@@ -358,7 +358,7 @@ async fn update(
     };
     let commit = call.propose(Command::Network(update)).await?;
     // Only the members can tell whether their dnsmasq starts with the new lines, so a failure reverts the change.
-    let pending_members = if has_new_dnsmasq_lines {
+    let unconfirmed_members = if has_new_dnsmasq_lines {
         let description = current_network.description.clone();
         let expected_generation = Some(current_network.generation.next());
         let revert = NetworkCommand::Update {
@@ -367,10 +367,10 @@ async fn update(
             description,
             config: current_network.config.clone(),
         };
-        let pending_members =
+        let unconfirmed_members =
             call.await_network_or_undo(current_network.id(), commit.version, Command::Network(revert)).await?;
         call.publish_project_event("network-updated", path(&current_network.id()), &current_network.project);
-        pending_members
+        unconfirmed_members
     } else {
         call.publish_project_event("network-updated", path(&current_network.id()), &current_network.project);
         call.await_network_changes(changed_network, commit.version).await?
@@ -379,7 +379,10 @@ async fn update(
         .into_iter()
         .chain(span::renumbering_warning(call, &leased_addresses));
     let address_warnings = address_warnings.chain(subnet::restart_warning(call, current_network));
-    outcome::with_warnings(pending_members.add_warning(outcome::done()), warnings.into_iter().chain(address_warnings))
+    outcome::with_warnings(
+        unconfirmed_members.add_warning(outcome::done()),
+        warnings.into_iter().chain(address_warnings),
+    )
 }
 
 pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {

@@ -93,7 +93,6 @@ impl DirStore {
         let progress = progress.clone();
         let mirror_volume = move |inner: &Inner, cancellation: &Cancellation| {
             let result = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
-            // Remove the temporary directories that were dropped.
             // Remove the temporary directories that were dropped: after a failure, the draft may have filled the pool.
             inner.remove_unused();
             result

@@ -1,4 +1,5 @@
-//! Keys of storage pools.
+//! Keys of storage pools. A key marked `local` may differ between members, and `checked_since` gives the feature level
+//! from which its values are checked.
 
 use super::check::{self, BOOL, LINE, MODE, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, one_of};
 use super::parse::Span;
