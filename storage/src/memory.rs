@@ -11,6 +11,7 @@ use basalt_runtime::{block_in_place, fs, ignore_missing};
 use crate::confined::Tree;
 use crate::{Error, StorageHost};
 
+/// The subdirectory of the state directory that holds the records.
 const DIRECTORY: &str = "disks";
 
 /// The recorded location of one pool: a small file in the state directory.

@@ -43,6 +43,7 @@ pub(crate) struct Start {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
+    // A stop takes the same options as a restart.
     #[command(flatten)]
     shutdown: Restart,
     /// Save the memory of virtual machines and restore it at the next start
@@ -145,7 +146,8 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
     if needs_stop(status) && !force {
         bail!("{name} is running: stop it first, or use --force");
     }
-    // An instance on an unreachable member is force-deleted. All others are stopped first, below.
+    // An instance on an unreachable member has the status `ERROR`, and is force-deleted. All others are stopped first,
+    // below.
     let mut delete_result = client.delete_instance(name, force && status == ERROR).await;
     if force && is_refused_as_running(&delete_result, instance::running::DELETE) {
         kill(context, client, name)

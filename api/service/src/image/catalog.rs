@@ -18,6 +18,7 @@ pub async fn list(call: &Call, server: &str) -> Result<Vec<wire::Image>, Error> 
     Ok(images.into_iter().map(render).collect())
 }
 
+/// Converts a catalog entry to the API's type. Its `offer` describes the files that the server offers for download.
 fn render(image: ListedImage) -> wire::Image {
     let size = image.offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add);
     let to_alias = |name: String| wire::ImageAlias { name, description: String::new() };

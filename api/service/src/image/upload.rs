@@ -9,7 +9,8 @@ use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::pull::ImageOptions;
 
-/// Checks the received files and adds the image to the cluster.
+/// Checks the received files and adds the image to the cluster. The upload is authorized either by the caller's own
+/// rights, or by a secret that was issued for it.
 pub fn register_upload(
     call: &Call,
     upload: Box<dyn ImageUpload>,

@@ -59,6 +59,7 @@ impl LxcDriver {
     async fn discover_once(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestProcesses, Error> {
         let id = stamp.id;
         let directory = self.directory(id);
+        // A `Run` records the last successful start, and any start whose result is not recorded yet.
         let mut run = directory.read_run().map_err(step_error(id, "read the record"))?;
         let is_unresolved = run.as_ref().is_none_or(|run| run.starting.is_some());
         if is_unresolved && wait_for_transition {
@@ -120,7 +121,8 @@ impl LxcDriver {
         Ok(resolved_run)
     }
 
-    /// Waits until no start is in progress, and returns the monitor that is left.
+    /// Waits until no start is in progress, and returns the monitor that is left. The starter is `lxc-start` in the
+    /// foreground, or the script that is about to become it.
     async fn wait_for_starts(&self, id: InstanceId) -> std::io::Result<Option<Process>> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut empty_scans = 0;

@@ -47,6 +47,7 @@ pub(super) enum EventsSince {
 #[derive(Debug)]
 pub(super) struct EventListeners {
     host: Arc<Host>,
+    /// Asks the agent to inspect an instance again.
     wakeups: mpsc::Sender<Event>,
     tasks: Mutex<BTreeMap<InstanceId, (Process, Task<()>)>>,
 }
@@ -62,7 +63,7 @@ impl EventListeners {
         self.listen(id, process, EventsSince::Now);
     }
 
-    /// Stops the listener, so that no vsock device is plugged in.
+    /// Stops the listener, and with it the task that could plug a new vsock device into the guest.
     pub(super) fn stop(&self, id: InstanceId) {
         self.tasks.lock().remove(&id);
     }
@@ -107,6 +108,7 @@ async fn handle_events(
     if listening_since != EventsSince::Start {
         remove_ejected_cds(host, id).await;
     }
+    // `New`: the guest's vsock driver may not have started yet. `Unknown`: the guest may have rebooted.
     let vsock_state = if listening_since == EventsSince::Start { VsockState::New } else { VsockState::Unknown };
     // Dropping the handle cancels the task, as happens when the next reboot replaces it.
     let mut _agent_task = spawn_agent_task(host, id, vsock_state, listening_since == EventsSince::SavedMemory);

@@ -24,6 +24,7 @@ pub(super) enum ContentToDescribe {
 }
 
 impl ContentToDescribe {
+    /// Writes the description to a temporary file, which `scratch` creates.
     pub(super) async fn describe_to_file(content: &Attached, scratch: &TemporarySnapshots) -> Result<Self, Error> {
         let mut file = scratch.temporary_file().await?;
         let state = State { view: Arc::new(TreeView::of(content)), is_live: true };

@@ -53,6 +53,7 @@ pub(in crate::apply) fn change_owner(state: &mut ClusterState, volumes: &[&Custo
 }
 
 /// Records that a volume continues from a standby copy, which has only `snapshots` and the content from before any job.
+/// An unfinished job ends with the error `failure`.
 pub(in crate::apply) fn continue_from_copy(
     state: &mut ClusterState,
     volume: &CustomVolume,
@@ -79,6 +80,7 @@ pub(in crate::apply) fn check_disks_unchanged(
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
+    // `volume_moves` maps a volume to the instance that it moves with, and the epoch of that move.
     for (id, (_, epoch)) in state.volume_moves.iter() {
         let Some(volume) = state.volumes.get(id).filter(|volume| volume.epoch < *epoch) else {
             violations.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
