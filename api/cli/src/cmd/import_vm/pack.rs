@@ -1,7 +1,7 @@
 //! Builds the tar framing of a backup file with one sparse disk, so that the file can be streamed to any member.
 //!
 //! ```text
-//! zz
+//!  backup/index.yaml | map of the parts with data | these parts | end
 //! ```
 
 use anyhow::Result;
