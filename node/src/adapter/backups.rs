@@ -1,6 +1,7 @@
 //! Exports and imports backup files of this member's instances and storage volumes. A file is generated from snapshots
 //! while it is downloaded, and unpacked by the agent while it is uploaded.
 
+// The backup files of an instance's storage volumes, which are nested in the instance's backup file.
 mod enclosed;
 mod index;
 
@@ -49,6 +50,7 @@ impl Backups for NodeBackups {
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
         let subject = parse_subject(&index.kind)?;
         let config = (subject != Subject::Volume).then(|| index::write(&index.config)).transpose()?;
+        // An `in_place` backup has no snapshot: it reads the volume itself, which must be unused meanwhile.
         let point = if backup.options.in_place { Point::Now } else { Point::Snapshot(backup.id) };
         let parts = index.snapshots.iter().zip(snapshots);
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });
@@ -200,6 +202,7 @@ struct PendingRestore {
     id: VolumeId,
     file: SharedFile,
     contents: Contents,
+    /// How far the restored volume may exceed the size that was saved with it.
     growth: GrowthAllowance,
     progress: Progress,
     backups: NodeBackups,
@@ -229,6 +232,7 @@ impl Fill for PendingRestore {
                 &progress,
             )
             .await;
+        // Record how many Btrfs subvolumes had to be stored as plain directories.
         backups.sender.pools.transfers.record_flattened(new_volume.id, &progress);
         growth::apply_final_size(store, new_volume, growth, restore_result).await
     }

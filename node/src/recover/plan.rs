@@ -8,6 +8,7 @@
 //! Recovery records come from disks that anybody may have written. They are checked like requests: names by their
 //! types, configuration keys by the tables of valid keys, and everything else by applying the commands.
 
+// Plans the projects, networks, pools and profiles that the volumes depend on.
 mod surroundings;
 mod volumes;
 
@@ -58,6 +59,8 @@ enum Verdict {
 struct ChosenCopy<'a> {
     node: NodeId,
     volume: &'a UnknownVolume,
+    /// The recovery record that is stored with the volume. Its field `of` is the instance or storage volume that it
+    /// describes.
     record: &'a Record,
 }
 

@@ -88,6 +88,7 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let command = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let commit = call.propose(Command::Zone(command)).await?;
     call.publish_event("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
+    // Wait for the members that serve zones. The response has a warning if some have not applied the change yet.
     call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
 }
 

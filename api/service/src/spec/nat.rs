@@ -10,8 +10,7 @@ use super::invalid_device_error;
 use crate::error::Error;
 
 /// Checks that NAT proxies lead to interfaces of the instance. Proxies unchanged from `current_devices` are skipped,
-/// because
-/// the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
+/// because the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
 /// [`super::complete`]; the member checks them when it starts the instance.
 pub(super) fn check(
     state: &ClusterState,

@@ -40,6 +40,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
         agent.background.wait_for_pool(ctx, pool).await;
     }
     let mut snapshots = snapshot_requests(&view, id);
+    // Keep expired snapshots that are being sent to a standby copy.
     defer_removals(ctx, &view, id, &mut snapshots);
     let volume_on_disk = match find_in_pool(ctx, volume).await {
         Ok(volume_on_disk) => volume_on_disk,
@@ -138,6 +139,7 @@ async fn run_step(
         Err(error) if error != StepError::Superseded && !(may_retry && error.is_transient()) => error,
         result => return result,
     };
+    // A fault of the pool's disks may be the cause, so the message names it.
     let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
     let reason = redact_with_hint(view, ctx.me, &error.to_string(), &[]);
     let Some(report) = execute::failure_report(step, &error, reason) else { return Err(error) };

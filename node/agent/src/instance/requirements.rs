@@ -20,7 +20,7 @@ const SYSTEMD_CGROUP_V1: &str = "/sys/fs/cgroup/systemd";
 struct HostCapabilities {
     has_cgroup_v1: bool,
     /// What the member has announced about its support for VMs.
-    hardware_offer: Option<VmCapabilities>,
+    vm_capabilities: Option<VmCapabilities>,
     runs_microvms: bool,
 }
 
@@ -28,6 +28,7 @@ struct HostCapabilities {
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
+    // The keys and devices that conflict with the instance's `vm.engine`.
     if let Some((field, reason)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {reason}")));
     }
@@ -39,7 +40,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     let announcement = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = HostCapabilities {
         has_cgroup_v1: fs::exists(SYSTEMD_CGROUP_V1),
-        hardware_offer: announcement.and_then(|announcement| announcement.offer),
+        vm_capabilities: announcement.and_then(|announcement| announcement.offer),
         runs_microvms: announcement.is_none_or(|announcement| announcement.drivers.contains_key(Engine::Vmm.as_str())),
     };
     unmet_requirement(instance.spec.kind, &config, host).map_or(Ok(()), |message| Err(StepError::Refused(message)))
@@ -48,7 +49,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
 fn unmet_requirement(
     kind: Kind,
     config: &Config,
-    HostCapabilities { has_cgroup_v1, hardware_offer: offer, runs_microvms }: HostCapabilities,
+    HostCapabilities { has_cgroup_v1, vm_capabilities, runs_microvms }: HostCapabilities,
 ) -> Option<String> {
     let image_requires = |name: &str, value_matches: fn(&str) -> bool| {
         config.get(&IMAGE.key_for(format_args!("requirements.{name}"))).is_some_and(|value| value_matches(value))
@@ -63,7 +64,7 @@ fn unmet_requirement(
             Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
         Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, reason)| format!("{field}: {reason}")),
-        Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
+        Kind::VirtualMachine if HARDWARE_NESTED.of(config) && vm_capabilities.is_some_and(|host| !host.nested) => {
             Some(format!(
                 "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with \
                  nested=1, or move the VM"
@@ -118,14 +119,14 @@ mod tests {
         ] {
             let host = HostCapabilities {
                 has_cgroup_v1: false,
-                hardware_offer: Some(VmCapabilities::default()),
+                vm_capabilities: Some(VmCapabilities::default()),
                 runs_microvms: false,
             };
             let unmet_requirement = unmet_requirement(kind, &map(&[needs, given]), host);
             assert_eq!(unmet_requirement.is_none(), reported.is_empty(), "{needs:?} {given:?}");
             assert!(unmet_requirement.unwrap_or_default().contains(reported), "{needs:?} {given:?}");
         }
-        let host = HostCapabilities { has_cgroup_v1: true, hardware_offer: None, runs_microvms: true };
+        let host = HostCapabilities { has_cgroup_v1: true, vm_capabilities: None, runs_microvms: true };
         assert_eq!(unmet_requirement(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
         assert_eq!(unmet_requirement(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
         assert_eq!(unmet_requirement(vm, &map(&[("hardware.nested", "true")]), host), None);

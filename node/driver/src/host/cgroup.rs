@@ -11,8 +11,10 @@
 mod disk;
 mod files;
 mod limits;
+// Cgroup layouts of typical hosts, for tests.
 pub mod samples;
 mod soft_limit;
+// Limits on disk I/O.
 mod throttle;
 mod usage;
 mod weights;

@@ -45,6 +45,7 @@ pub(super) async fn release(
 ) -> Result<(), Error> {
     let Some(recorded_entries) = state.read(ATTACHED_FILE)? else { return Ok(()) };
     for port in recorded_entries.lines().filter(|port| !kept_entries.iter().any(|entry| entry == port)) {
+        // The entry of a VLAN interface that Basalt creates is `NAME/PARENT/VLAN`. Other entries are only a name.
         let (name, was_created) = port.split_once('/').map_or((port, false), |(name, _)| (name, true));
         let Ok(name) = IfName::new(name) else { continue };
         let Some(link) = find_link(&name).await? else { continue };
@@ -86,6 +87,7 @@ async fn attach(bridge: &Link, spec: &BridgeSpec, port: &ExternalPort) -> Result
     if !is_attached && link.master.is_some() {
         return Err(to_error("is a port of another interface"));
     }
+    // Link-local addresses are ignored.
     if !is_attached && link.addresses.iter().any(|address| address.scope != Scope::Link) {
         return Err(to_error("has an address: remove it from the host's configuration first"));
     }

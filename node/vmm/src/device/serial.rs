@@ -124,6 +124,7 @@ pub(crate) struct Serial {
     port: Mutex<vm_superio::Serial<InterruptLine, NoEvents, PendingOutput>>,
     sinks: Mutex<OutputSinks>,
     listener: UnixListener,
+    /// Wakes the port's thread when there is new output, or when the VM resumes.
     wake_event: Arc<EventFd>,
     is_halted: AtomicBool,
 }
@@ -201,6 +202,7 @@ impl Serial {
         let (next_poll, has_disconnected) = if input.is_empty() {
             (
                 ((client.as_raw_fd(), events), Some(10 * BATCH_INTERVAL)),
+                // A poll for no events reports only a hang-up or an error.
                 sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
             )
         } else {

@@ -143,6 +143,8 @@ impl Server {
                 // All files appear to belong to root.
                 let mode_and_owner = encode_numbers(&[(metadata.mode().into(), 4), (0, 4), (0, 4)]);
                 let time = metadata.mtime().cast_unsigned();
+                // Link count, device number, size, block size, blocks, then seconds and nanoseconds of atime, mtime,
+                // ctime and btime, and the generation and data version.
                 let other_attributes =
                     [1, 0, metadata.len(), 4096, metadata.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
                 [
@@ -154,6 +156,8 @@ impl Server {
                 .concat()
             }
             STATFS => {
+                // The file system type (`V9FS_MAGIC`), the block size, zeros for the counts and the id, and the longest
+                // name.
                 [encode_numbers(&[(0x0102_1997, 4), (4096, 4)]), vec![0; 48], encode_numbers(&[(255, 4)])].concat()
             }
             CLUNK => {

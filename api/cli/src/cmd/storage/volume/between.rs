@@ -19,6 +19,8 @@ pub(super) fn crosses_clusters(source: &PoolVolume, to: &PoolVolume) -> bool {
     split_remote(&source.pool).or_else(|| split_remote(&to.pool)).is_some()
 }
 
+/// Copies a volume or snapshot to another cluster. `options` has the user's choices for the request, such as
+/// `volume_only`.
 pub(super) async fn copy(
     context: &Context,
     source: PoolVolume,
@@ -33,6 +35,7 @@ pub(super) async fn copy(
     context.report(format!("Copied {} to {}", display_name(&source), display_name(&to)))
 }
 
+/// Moves a volume to another cluster: copies it, and then deletes the original.
 pub(super) async fn relocate(
     context: &Context,
     source: PoolVolume,
@@ -46,6 +49,8 @@ pub(super) async fn relocate(
         bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
     }
     let (target_client, pool) = target(context, &to, transfer_args)?;
+    // If only one of the two servers is Basalt, the move is not `Direct`: a file system is then transferred as a backup
+    // file.
     if volume.content_type == "filesystem"
         && MoveDirection::detect(&from, &target_client).await? != MoveDirection::Direct
     {
