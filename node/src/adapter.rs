@@ -5,12 +5,16 @@ pub mod backup_targets;
 pub mod backups;
 pub mod doctor;
 pub mod files;
+// Lets a restored volume exceed its saved size, within its project's quota.
 mod growth;
+// Publishes events for guests that stop or are deleted without an API request.
 pub mod guest_ends;
 pub mod guests;
 pub mod images;
 pub mod membership;
+// Corrects the guest states that the API shows on a member without a quorum.
 pub mod own_guests;
+// Creates images of instances.
 mod publish;
 pub mod telemetry;
 pub mod volumes;

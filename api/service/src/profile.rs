@@ -111,6 +111,8 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
     spec::check_profile_users(&call.view, current_profile, &devices, |project| call.caller.is_allowed_in(project))?;
     let config = validate_config(call, &current_profile.config, requested_profile.config)?;
     let new_profile = Profile { config: config.clone(), devices: devices.clone(), ..current_profile.clone() };
+    // Check the instances that use the profile: first the VMs' settings, then settings that would not take effect as
+    // written.
     spec::vm::check_profile_users(&call.view, current_profile, &new_profile)?;
     spec::unfulfilled::check_profile_users(&call.view, current_profile, &new_profile)?;
     let affects_guests = await_applied::affects_hosts(
@@ -129,6 +131,7 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
         devices,
     });
     if may_resize {
+        // Refuse limits that the pool of a container's disk cannot enforce.
         spec::unenforced::check_profile_users(&call.view, &new_profile, |project| call.caller.is_allowed_in(project))?;
         let users: Vec<_> = call.view.profile_users(&current_profile.project, &current_profile.name).collect();
         crate::root_size::check_content_fits(call, &update, &users).await?;

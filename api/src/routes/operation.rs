@@ -76,6 +76,7 @@ async fn list(call: HttpCall) -> Reply {
         })
         .map(|(_, operation)| operation)
         .collect();
+    // If another member sent the request, the response covers only this member.
     if !call.caller.is_from_member {
         if call.caller.has_full_access() {
             operations.extend(
@@ -103,12 +104,12 @@ async fn list(call: HttpCall) -> Reply {
 
 /// Returns the operations of the other members that can be reached.
 async fn list_on_other_members(call: &HttpCall) -> Result<Vec<Operation>, Error> {
-    let scope = match (call.flag("all-projects"), call.query("project")) {
+    let project_parameter = match (call.flag("all-projects"), call.query("project")) {
         (true, _) => "&all-projects=true".to_owned(),
         (false, Some(_)) => format!("&project={}", call.project()?),
         (false, None) => String::new(),
     };
-    let path = format!("/1.0/operations?recursion=1{scope}");
+    let path = format!("/1.0/operations?recursion=1{project_parameter}");
     let responses =
         call.query_other_members(|_| Some(path.clone()), metadata::<BTreeMap<String, Vec<Operation>>>).await;
     Ok(responses.into_iter().flat_map(BTreeMap::into_values).flatten().collect())
@@ -204,6 +205,7 @@ async fn delete(call: HttpCall, id: String) -> Reply {
             reply::empty()
         }
         OperationLocation::Token(token) => reply::from_accepted_change(revoke(&call, &token).await?),
+        // This error has the request sent to the member that runs the operation.
         OperationLocation::OnMember(node) => Err(Error::Elsewhere(node)),
     }
 }

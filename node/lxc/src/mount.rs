@@ -24,6 +24,7 @@ use crate::mount_attributes::{add_flags, make_id_mapped};
 use crate::mount_points::CreatedMountPoints;
 use crate::process::Process;
 
+/// An omitted argument of `mount`.
 const NONE: Option<&str> = None;
 /// Devices that LXC creates when a guest starts, unless a disk or device occupies the path.
 const DEFAULT_DEVICES: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
@@ -40,8 +41,8 @@ pub(crate) struct Disk {
     pub(crate) is_id_mapped: bool,
 }
 
-/// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `directory` is the
-/// guest's runtime directory.
+/// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `init` is the guest's
+/// init process, and `directory` is its runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
     let created_mount_points = CreatedMountPoints::of(&directory);
     let path = disk.path.clone();

@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use basalt_model::{Epoch, VolumeId};
 
+// `begin` starts the build of a volume, and `advance` performs some of its `STEPS` steps.
 use super::build::{STEPS, advance, assert_untouched, begin};
+// A marker identifies a state of a volume. `read_marker` returns the last text that `write_marker` wrote, followed by a
+// name `only-TEXT` for each marker that the state contains.
 use super::snapshots::{new_snapshot, random_bytes, read_marker, write_marker};
 use super::streams::create_origin;
 use super::transfer::{receive, send};
+// `id` returns a new volume id, and `ok` unwraps a result.
 use super::{archive_with, id, import, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
 
@@ -71,7 +75,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     ok(store.snapshots.take(source_id, first_snapshot).await);
     write_marker(&root, "now");
     let current_content = Selection::of(Point::Now);
-    let states = ok(send(store, source_id, &current_content).await);
+    let sent_states = ok(send(store, source_id, &current_content).await);
     fill(store, &ok(make_container_volume(store, filler_id, Epoch(1), Origin::Empty, None).await)).await;
 
     let second_snapshot = new_snapshot();
@@ -86,7 +90,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     let has_failed =
         failed_for_lack_of_space(store, store.streams.copy(source_id, &current_content, &copy, &progress).await).await;
     check_outcome_and_destroy(has_failed, store, copy.id).await;
-    let has_failed = failed_for_lack_of_space(store, receive(store, &received_volume, &states).await).await;
+    let has_failed = failed_for_lack_of_space(store, receive(store, &received_volume, &sent_states).await).await;
     assert!(has_failed, "a pool cannot receive more than it has space for");
     check_outcome_and_destroy(has_failed, store, received_volume.id).await;
     match store.streams.build(&new_container_volume(source_id, Epoch(1), None), Some(first_snapshot)).await {
@@ -111,7 +115,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     // Once there is space, operations succeed again.
     ok(store.volumes.destroy(filler_id).await);
     wait_for_free_bytes(store, 2 * TEST_DATA_BYTES as u64).await;
-    ok(receive(store, &received_volume, &states).await);
+    ok(receive(store, &received_volume, &sent_states).await);
     for id in [received_volume.id, source_id] {
         ok(store.volumes.destroy(id).await);
     }

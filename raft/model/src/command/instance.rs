@@ -40,6 +40,7 @@ pub enum InstanceCommand {
     },
     UpdateSpec {
         id: InstanceId,
+        /// Generation that `spec` is based on; `None` for an unconditional change.
         expect: Option<Generation>,
         spec: Box<Spec>,
     },
@@ -90,7 +91,8 @@ pub enum InstanceCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<Generation>,
     },
-    /// Assigns the member that the placement controller chose for a move.
+    /// Assigns the member that the placement controller chose for a move. Here and below, `target_epoch` is the epoch
+    /// that the instance will have on the target member.
     AssignMove {
         id: InstanceId,
         #[serde(rename = "landing")]

@@ -2,6 +2,7 @@
 
 mod container;
 mod describe;
+// Checks that depend on the cluster's feature level.
 mod level;
 mod lxc;
 mod network;
@@ -109,7 +110,7 @@ pub enum Check {
     Origin,
     /// Minutes, hours or days: `30M`, `3H`, `1d`.
     Expiry,
-    /// Lease time of an address.
+    /// Time for which DHCP leases an address.
     Lease,
     /// Time between two repetitions: `5s`, `1m`, `2h`.
     Interval,

@@ -65,6 +65,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let options = Source { instance_only: args.instance_only, ..Source::default() };
     let path = Path::of("instances").segment(source);
     let is_container = source_instance.kind == "container";
+    // Between Basalt and LXD or Incus, a container moves as a backup file. All other moves use the migration protocol.
     match MoveDirection::detect(&from, &to).await? {
         MoveDirection::FromBasalt if !is_container => bail!(
             "LXD and Incus cannot receive the UEFI variables and the TPM state of {source}: copy it, and check the copy \
@@ -192,6 +193,7 @@ async fn copy_to_cluster(
     }
     source_instance.config.extend(pairs::parse(&destination.config)?);
     let activity = format!("Copying {}", source_instance.name);
+    // With `migration` set, the rename request makes the server the source of a migration.
     let request = Rename {
         name: name.to_owned(),
         migration: true,
