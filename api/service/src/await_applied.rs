@@ -154,7 +154,7 @@ impl Call {
         self.wait_for_networks(version, &networks.into_iter().collect()).await.map_err(not_applied_error)
     }
 
-    /// Waits until every member that serves zones has applied `version`.
+    /// Waits until every member that serves DNS zones has applied `version`.
     pub(crate) async fn await_zone_changes(&self, version: Version) -> PendingMembers {
         self.wait_for_all(HostPart::Zones, version).await.1
     }
@@ -164,7 +164,8 @@ impl Call {
         let _pending_members = self.wait_for_all(HostPart::Tunnels, self.view.version).await;
     }
 
-    /// Waits until this member has applied `version`. Fails with the reason if it cannot apply anything at the moment.
+    /// Waits until this member has applied `version` to `part`, a subsystem such as its networks or its running guests.
+    /// Fails with the reason if it cannot apply anything at the moment.
     pub async fn await_applied_locally(&self, part: HostPart, version: Version) -> ApplyResponse {
         let errors = self.ports.telemetry.await_applied(part, version).await.map_err(|error| error.to_string())?;
         Ok(match part {

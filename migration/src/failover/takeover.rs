@@ -8,7 +8,8 @@ use basalt_step::StepError;
 
 use crate::context::Context;
 
-/// Returns the command that makes this member the owner.
+/// Returns the command that makes this member the owner. It lists the snapshots that the copies here have; all others
+/// are lost.
 pub(crate) async fn completion_command(
     ctx: &Context,
     view: &ClusterState,

@@ -16,6 +16,7 @@ pub fn trial_cleanup_commands(
     now: Timestamp,
 ) -> Vec<Command> {
     let instances = view.instances.values().filter(|candidate| {
+        // `volatile.verifies` holds the id of the member that runs the trial restore.
         let member = instance::VOLATILE_VERIFIES.of(&candidate.spec.config);
         member.is_some_and(|member| is_abandoned(NodeId(member), candidate.created_at))
             && candidate.run.intent != Intent::Deleted
@@ -43,6 +44,7 @@ pub(crate) fn restore_cleanup_commands(
     for custom_volume in view.volumes.values().filter(|custom_volume| {
         custom_volume.holds_name() && is_abandoned(custom_volume.owner, custom_volume.created_at)
     }) {
+        // `volatile.restores` holds the id of the instance that is being restored with the volume.
         let Some(id) = volume::VOLATILE_RESTORES.of(&custom_volume.config).map(InstanceId) else { continue };
         if view
             .instances

@@ -103,6 +103,7 @@ fn pack(
     archive.append_file(&generated_entry(METADATA, publication), &dense_layout(metadata.len() as u64), &mut |out| {
         out.write_all(&metadata)
     })?;
+    // Translates the owners of files to the ids that the guest sees.
     let id_translation = Unshift::of(view.id_map());
     let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, id_translation);
     match disk {
@@ -117,6 +118,7 @@ fn pack(
         let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, Unshift::of(None));
         packer.pack_tree(&volume, TEMPLATES, TEMPLATES)?;
     }
+    // Finishes the tar archive, then the compressor, then the chunk writer.
     archive.finish()?.finish()?.finish()
 }
 

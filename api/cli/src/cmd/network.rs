@@ -8,6 +8,7 @@ mod doctor;
 mod forward;
 mod info;
 mod peer;
+// What the commands for access control lists, forwards and the other objects below share.
 mod resource;
 mod zone;
 

@@ -34,6 +34,7 @@ const MAX_COMPRESSION_RATIO: u64 = 1000;
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub struct BackupFile {
     pub(super) input: Box<dyn AsyncRead + Send + Unpin>,
+    /// Passes the bytes of `input` to `reader`. `feed::pump` fills it while a blocking task reads, and never returns.
     pub(super) chunks: mpsc::Sender<Chunk>,
     pub(super) reader: Reader,
     index: Vec<u8>,
@@ -108,6 +109,7 @@ pub(super) enum StateFormat {
     Files,
     /// A disk of this length.
     Disk(u64),
+    /// A send stream of the file system.
     Stream,
 }
 
