@@ -129,6 +129,7 @@ fn environment(call: &HttpCall) -> Environment {
         kernel_features: flags_as_text(&host.features),
         lxc_features: flags_as_text(&host.features),
         project: call.project().map(|p| p.to_string()).unwrap_or_else(|_| "default".into()),
+        // The dialect is the variant of the API that the client speaks.
         server: call.dialect.server_name().into(),
         server_clustered: call.view.members.len() > 1,
         server_event_mode: "full-mesh".into(),
@@ -204,6 +205,7 @@ async fn update(mut call: HttpCall, replace: bool) -> Reply {
     }
     call.forward_to_target()?;
     let body = call.read_json_body().await?;
+    // `set_config` stores the cluster-wide keys, and returns the changes that concern only this member.
     let (member_keys, new_address) = set_config(&mut call, body, replace).await?;
     if !member_keys.is_empty() {
         let response = set_member_keys(&call, member_keys).await?;

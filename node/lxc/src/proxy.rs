@@ -10,6 +10,7 @@
 //! something over the directory.
 
 mod listen;
+// Forwards connections and datagrams from the sockets of a proxy.
 mod pass;
 mod record;
 pub mod serve;
@@ -73,7 +74,8 @@ impl Proxy {
         }
     }
 
-    /// The device and inode of the socket's file in the guest with this init. `None` if the guest has no such file.
+    /// The device and inode of the socket's file in the guest whose init process is `init`. `None` if the guest has no
+    /// such file.
     fn socket_inode_in_guest(&self, init: Process) -> Option<(u64, u64)> {
         let (side, path) = self.socket_file()?;
         (side == Side::Instance).then(|| listen::device_and_inode(init, &path)).flatten()

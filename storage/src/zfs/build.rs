@@ -1,7 +1,7 @@
 //! Builds a ZFS volume one state at a time: the content of each snapshot, then the current content. The volume under
-//! construction is a temporary dataset below `views`. Once it is complete, it is renamed and becomes a new volume, or
-//! [replaces](super::place) an existing one, or refreshes (updates) an existing one. [Replicas](super::follow) are
-//! instead updated in place.
+//! construction is a temporary dataset below the dataset `views`. Once it is complete, it is renamed and becomes a new
+//! volume, or [replaces](super::place) an existing one, or refreshes (updates) an existing one.
+//! [Replicas](super::follow) are instead updated in place.
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
@@ -37,7 +37,8 @@ pub(super) struct ZfsBuild {
     pub(super) is_limited: bool,
     /// Where the last `zfs send` stream was interrupted, if it was.
     pub(super) interruption: Option<Interruption>,
-    /// Destroys the dataset on drop, unless it has become the volume.
+    /// A guard that has the dataset destroyed after it is dropped, unless the dataset has become the volume. It is
+    /// unrelated to a member's lease.
     pub(super) lease: Lease,
 }
 
@@ -63,6 +64,7 @@ impl ZfsStore {
         new_volume: &NewVolume,
         base: Option<SnapshotId>,
     ) -> Result<PreparedBuild, Error> {
+        // Views are temporary datasets, such as those of earlier builds.
         self.destroy_released_views().await;
         let base = match base {
             Some(base) => {
@@ -126,6 +128,7 @@ impl ZfsBuild {
         let stamps = self.store.new_stamps(&self.new_volume);
         let base = base.name();
         let properties = stamps.properties();
+        // This keeps the base from being moved or removed while it is cloned.
         let origins_guard = self.store.origins_lock.read().await;
         if let Err(error) = zfs.try_run(argv::clone(&base, &self.dataset, &properties)).await {
             return Err(zfs.clone_error(error, &base, &properties).await);
@@ -230,6 +233,7 @@ impl Build for ZfsBuild {
         }
         let attached = self.store.attach(&self.dataset).await?;
         if let Attached::Directory(root) = &attached {
+            // Give the files the guest's own user and group IDs, in place of those of the host.
             shift::unshift(&root.path).await?;
         }
         Ok(attached)

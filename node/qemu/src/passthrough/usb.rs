@@ -36,6 +36,7 @@ impl UsbDevice {
             let read_number = |name| read_attribute(&directory, name)?.parse().ok();
             Some(UsbDevice {
                 name: name.to_owned(),
+                // The kernel's name of the physical port, such as `1-2.4`.
                 socket: file_name(&directory),
                 bus: read_number("busnum")?,
                 number: read_number("devnum")?,
@@ -60,7 +61,7 @@ impl UsbDevice {
         format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.number)
     }
 
-    /// The device that the guest sees at this port, without its name.
+    /// Returns QEMU's options for the device that the guest sees at this port, without its name.
     pub(crate) fn frontend_arguments(&self, port: usize) -> Value {
         json!({ "driver": "usb-host", "bus": "usb.0", "port": port.to_string(), "hostdevice": self.device_file() })
     }
@@ -78,6 +79,7 @@ impl UsbDevice {
 
     /// Offers the device to the host's drivers, which a killed QEMU has not done. Does blocking I/O.
     pub(super) fn return_to_host(&self, sysfs: &Path) -> io::Result<()> {
+        // `socket` is the kernel's name of the physical port, and an interface is named like `1-2.4:1.0`.
         let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
         for interface in
             sorted_entries(&self.sysfs_directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface)
