@@ -11,6 +11,7 @@
 //! **Failure.** A killed member begins again with the same snapshot, and a backup that was already complete is only
 //! reported. If the volume moves away meanwhile, the run fails.
 
+// Keeps the snapshot of each disk's last backup (its base), in pools that need it to find the changed blocks.
 mod bases;
 mod checksums;
 
@@ -63,7 +64,7 @@ pub struct Sender {
 /// A backup whose snapshot has been taken.
 #[derive(Debug)]
 struct PendingBackup<'a> {
-    /// The id of the backup's series in the target.
+    /// The id of the backup's series in the target. It has the form of a volume id.
     series: VolumeId,
     backup: &'a Backup,
     /// The backups of the instance's storage volumes, which were taken at the same time.
@@ -77,6 +78,7 @@ impl<'a> PendingBackup<'a> {
         let ready_backup = |key: (VolumeId, SnapshotId)| {
             view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(local_member))
         };
+        // The backups of the storage volumes that were taken together with that of the root volume.
         let volumes =
             view.group_volumes(key.0, id).iter().map(|part| ready_backup(part.key())).collect::<Option<_>>()?;
         Some(PendingBackup { series, backup: ready_backup((key.0, id))?, volumes })
@@ -290,30 +292,32 @@ impl Sender {
             PendingBackup::find(view, key, id, self.cluster.raft_status().me).ok_or_else(|| cancelled_error(key))?;
         let guid = Guid::from(id);
         let mut volumes = Vec::new();
-        let mut subject = (self.describe)(view, pending_backup.backup).ok_or_else(|| cancelled_error(key))?;
-        for (backup, index_entry) in pending_backup.volumes.iter().zip(&mut subject.volumes) {
+        let mut index = (self.describe)(view, pending_backup.backup).ok_or_else(|| cancelled_error(key))?;
+        for (backup, index_entry) in pending_backup.volumes.iter().zip(&mut index.volumes) {
             let series = volume_series(pending_backup.series, backup.volume);
             index_entry.id = format!("{series}.{guid}");
-            let subject = (self.describe)(view, backup).ok_or_else(|| cancelled_error(key))?;
-            volumes.push(self.open_source(view, backup, series, guid, subject).await?);
+            let index = (self.describe)(view, backup).ok_or_else(|| cancelled_error(key))?;
+            volumes.push(self.open_source(view, backup, series, guid, index).await?);
         }
-        Ok((self.open_source(view, pending_backup.backup, pending_backup.series, guid, subject).await?, volumes))
+        Ok((self.open_source(view, pending_backup.backup, pending_backup.series, guid, index).await?, volumes))
     }
 
+    /// Opens the snapshot of a backup for reading. `guid` identifies the snapshot's content, and `index` describes the
+    /// instance or volume for a restore.
     async fn open_source(
         &self,
         view: &StateView,
         backup: &Backup,
         series: VolumeId,
         guid: Guid,
-        subject: Index,
+        index: Index,
     ) -> Result<Source, Error> {
         let volume = backup.volume;
         let host_error =
             |step: &str, source| Error::Host { place: format!("volume {volume}"), step: step.into(), source };
         let pool = view.pool_of(volume).ok_or_else(|| Error::not_found(format!("the pool of volume {volume}")))?;
         let store = self.pools.get(&pool).map_err(|reason| host_error("open its pool", reason.into()))?;
-        let subject = serde_json::to_value(subject).map_err(|error| host_error("describe it", error.into()))?;
+        let index = serde_json::to_value(index).map_err(|error| host_error("describe it", error.into()))?;
         // The lock is held only while the snapshot is opened. A backup may take hours, and is abandoned if the volume
         // is replaced or deleted meanwhile.
         let guard = self.pools.lock(volume).read().await;
@@ -326,7 +330,7 @@ impl Sender {
             guid,
             at: backup.created_at,
             state: State { view: Arc::new(tree), is_live: false },
-            subject,
+            subject: index,
         })
     }
 
@@ -338,6 +342,8 @@ impl Sender {
         }
     }
 
+    /// Removes the backups that the target's retention rules do not keep, and the orphaned or incomplete backups of the
+    /// instance's storage volumes, except those with `current_guid`.
     async fn prune(
         &self,
         view: &StateView,
@@ -363,6 +369,7 @@ impl Sender {
         stored_backup: &BackupEntry,
     ) -> Result<(), Error> {
         self.prune(view, backup_target, key, stored_backup.guid).await?;
+        // A full backup has no base.
         match stored_backup.base {
             Some(_) => Ok(()),
             None => {

@@ -29,23 +29,32 @@ mod build;
 mod capacity;
 mod ceph;
 mod claim;
+// Records the Ceph clients that may write to a volume, so that they can be fenced.
 mod clients;
 mod commit;
 mod directory;
+// Volume content under construction, in an image that no manifest names yet.
 mod draft;
+// Ends exports after their guests have stopped.
 mod end;
+// Presents an image of the shared storage on this host, as a file or a block device.
 mod export;
+// The small files beside a disk, such as its firmware variables.
 mod files;
 mod images;
+// Limits concurrent calls to the storage, and fails them while it is unreachable.
 mod link;
 mod manifest;
+// An RBD image as a block device of the kernel.
 mod mapping;
 mod records;
 mod register;
 mod scratch;
 mod settings;
 mod snapshots;
+// Finds volumes whose cluster was lost, and takes them over.
 mod survey;
+// The background task of a pool.
 mod upkeep;
 mod volumes;
 
@@ -150,6 +159,7 @@ impl SharedPool {
             activity: Mutex::default(),
             _upkeep: spawn("shared pool", upkeep::run(weak_self.clone())),
         });
+        // Take over the exports and temporary directories of an earlier process.
         pool.adopt_leftovers()?;
         Ok(pool)
     }

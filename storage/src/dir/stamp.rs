@@ -98,29 +98,29 @@ impl PoolStamp {
     }
 
     /// `None` for a missing or unreadable stamp.
-    pub(super) fn read_if_valid(base: &Path) -> io::Result<Option<Self>> {
-        ignore_unreadable(read(&Self::path(base)))
+    pub(super) fn read_if_valid(pool_directory: &Path) -> io::Result<Option<Self>> {
+        ignore_unreadable(read(&Self::path(pool_directory)))
     }
 
-    pub(super) fn read(base: &Path) -> io::Result<Option<Self>> {
-        read(&Self::path(base))
+    pub(super) fn read(pool_directory: &Path) -> io::Result<Option<Self>> {
+        read(&Self::path(pool_directory))
     }
 
-    pub(super) fn write(&self, base: &Path) -> io::Result<()> {
-        let temp = base.join(TEMPORARY_POOL_STAMP);
+    pub(super) fn write(&self, pool_directory: &Path) -> io::Result<()> {
+        let temp = pool_directory.join(TEMPORARY_POOL_STAMP);
         // An agent that was killed may have left the temporary file.
         ignore_missing(fs::remove_file(&temp))?;
         write(&temp, self)?;
-        fs::rename(temp, Self::path(base))?;
-        File::open(base)?.sync_all()
+        fs::rename(temp, Self::path(pool_directory))?;
+        File::open(pool_directory)?.sync_all()
     }
 
-    pub(super) fn remove(base: &Path) -> io::Result<()> {
-        fs::remove_file(Self::path(base))
+    pub(super) fn remove(pool_directory: &Path) -> io::Result<()> {
+        fs::remove_file(Self::path(pool_directory))
     }
 
-    pub(super) fn path(base: &Path) -> PathBuf {
-        base.join(POOL_STAMP)
+    pub(super) fn path(pool_directory: &Path) -> PathBuf {
+        pool_directory.join(POOL_STAMP)
     }
 }
 

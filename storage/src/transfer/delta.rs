@@ -27,7 +27,9 @@ mod content;
 mod describe;
 mod estimate;
 mod extent_map;
+// The checksum cache in a volume's directory.
 mod kept;
+// The sender's knowledge of what the receiver already has.
 mod known;
 
 use std::fmt::{self, Debug};
@@ -104,6 +106,8 @@ pub async fn send_described_changes(
     }
 }
 
+/// Implements `send_changes`. `own_checksums` are those of `new_state`, if they are known. The blocking comparison and
+/// the asynchronous streams exchange checksummed blocks through channels.
 async fn send_changes_with(
     receiver_content: ReceiverContent<'_>,
     new_state: &State,

@@ -82,6 +82,7 @@ pub(crate) fn build_spec(
     let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
     let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
     let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
+    // Remove the source's fixed addresses that the copy cannot use. A refreshed copy keeps its own.
     address::keep_own_addresses(
         &mut devices,
         &address::unavailable_addresses(&call.view, project, &source_spec.devices),
@@ -101,9 +102,10 @@ pub(crate) fn build_spec(
         devices,
         profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
     };
+    // Remove or disable the devices that refer to deleted objects.
     set_aside::devices(&call.view, project, &mut spec, unusable_devices.keys());
-    // Preserve the security settings that the source has from its profiles. Another project has different profiles, and
-    // the settings of a deleted profile are known only from the instance.
+    // Preserve the traffic filters and security keys that the source has from its profiles. Another project has
+    // different profiles, and the settings of a deleted profile are known only from the instance.
     let has_same_profiles = body
         .profiles
         .as_ref()
@@ -142,6 +144,7 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
     let deletion_warning =
         (!omissions.is_empty()).then(|| format!("the copy omits what was deleted: {}", omissions.join("; ")));
     let mut unavailable_addresses = address::unavailable_addresses(&call.view, &call.project()?, &source_spec.devices);
+    // An address that the request replaces needs no warning.
     for (name, addresses) in &mut unavailable_addresses {
         addresses.retain(|key, address| {
             body.devices.get(name).is_none_or(|requested_device| requested_device.get(key) == Some(&*address))

@@ -24,14 +24,14 @@ pub(crate) struct Entry {
     pub(crate) host: Option<IpAddr>,
 }
 
-pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
+pub(crate) async fn entries(interface_index: u32) -> io::Result<Vec<Entry>> {
     let messages = dump(|handle| handle.neighbour().dump().match_family(AddressFamily::Bridge).execute()).await?;
-    Ok(messages.iter().filter(|message| message.header.ifindex == index).filter_map(parse_entry).collect())
+    Ok(messages.iter().filter(|message| message.header.ifindex == interface_index).filter_map(parse_entry).collect())
 }
 
 /// Adds a permanent entry, beside others for the same hardware address.
-pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(message(index, entry)));
+pub(crate) async fn append(interface_index: u32, entry: Entry) -> io::Result<()> {
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(message(interface_index, entry)));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
     with_socket(async |handle| {
         let mut replies = std::pin::pin!(handle.request(request)?);
@@ -46,17 +46,17 @@ pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
 }
 
 /// Removes an entry; succeeds if it does not exist.
-pub(crate) async fn remove(index: u32, entry: Entry) -> io::Result<()> {
-    match with_socket(async |handle| handle.neighbour().del(message(index, entry)).execute().await).await {
+pub(crate) async fn remove(interface_index: u32, entry: Entry) -> io::Result<()> {
+    match with_socket(async |handle| handle.neighbour().del(message(interface_index, entry)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
         result => result,
     }
 }
 
-fn message(index: u32, entry: Entry) -> NeighbourMessage {
+fn message(interface_index: u32, entry: Entry) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
     message.header.family = AddressFamily::Bridge;
-    message.header.ifindex = index;
+    message.header.ifindex = interface_index;
     message.header.state = NeighbourState::Permanent;
     message.header.flags = if entry.host.is_some() { NeighbourFlags::Own } else { NeighbourFlags::Controller };
     message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));

@@ -66,6 +66,7 @@ async fn copy_within_cluster(
             kind: "copy".to_owned(),
             name: source.name,
             pool: source.pool,
+            // The option `--target` names the source member, and `--destination-target` names the member of the copy.
             project: client.project().to_owned(),
             location: transfer_args.target.clone().unwrap_or_default(),
             ..options
@@ -88,6 +89,7 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
     let activity = format!("Moving {}", source.name);
     let success_message = format!("Moved {source} to {to}{}", transfer_args.member_suffix());
     let path = Path::volumes(&source.pool).segment(&source.name);
+    // The option `--target` names the source member, and `--destination-target` names the new member.
     let TransferArgs { target, destination_target, target_project, .. } = transfer_args;
     let project = target_project.unwrap_or_default();
     let mut request = Change { name: to.name, pool: to.pool, project, ..Change::default() };
