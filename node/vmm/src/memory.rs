@@ -33,6 +33,7 @@ pub(crate) fn size(memory: &Memory) -> u64 {
     memory.iter().map(GuestMemoryRegion::len).sum()
 }
 
+/// Converts an offset to a guest address. The gap for devices lies between `MMIO_START` and `HIGH_MEMORY`.
 fn guest_address(offset: u64) -> GuestAddress {
     GuestAddress(if offset < MMIO_START { offset } else { offset.saturating_add(HIGH_MEMORY - MMIO_START) })
 }

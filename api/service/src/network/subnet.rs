@@ -1,4 +1,5 @@
-//! Chooses subnets: `auto` becomes a private subnet that neither the cluster nor this host uses.
+//! Chooses subnets: `auto` becomes a private subnet that neither the cluster nor this host uses. The model's module
+//! `span` is about bridges that span the cluster over VXLAN tunnels.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -125,6 +126,7 @@ pub(crate) fn resolve_auto(
         };
         config.insert(IPV4_ADDRESS_KEY.into(), address);
         if uses_nat {
+            // The argument of `nat_key` says whether the key is for IPv4.
             config.entry(nat_key(true).into()).or_insert_with(|| "true".into());
         }
     }

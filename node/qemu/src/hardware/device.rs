@@ -51,6 +51,7 @@ impl Device {
     ) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
         let apply_settings = move |drive: Drive| drive.with_vm_settings(guest.vm()?).map(Device::Drive);
         let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.disk)).and_then(apply_settings);
+        // A disk with a mount path is a shared directory; the others are block devices.
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
         let disks =
             disks.map(move |disk| (disk.device.as_str(), Drive::from_disk(disk, revision).and_then(apply_settings)));
@@ -61,6 +62,7 @@ impl Device {
         let to_directory = |disk: &Disk| Some(FileSystem::from_disk(disk, disk.path.as_ref()?).map(Device::FileSystem));
         let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), to_directory(disk)?)));
         let vm = guest.vm().ok();
+        // The device name of the guest agent's CD, if the VM has one.
         let agent_cd = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state_directory)));
         let agent_cd =
             agent_cd.map(|(name, state_directory)| (name, apply_settings(Drive::agent_cd(name, state_directory))));
@@ -145,6 +147,7 @@ impl Device {
             (Device::Drive(this), Device::Drive(other)) => this.name == other.name || this.path == other.path,
             (Device::FileSystem(this), Device::FileSystem(other)) => this.conflicts_with(other),
             (Device::Pci(this), Device::Pci(other)) => this.name == other.name || this.overlaps(other),
+            // A claim key identifies the USB device of the host.
             (Device::Usb(this), Device::Usb(other)) => this.name == other.name || this.claim_key() == other.claim_key(),
             (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => {
                 false
@@ -159,6 +162,7 @@ impl Device {
             (Device::Drive(device), Device::Drive(other)) => {
                 Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..device.io }, ..device })
             }
+            // `more_queues` is the number of packet queues besides the first one.
             (Device::Interface(device), Device::Interface(Interface { bus, more_queues, .. })) => {
                 Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..device })
             }

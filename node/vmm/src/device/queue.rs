@@ -142,7 +142,9 @@ pub(crate) struct Queues<'a> {
     /// The features that the driver has accepted; `None` while the device has no driver.
     pub(super) features: Option<u64>,
     queues: &'a mut [Option<Queue>],
+    /// Set while the device is halted, and must take no chains.
     is_halted: &'a AtomicBool,
+    /// For each queue, the number of chains that were taken in this batch.
     popped_counts: Vec<usize>,
     /// For each queue, whether chains were finished.
     pub(super) has_used_chains: Vec<bool>,

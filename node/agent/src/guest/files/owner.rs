@@ -25,7 +25,7 @@ impl IdMapping {
         IdMapping(vec![IdRange { guest_start: 0, host_start: 0, count: u32::MAX }])
     }
 
-    /// Maps the guest's ids from 0 to `count` host ids from `base`.
+    /// Maps `count` ids, starting at 0 in the guest and at `base` on the host.
     pub(super) fn from_range(base: u32, count: u32) -> Self {
         IdMapping(vec![IdRange { guest_start: 0, host_start: base, count }])
     }
