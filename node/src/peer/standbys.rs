@@ -42,14 +42,14 @@ pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Rou
 pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn capture(
         State((agent, supervisor)): State<(AgentSource, Supervisor)>,
-        Json(request): Json<RoundRequest>,
+        Json(round_request): Json<RoundRequest>,
     ) -> Result<(), (StatusCode, String)> {
         let unavailable_error = || (StatusCode::SERVICE_UNAVAILABLE, "its agent is starting or stopping".to_owned());
         let agent = agent().ok_or_else(unavailable_error)?.for_migration();
         let (result_sender, result_receiver) = tokio::sync::oneshot::channel();
         // A separate task takes the snapshots, so that it resumes the guests even if the requesting member disconnects.
         supervisor.spawn("states for standby copies", OnPanic::Log, async move {
-            let _ = result_sender.send(standby::capture(&agent, &request).await);
+            let _ = result_sender.send(standby::capture(&agent, &round_request).await);
         });
         result_receiver.await.map_err(|_| unavailable_error())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
     }

@@ -147,6 +147,8 @@ impl Parent {
         COMMON_KEYS.contains(&key) || type_keys.contains(&key) || is_rate || nic::USER.wildcard_part(key).is_some()
     }
 
+    /// Returns the network, or the resource of the member, that the interface refers to. `Reference::Member` is the
+    /// member's own network.
     pub(super) fn reference(&self) -> Reference<'_> {
         match self {
             Parent::Network(network) => Reference::Network(network),
