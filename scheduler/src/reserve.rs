@@ -28,6 +28,7 @@ pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>
     let needs_failover_memory = |instance: &&Instance| match instance.placement {
         Placement::On { node, .. } => {
             let should_run = matches!(instance.run.intent, Intent::Running | Intent::Frozen);
+            // A guarded instance has automatic failover: its owner kills the guest when the owner's lease ends.
             instance.is_guarded() && should_run && view.is_online(node)
         }
         Placement::Unplaced { .. } | Placement::Moving(_) => false,
@@ -57,6 +58,7 @@ pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>
 /// memory.
 fn lacks_failover_memory(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
     let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.takeover_candidates(instance));
+    // All standby copies count as current: their age is 0.
     let copy_ages: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|node| (node, 0)).collect();
     if choose_successor(capacity, request, &copy_ages).is_ok() {
         return false;

@@ -19,6 +19,7 @@ mod log;
 pub mod read;
 mod record;
 pub mod request;
+// The files of the log.
 mod segments;
 mod warnings;
 

@@ -11,7 +11,7 @@ pub struct Backoff {
     min: Duration,
     max: Duration,
     /// The upper bound of the next delay.
-    step: Duration,
+    upper_bound: Duration,
     rng: SmallRng,
 }
 
@@ -28,19 +28,19 @@ impl Backoff {
 
     fn with_rng(min: Duration, max: Duration, rng: SmallRng) -> Self {
         let max = max.max(min);
-        Self { min, max, step: min, rng }
+        Self { min, max, upper_bound: min, rng }
     }
 
     /// How long to wait before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let step = self.step;
-        self.step = step.saturating_mul(2).min(self.max);
-        step.mul_f64(self.rng.random_range(0.5..=1.0))
+        let upper_bound = self.upper_bound;
+        self.upper_bound = upper_bound.saturating_mul(2).min(self.max);
+        upper_bound.mul_f64(self.rng.random_range(0.5..=1.0))
     }
 
     /// Starts again with the shortest delay. Called after a success.
     pub fn reset(&mut self) {
-        self.step = self.min;
+        self.upper_bound = self.min;
     }
 }
 
@@ -53,10 +53,10 @@ mod tests {
         let min = Duration::from_millis(100);
         let max = Duration::from_secs(1);
         let mut backoff = Backoff::seeded(min, max, 7);
-        for step in [100u64, 200, 400, 800, 1000, 1000, 1000] {
+        for upper_bound in [100u64, 200, 400, 800, 1000, 1000, 1000] {
             let delay = backoff.next_delay();
-            let step = Duration::from_millis(step);
-            assert!(delay <= step && delay >= step / 2, "{delay:?} for {step:?}");
+            let upper_bound = Duration::from_millis(upper_bound);
+            assert!(delay <= upper_bound && delay >= upper_bound / 2, "{delay:?} for {upper_bound:?}");
         }
         backoff.reset();
         assert!(backoff.next_delay() <= min);

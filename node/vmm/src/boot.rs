@@ -1,7 +1,9 @@
 //! Direct boot: what firmware and a boot loader would put into the guest's memory.
 
 mod acpi;
+// Reads the file systems of the root disk.
 mod disk;
+// Finds the kernel that the disk's boot loader would start.
 mod entry;
 mod linux;
 
@@ -59,7 +61,7 @@ impl Loader {
         })
     }
 
-    /// Returns the address at which the kernel begins.
+    /// Loads the ACPI tables, the kernel and its RAM disks into the guest's memory. Returns the kernel's entry address.
     pub(crate) fn load(&self, memory: &Memory) -> Result<u64> {
         acpi::write(memory, self.processor_count, self.interface_count)?;
         // Without UEFI, Linux reboots such a VM by jumping into its BIOS. The code is: mov dx, port; mov al, 1; out dx,

@@ -34,6 +34,7 @@ pub(crate) struct Activity {
     usage: Option<(String, u64, Instant)>,
 }
 
+/// Runs the maintenance of the pool: starts a task for each volume that has none, once per `POLL_INTERVAL`.
 pub(crate) async fn run(pool: Weak<SharedPool>) {
     // The key `None` belongs to the task that sweeps temporary images.
     let mut tasks: BTreeMap<Option<VolumeId>, Task<()>> = BTreeMap::new();
@@ -94,14 +95,17 @@ impl SharedPool {
     }
 
     async fn maintain(&self, id: VolumeId) -> Result<(), Error> {
-        let is_held = matches!(self.member.custodian.custody(id), Custody::Hold(_));
+        // Whether the cluster's state assigns the volume to this member.
+        let should_hold = matches!(self.member.custodian.custody(id), Custody::Hold(_));
         let volume = self.lock(id).await;
         volume.thaw().await;
         let record = volume.record();
         let Some(manifest) = &record.manifest else { return Ok(()) };
-        if !is_held || self.backend.link().fault().is_some() {
+        if !should_hold || self.backend.link().fault().is_some() {
             return Ok(());
         }
+        // `is_joined`: the volume is open for a live migration, but not claimed yet. `is_in_doubt`: the last commit of
+        // its manifest failed, and may still have taken effect.
         if record.is_joined || record.is_in_doubt || volume.unsaved_files_digest().await?.is_some() {
             drop(volume);
             return self.lock_and_claim(id, Access::Change).await?.save_files().await;
@@ -109,6 +113,7 @@ impl SharedPool {
         let has_idle_timeout_passed = self.with_activity(id, |activity| {
             activity.last_attached.is_some_and(|attached_at| attached_at.elapsed() > IDLE_TIMEOUT)
         });
+        // A `remote` image is opened by QEMU with its own client, instead of through an export.
         if has_idle_timeout_passed && !manifest.remote {
             volume.close_if_idle().await?;
         }
@@ -126,6 +131,7 @@ impl LockedVolume<'_> {
         }
     }
 
+    /// Closes the export, unless a guest uses the volume. If the export stays open, its idle timeout starts again.
     async fn close_if_idle(&self) -> Result<(), Error> {
         self.pool.record_use(self.id);
         if !self.pool.member.custodian.is_idle(self.id) {

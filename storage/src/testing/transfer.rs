@@ -40,6 +40,7 @@ pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Res
         BuildStart::New(build) => build,
     };
     for state in states {
+        // The argument `false` discards the content of the previous state, because each stream is a full one.
         let target = build.begin_state(false, state.disk_size).await?;
         delta::receive_changes("test pool", &target, &mut state.stream.as_slice(), &Progress::new()).await?;
         if let Some(snapshot) = state.snapshot {

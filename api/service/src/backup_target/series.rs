@@ -23,6 +23,7 @@ pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
             index.pool = custom.pool.to_string();
         }
     }
+    // `container` is the instance, even if it is a VM.
     if let Some(saved_instance) = &mut index.config.container {
         saved_instance.project = volume.project().to_string();
     }

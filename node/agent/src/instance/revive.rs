@@ -1,4 +1,4 @@
-//! Restarts paused guests that were killed when the member's lease expired.
+//! Restarts paused guests that were killed when the member's failover lease expired.
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::{Instance, Intent};
@@ -9,6 +9,7 @@ use crate::instance::autostart;
 use crate::instance::plan::Desired;
 
 /// Requests the start of a paused guest that was killed at lease expiry. Otherwise it would be reported as stopped.
+/// Returns the result of the instance's pass, or `None` if the pass should continue as usual.
 pub(super) async fn restart_if_killed_while_paused(
     ctx: &Context,
     instance: &Instance,

@@ -16,6 +16,7 @@ pub(super) const AGENT_STARTED_FILE: &str = "agent-began";
 pub(super) async fn consume_agent_output(directory: &Directory) -> Result<bool, QmpError> {
     let mut qmp = Qmp::connect(&directory.file("qmp.sock"), CONNECT_TIMEOUT).await?;
     let mut has_written = false;
+    // The ring buffers of the serial ports for the guest agents of Incus and of LXD.
     for device in ["incus", "lxd"] {
         if !qmp.run(&RingbufRead { device, size: 16 }).await?.is_empty() {
             // Write the file while holding the QMP connection, so the next reader finds either the text or the file.

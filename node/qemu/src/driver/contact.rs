@@ -93,12 +93,15 @@ pub(super) async fn maintain_contact(host: &Host, id: InstanceId) {
     let directory = host.directory(id);
     while vsock::uses_helper(directory.path()) {
         tokio::time::sleep(PROBE_INTERVAL).await;
+        // `Silent` means no answer: the helper no longer serves the guest.
         if probe_agent_port(host, id, PROBE_TIMEOUT).await == Some(PortState::Silent) {
             establish_contact(host, id, VsockState::Dead, PROBE_TIMEOUT).await;
         }
     }
 }
 
+/// Probes the guest agent's port until it is open, and replaces the vsock device when necessary. `time_limit` is the
+/// timeout of one probe.
 async fn establish_contact(host: &Host, id: InstanceId, mut device: VsockState, time_limit: Duration) {
     let started_at = Instant::now();
     let mut pending_guard = None;
@@ -115,8 +118,8 @@ async fn establish_contact(host: &Host, id: InstanceId, mut device: VsockState, 
             agent_write_count = 0;
         }
         match device {
-            // After the time limit, probe anyway, to find guest agents that never write to the serial port. Such
-            // infrequent probes are unlikely to arrive during the driver's initialization.
+            // If no output arrives in time, probe anyway, to find guest agents that never write to the serial port.
+            // Such infrequent probes are unlikely to arrive during the driver's initialization.
             VsockState::New | VsockState::Dead => {
                 agent_write_count += u32::from(wait_for_agent_output(host, id, started_at, 2 * time_limit).await)
             }

@@ -79,7 +79,7 @@ impl Host {
         Ok(Host { directory, disk: Arc::new(disk), network, tap, vsock })
     }
 
-    /// Returns a network card whose MAC address repeats the byte `mac`.
+    /// Returns a virtio network device whose MAC address repeats the byte `mac`.
     pub(super) fn card(&self, mac: u8) -> Result<Box<dyn Device>> {
         let config = protocol::Interface { tap: String::new(), mac: [mac; 6], mtu: None, offloads: false };
         Ok(Box::new(Net::new(Arc::new(Tap { file: OwnedFd::from(self.tap.try_clone()?).into(), config }))))
@@ -111,6 +111,7 @@ impl Host {
     }
 }
 
+/// The simulated guest's driver of one virtio device.
 pub(super) struct Driver {
     pub(super) function: PciFunction,
     pub(super) memory: &'static Memory,
@@ -151,6 +152,9 @@ impl Driver {
         self.memory.write_slice(&[0; 0x8000], GuestAddress(0))?;
         self.next_descriptors = [0; 6];
         let write = |offset, value: u64, size: usize| self.function.write(offset, &value.to_le_bytes()[..size]);
+        // Enable MSI-X. The writes below go to the virtio common configuration: 0x08 and 0x0c are the driver's feature
+        // selector and features, 0x14 the device status, 0x16 the queue selector, 0x18 to 0x1c the queue's size, vector
+        // and enable flag, and 0x20 its addresses. The MSI-X table begins at 0x2000.
         self.function.write_config(0x92, &[0, 0x80]);
         // Version 1, and no other feature.
         write(0x14, 0, 1).and(write(0x08, 1, 4)).and(write(0x0c, 1, 4)).and(write(0x14, 11, 1))?;

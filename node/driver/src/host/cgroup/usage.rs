@@ -1,4 +1,4 @@
-//! Resource usage of a guest, from the files of its control groups.
+//! Resource usage of a guest, from the files of its control groups (`Group`), under version 1 or 2 of cgroups.
 
 use std::collections::BTreeMap;
 
