@@ -106,6 +106,7 @@ impl Sums {
         sign: i128,
         count_family: bool,
     ) {
+        // The layers are the instance's own configuration and that of its profiles.
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
         let move_target = instance.placement.moving().and_then(|m| m.to);
@@ -121,6 +122,7 @@ impl Sums {
                 continue;
             }
             member_sums.instances += sign;
+            // A running VM retains the memory that it had before its limit was lowered.
             match with_retained(memory(instance.spec.kind, &layers), instance) {
                 Some(limit) => {
                     let bytes = sign * i128::from(limit.on_host(member.announced.memory));

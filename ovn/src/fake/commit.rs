@@ -19,6 +19,7 @@ pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
     loop {
         let referenced_rows = strongly_referenced(tables);
         let mut has_deleted = false;
+        // Only the rows of root tables exist without being referenced.
         for (table, rows) in tables.iter_mut().filter(|(table, _)| !table.is_root()) {
             let count_before = rows.len();
             rows.retain(|uuid, _| referenced_rows.contains(&(*table, *uuid)));

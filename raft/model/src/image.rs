@@ -4,6 +4,7 @@
 //! Each project that has [images of its own](own) has its own records and aliases. The files are shared: they are
 //! identified by the fingerprint alone, and all records with the same fingerprint name the same holders.
 
+// Projects that have their own images.
 pub mod own;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -46,7 +46,8 @@ pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) ->
     Ok(())
 }
 
-/// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Blocks.
+/// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Does blocking
+/// I/O.
 fn file_system_size_for(directory: &Path) -> io::Result<u64> {
     // The default bytes-per-inode ratio of ext4.
     const BYTES_PER_INODE: u64 = 16 << 10;
@@ -84,6 +85,7 @@ impl SharedPool {
     /// construction).
     async fn unpack(&self, register_name: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
         let backend = &*self.backend;
+        // A `Scratch` is a temporary working area on this host; `export` gives the local paths in it.
         let scratch = Scratch::new(self);
         let staging_directory = scratch.export().volume_directory;
         make_empty_directory(backend, &staging_directory).await?;
@@ -136,15 +138,19 @@ impl Images for SharedPool {
                 epoch,
                 custom: false,
                 content,
+                // Whether QEMU opens the image with its own client.
                 remote: false,
                 current: current_state,
                 snapshots: Vec::new(),
             };
             let json =
                 serde_json::to_vec(&manifest).map_err(|error| self.backend.io_error("store image", error.into()))?;
+            // The number is the manifest's sequence number: of several concurrent copies, the highest is the current
+            // one.
             register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await
         };
         let result = Box::pin(store_image).await;
+        // Removes what dropped drafts and scratch areas have left.
         self.sweep_scratch().await;
         result
     }

@@ -44,6 +44,7 @@ pub(crate) async fn login(context: &Context, args: Login) -> Result<()> {
         Some(remote) => (args.target.clone(), remote.clone()),
         None => Box::pin(find_or_make_remote(context, &args)).await?,
     };
+    // Only image servers have a protocol.
     ensure!(remote.protocol.is_none(), "{name} is an image server, not a cluster");
     let credential = match (&args.user, &context.conf.token) {
         (Some(user), _) => log_in_with_password(&context.conf.client_with_credential(&remote, None)?, user).await?,

@@ -65,6 +65,7 @@ async fn get(call: HttpCall) -> Reply {
         && !call.caller.is_from_member
         && !call.ports.diagnostics.can_trace().await
     {
+        // This error makes the API forward the request to the owner.
         return Err(Error::Elsewhere(node));
     }
     let trace_request = TraceRequest {

@@ -43,7 +43,8 @@ struct Counts {
     boot: Option<String>,
     /// The last reading of each interface, by interface name.
     readings: BTreeMap<String, Reading>,
-    /// Bytes sent, by month and project. Future months are kept, in case the clock is wrong for a while.
+    /// Bytes sent, by month (such as 203001 for January 2030) and project. Future months are kept, in case the clock is
+    /// wrong for a while.
     sent: BTreeMap<u32, Traffic>,
 }
 
@@ -59,7 +60,8 @@ impl Counts {
     ) {
         let mut previous_readings = std::mem::take(&mut self.readings);
         match self.boot.replace(boot_id.to_owned()) {
-            // Existing counters may include earlier months.
+            // These are the first readings. They count as the baseline, because existing counters may include earlier
+            // months.
             None => previous_readings.clone_from(&new_readings),
             Some(previous_boot_id) if previous_boot_id != boot_id => previous_readings.clear(),
             Some(_) => {}

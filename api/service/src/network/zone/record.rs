@@ -76,6 +76,7 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     let commit = propose_put(&call, &zone, record, Expect::Absent).await?;
     call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.query_suffix();
+    // Waits for the members that serve zones; the response warns of those that have not applied the change.
     call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
 }
 

@@ -15,6 +15,7 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, ne
     if volume.epoch != epoch || !state.is_shared_pool(&volume.pool) {
         return Err(Rejected::Stale(format!("storage volume {} is not shared under epoch {epoch}", volume.name)));
     }
+    // An instance that uses the volume on its current holder, or is moving there, prevents the handover.
     if let Some(instance) = state.user_on_holder(&volume) {
         return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, instance.name)));
     }
@@ -25,6 +26,7 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, ne
 
 pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
+    // A volume that is being deleted has released its name, so it has no entry in the index of names.
     if volume.holds_name() {
         attached_move::change_owner(state, &[volume], owner, epoch);
     } else {
