@@ -92,6 +92,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             update_handler(true),
             "Replaces the groups of an identity, or disables it.",
         )
+        // Retries the request if a concurrent change conflicts with it.
         .merges_changes()
         .takes::<wire::IdentityPut>()
         .edits(),

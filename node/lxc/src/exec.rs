@@ -120,7 +120,8 @@ impl LxcDriver {
         Ok(logs)
     }
 
-    /// Returns the sealed in-memory copy of `lxc-attach` for this guest, if it can use one.
+    /// Returns the sealed (immutable) in-memory copy of `lxc-attach`, which a guest cannot overwrite. `None` if a user
+    /// of this guest is the host's root, or if there is no such copy.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<SealedCopy>> {
         fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
         self.sealed_attach_cache.get_or_create(&self.programs.attach, &*self.runner).await
@@ -225,7 +226,7 @@ struct LxcProcess {
     guest_process: Option<(Process, PidFd)>,
     terminal: Option<OwnedFd>,
     exit_code: watch::Receiver<Option<Result<i32, String>>>,
-    /// Kept open for `setsid` and `setarch`, which run it by its path.
+    /// The sealed copy of `lxc-attach`, kept open for `setsid` and `setarch`, which run it by its path.
     _program: Option<Arc<SealedCopy>>,
     /// Terminates LXC's program soon after the process in the guest exits.
     _detacher: Option<Task<()>>,

@@ -1,9 +1,11 @@
 //! The driver for microVMs: their life cycle. Each runs in its own monitor process, `basalt-vmm`.
 
 mod access;
+// Changes to a running VM.
 mod change;
 mod discover;
 mod host;
+// Gives a copy that resumes with its source's memory its own identity.
 mod identity;
 mod migrate;
 mod start;
@@ -156,7 +158,8 @@ impl InstanceDriver for MicroDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.host.read_stamp(id)? else { return Ok(None) };
         let guest_status = self.status(&stamp).await?;
-        // The guest has ended by itself, unless another operation has just started it again.
+        // The guest has ended by itself, unless another operation has just started it again. `discover` returns the
+        // last start, and the monitor process if that is alive.
         if guest_status.state == State::Stopped
             && let Some(_lock) = self.locks.try_lock(id)
             && self.discover(id, true).await?.1.is_none()

@@ -49,8 +49,10 @@ pub struct ClusterState {
     pub config: BTreeMap<String, String>,
     pub config_generation: Generation,
     pub members: Table<NodeId, Member>,
+    /// Groups of members. The groups of identities are in `access`.
     pub groups: Table<GroupName, Group>,
     pub certificates: Table<Fingerprint, Certificate>,
+    /// Tokens for joining the cluster and for trusting a client.
     pub tokens: Table<TokenId, Token>,
     pub projects: Table<ProjectName, Project>,
     pub profiles: Table<(ProjectName, ProfileName), Profile>,
@@ -73,6 +75,7 @@ pub struct ClusterState {
     pub acls: Table<AclKey, Acl>,
     /// Number of the last access control list created.
     pub acls_numbered: u32,
+    /// DNS zones.
     pub zones: Table<ZoneName, Zone>,
     pub address_sets: Table<SetKey, AddressSet>,
     /// Number of the last address set created.
@@ -100,7 +103,7 @@ pub struct ClusterState {
     /// Recently removed snapshots of instances and storage volumes, and backups, like `tombstones` for instances.
     #[serde(rename = "snapshot_graves")]
     pub snapshot_tombstones: Table<SnapshotId, u64>,
-    /// Total number of snapshots removed.
+    /// Total number of snapshots and backups removed, which numbers the entries of `snapshot_tombstones`.
     #[serde(rename = "snapshot_burials")]
     pub snapshots_removed: u64,
     pub warnings: Table<WarningId, Warning>,
@@ -122,7 +125,7 @@ pub struct ClusterState {
     pub backups: Table<(VolumeId, SnapshotId), Backup>,
     /// Recently removed volumes, like `tombstones` for instances.
     pub volume_tombstones: Table<VolumeId, u64>,
-    /// Total number of volumes removed.
+    /// Total number of volumes removed, which numbers the entries of `volume_tombstones`.
     pub volumes_removed: u64,
     /// Custom and root volumes that were lost with a member that was removed by force. They have tombstones, but their
     /// data is still on that member's disks, and can be recovered.

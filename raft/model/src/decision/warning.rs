@@ -61,6 +61,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
     add_lost_disks(state, &mut problems);
     add_incomplete_copies(state, &mut problems);
     add_traffic_limits(state, &mut problems);
+    // Private keys that were stored as part of a certificate.
     crate::exposed_keys::add_warnings(state, &mut problems);
     problems
 }
@@ -70,6 +71,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
 fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
+        // Such a warning has the id of its volume.
         if is_open && state.volume(VolumeId(warning.id.0)).is_some() {
             problems.insert(warning.cause.clone(), warning.message.clone());
         }

@@ -20,7 +20,7 @@ pub struct Port<'a> {
     /// See [`is_primary`].
     pub is_primary: bool,
     pub network: &'a Network,
-    /// `None` until one is generated.
+    /// The MAC address; `None` until one is generated.
     pub mac: Option<Mac>,
     /// Addresses set by the user.
     pub fixed: (Option<Ipv4Addr>, Option<Ipv6Addr>),

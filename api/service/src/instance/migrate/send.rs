@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::migration;
 use crate::outcome::Outcome;
 
-/// Whether a request is about another server, not about another member, pool or project.
+/// Whether a request is about another server, not about another member, pool or project. `Rename` is the body of every
+/// rename or move; `body.target` is the receiving server, and `call.target()` is a member of this cluster.
 pub(crate) fn targets_other_server(call: &Call, body: &Rename) -> bool {
     let stays_in_cluster = call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty();
     body.target.is_some() || body.migration && !stays_in_cluster
