@@ -125,6 +125,7 @@ pub(super) struct Reader {
     pub(super) small_files: Vec<SmallFile>,
     /// The UUID of the last Btrfs stream, which is the base of the next one.
     pub(super) last_stream_uuid: Option<Uuid>,
+    /// The allowed mode bits of each inode whose ACL from a Btrfs stream could not be stored.
     pub(super) mode_limits: ModeLimits,
 }
 
