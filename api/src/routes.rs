@@ -1,4 +1,5 @@
-//! The route table, and the handlers that need more than [`crate::handler`] does: streams, uploads, dialects.
+//! The route table, and the handlers that need more than [`crate::handler`] does: streams, uploads, and differences
+//! between the APIs of LXD and Incus.
 
 mod audit;
 mod auth;
@@ -8,18 +9,22 @@ mod certificate;
 pub(crate) mod cluster;
 mod doctor;
 mod files;
+// Past resource usage of instances, members and pools.
 mod history;
 pub(crate) mod image;
 pub(crate) mod instance;
+// The moves of instances that are in progress.
 mod moves;
 mod network;
 pub(crate) mod oidc;
 pub(crate) mod operation;
+// Reads the index of an uploaded backup file without consuming the request's body.
 mod peek;
 mod pool;
 mod profile;
 mod project;
 pub(crate) mod server;
+// Streams the list of instances and its changes, and previews the placement of a new instance.
 mod watch;
 
 use crate::route::Route;

@@ -70,6 +70,7 @@ impl Finding {
     pub fn new(severity: &str, check: &str, description: impl Into<String>, remedy: impl Into<String>) -> Self {
         Finding {
             severity: severity.to_owned(),
+            // `station` is the name of the check.
             station: check.to_owned(),
             location: String::new(),
             what: description.into(),
@@ -129,7 +130,8 @@ impl Checkup {
     }
 }
 
-/// Breaks a text at spaces. The first line has the first indent. A command in backticks stays on one line if it fits.
+/// Breaks a text at spaces. The first line begins with `first_indent`, the others with `indent`. A command in backticks
+/// stays on one line if it fits.
 fn wrap_text(text: &str, first_indent: &str, indent: &str, columns: usize) -> String {
     let char_count = |text: &str| text.chars().count();
     let mut words: Vec<String> = Vec::new();

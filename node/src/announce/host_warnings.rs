@@ -136,6 +136,8 @@ impl HostWarnings {
         }
     }
 
+    /// Returns the problems that this host has now, each with its message. A `Cause` identifies a warning: its kind,
+    /// and the API path of the affected object (`entity`).
     fn causes(
         &self,
         view: &StateView,
@@ -144,8 +146,7 @@ impl HostWarnings {
     ) -> BTreeMap<Cause, String> {
         let make_cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
         let mut causes = BTreeMap::new();
-        let member_entity =
-            view.members.get(&self.me).map(|member_entity| format!("/1.0/cluster/members/{}", member_entity.name));
+        let member_entity = view.members.get(&self.me).map(|member| format!("/1.0/cluster/members/{}", member.name));
         if !self.missing_facilities.is_empty()
             && let Some(entity) = member_entity.clone()
         {

@@ -21,6 +21,7 @@ pub(super) async fn plan_volume_restores(
 ) -> Result<NewVolumes, Error> {
     let mut files = Vec::new();
     for volume in &index.volumes {
+        // Opens the volume's backup, if the caller may restore it.
         let file = visible::open(call, backup_target, &volume.id, verifies_content).await;
         files.push(file.map_err(|error| volume_restore_error(volume, &error, RESTORE_WITHOUT_VOLUMES_HINT))?);
     }

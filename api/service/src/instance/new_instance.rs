@@ -13,6 +13,7 @@ use crate::error::Error;
 pub(crate) fn choose_name(call: &Call, project: &ProjectName, requested_name: &str) -> Result<InstanceName, Error> {
     let is_taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
     match requested_name.is_empty() {
+        // Generates a random name from words.
         true => InstanceName::new(petname::generate(is_taken)),
         false => InstanceName::new(requested_name),
     }
@@ -47,6 +48,7 @@ pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Erro
 fn parse_target(call: &Call) -> Result<Target, Error> {
     match call.target().map(|t| (t, t.strip_prefix('@'))) {
         None => Ok(Target::Any),
+        // Until the default cluster group is stored, it contains every member.
         Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;

@@ -10,7 +10,8 @@ impl Call {
     /// been created or placed through another member, so the quorum is consulted before either is reported.
     ///
     /// # Errors
-    /// The instance does not exist, has no owner, or is [`Error::Elsewhere`]; or a change would be lost because the root file
+    /// The instance does not exist, has no owner, or is on another member ([`Error::Elsewhere`], which forwards the
+    /// request); or the request can change something (`can_write`), and the change would be lost because the root file
     /// system is being replaced.
     pub async fn find_instance_or_forward(&mut self, name: &str) -> Result<Instance, Error> {
         if !self.find_instance(name).is_ok_and(|instance| instance.placement.owner().is_some()) {
@@ -46,7 +47,8 @@ fn check_running(instance: &Instance) -> Result<(), Error> {
     match instance.phase() {
         Some(Phase::Running) => Ok(()),
         Some(Phase::Frozen) => Err(Error::Refused("Instance is frozen".into())),
-        // A failed state request does not show whether the guest runs, so this request is passed on to the guest.
+        // `Failed` means that a request such as a start or stop has failed. That does not show whether the guest runs,
+        // so this request is passed on to the guest.
         Some(Phase::Failed) => Ok(()),
         Some(Phase::Stopped) | None => Err(Error::Refused("Instance is not running".into())),
     }

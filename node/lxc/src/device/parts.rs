@@ -8,7 +8,8 @@ use crate::cgroup::Setting;
 use crate::config::{DEVICE_NAME_KEY, PROXY_KEY_PREFIX, RAW_LXC_MARKER, mtu};
 use crate::proxy::Proxy;
 
-/// The key of the start hook, which connects the following interface or sets the cgroup weights.
+/// The key of the start hook, which connects the following interface to a userspace switch or sets its MTU. A hook that
+/// no interface follows sets the cgroup weights.
 const START_HOOK_KEY: &str = "lxc.hook.start-host";
 /// Key prefixes of cgroup control files.
 const CGROUP_KEY_PREFIXES: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
@@ -58,6 +59,7 @@ impl DeviceEntry {
                 }
             }
             Device::Interface(interface) if interface.start_only_settings.is_empty() => {
+                // `link` is the host's interface that the device uses: its bridge, or its parent interface.
                 let has_lost_link = interface.link.take_if(|link| !host_has_interface(link)).is_some();
                 if has_lost_link && interface.kind == InterfaceKind::Macvlan {
                     return None;

@@ -14,6 +14,7 @@ use crate::layout::{BOOT_PARAMETERS, BOOT_STACK, GDT, PAGE_BYTES, PAGE_TABLES};
 use crate::memory::Memory;
 use crate::sys;
 
+/// The indexes of model-specific registers (MSRs).
 const MISC_ENABLE: u32 = 0x1a0;
 const MTRR_DEFAULT: u32 = 0x2ff;
 const TSC_DEADLINE: u32 = 0x6e0;
@@ -70,6 +71,7 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
 pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Result<()> {
     let capability_msrs = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
     let misc_enable_msrs = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
+    // Bit 11 of `MTRR_DEFAULT` enables the MTRRs, and 6 is the memory type write-back.
     write_msrs(
         vcpu,
         &misc_enable_msrs.chain(capability_msrs).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>(),
@@ -97,6 +99,7 @@ pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64)
         &mut (0..512).map(|index| if index < 4 { table_address(2 + index) | PRESENT_AND_WRITABLE } else { 0 }),
     )?;
     write_entries(table_address(2), &mut (0..2048).map(|index| index << 21 | LARGE_PAGE | PRESENT_AND_WRITABLE))?;
+    // Two null descriptors, then a flat 64-bit code segment and a flat data segment.
     write_entries(GDT, &mut [0, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].into_iter())?;
 
     let flat_segment = kvm_segment { limit: u32::MAX, present: 1, s: 1, g: 1, ..kvm_segment::default() };

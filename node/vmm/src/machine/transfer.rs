@@ -64,6 +64,7 @@ impl Machine {
         self.vm.restore(&saved_state.vm)?;
         self.bus.restore(saved_state.devices)?;
         self.agent_started.set_started(saved_state.agent_began);
+        // Tell the guest with an interrupt that its VM generation ID has changed.
         if saved_state.generation != self.generation_id {
             self.write_generation_id()?;
             self.vm.interrupts().pulse_line(GENERATION_LINE);
@@ -83,6 +84,7 @@ impl Machine {
 
     pub(crate) fn restore(&self, source_file: &File) -> Result<()> {
         let mut lifecycle = lock(&self.lifecycle);
+        // `model_and_reset_state` is `None` while the VM is empty.
         ensure!(lifecycle.model_and_reset_state.is_none(), "the VM already has a guest");
         self.restore_state(&mut lifecycle, &file::map(self.memory, source_file)?)
     }
@@ -155,6 +157,7 @@ impl Machine {
     }
 
     pub(crate) fn abort_migration(&self) -> Result<()> {
+        // Stop recording which blocks of the disks the guest writes.
         self.disks.iter().for_each(|disk| disk.stop_tracking());
         self.resume()
     }

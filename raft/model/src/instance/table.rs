@@ -22,6 +22,7 @@ use crate::{InstanceId, Mac, NodeId, Table};
 pub struct Instances {
     rows: Table<InstanceId, Instance>,
     index: Index,
+    /// The ids of the recently changed instances, for `changed_since`.
     changes: Changes,
 }
 
@@ -38,6 +39,7 @@ struct Index {
 #[derive(Debug, PartialEq, Eq)]
 struct Entries {
     owner: Option<NodeId>,
+    /// The member that the instance is moving to, unless that is its owner.
     target: Option<NodeId>,
     unsettled: bool,
     addresses: Vec<Address>,

@@ -17,6 +17,8 @@ const NAME_KEYS: &[&str] =
     &["type", "nictype", "name", "network", "parent", "path", "pool", "source", instance::BACKUPS_TARGET.name()];
 
 /// Whether values of this format cannot hold a secret. Free text, URLs and any format that is not listed here can.
+/// `Check` names the format of a key's values: for example, `Allowance` is a CPU limit, `Remotes` are addresses of an
+/// OVN database, `Lease` and `Span` are durations, and `Times` is a cron schedule.
 fn cannot_hold_secret(check: Check) -> bool {
     use Check::{
         Address, Addresses, Allowance, Architecture, Bool, Cpu, DiskRate, Domain, Domains, Expiry, Gateway4, Gateway6,
@@ -39,6 +41,7 @@ impl SecretScrubber {
     pub(super) fn redact_config(&mut self, config: &Config) -> BTreeMap<String, String> {
         let mut redacted_config = BTreeMap::new();
         for (key, value) in config {
+            // `OBJECTS` has the table of keys of each kind of object.
             let matching_entries = || OBJECTS.iter().filter_map(|object| keys::find(object.keys, key));
             let is_allowed_by = |entry: &Entry| cannot_hold_secret(entry.check) && entry.check.accepts(value).is_ok();
             let is_name = NAME_KEYS.contains(&key.as_str()) && !value.contains([':', '@']);
