@@ -36,6 +36,7 @@ impl InstanceTable {
         let projects = call.projects()?;
         let project = if call.parameters.all_projects { None } else { projects.into_iter().next() };
         let mut shared_frames = self.0.lock();
+        // `has_changed` fails once the feed has ended.
         let frames = shared_frames.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
             let (sender, frames) = watch::channel(None);
             call.tasks.spawner.spawn("instance table", feed::run(call.service.clone(), sender));

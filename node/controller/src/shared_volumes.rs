@@ -12,6 +12,7 @@ use basalt_model::{Cluster, ClusterState, Command, NodeId, StateView};
 
 use crate::{Controller, Wake};
 
+/// Interval between two passes.
 const PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -31,6 +32,8 @@ impl Controller for SharedVolumes {
     }
 }
 
+/// Returns the command that gives a volume to another member, or `None` if the volume must stay with its owner or no
+/// member can take it.
 fn hand_over_command(view: &ClusterState, volume: &CustomVolume) -> Option<VolumeCommand> {
     let pool = view.pools.get(&volume.pool).filter(|pool| pool.kind.is_shared())?;
     let is_active =

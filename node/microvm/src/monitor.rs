@@ -71,7 +71,8 @@ impl Monitor {
         Ok(ResponseStream(BufReader::new(stream)))
     }
 
-    /// Sends a request with a file, and waits for the answer without a time limit. `action` names the step in errors.
+    /// Sends a request with an optional file descriptor, and waits for the answer without a time limit. `action` names
+    /// the step in errors.
     pub(crate) async fn request_with_file<T: DeserializeOwned>(
         &self,
         action: &'static str,
@@ -90,6 +91,7 @@ impl Monitor {
         };
         Err(match (sanitize_message(&message), cause) {
             (message, Cause::Full) => step_error(self.id, action)(io::Error::new(io::ErrorKind::StorageFull, message)),
+            // The size limit in the request was too low.
             (message, Cause::Limit) => {
                 Error::OverLimit(format!("cannot {action}: {message}, which is size.state of its root disk"))
             }

@@ -17,6 +17,7 @@ impl ClusterState {
             let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
             let is_on_managed_network = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
+            // A local reference is one to a resource of a single member that the cluster does not manage.
             is_used && !is_on_managed_network && device.references().iter().any(Reference::is_local)
         };
         self.parsed_devices(project, spec)

@@ -31,7 +31,7 @@ impl SharedPool {
 }
 
 impl LockedVolume<'_> {
-    /// Fences recorded clients that may only be suspended, and could resume writing at any time.
+    /// Fences recorded clients, because they may merely be suspended, and could resume writing at any time.
     pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
         match self.pool.backend.fence() {
             Fence::Blocklist(ceph) => ceph.fence_clients(addresses).await,
@@ -51,6 +51,7 @@ impl LockedVolume<'_> {
     pub(crate) async fn fence_killed_clients(&self) -> Result<(Vec<Key>, Vec<String>), Error> {
         let record = self.record();
         let Some(manifest) = &record.manifest else { return Ok((Vec::new(), Vec::new())) };
+        // List the register, and fail if another member has claimed the volume under a higher epoch.
         let keys = self.check_claim(record.epoch).await?;
         let Fence::Blocklist(ceph) = self.pool.backend.fence() else { return Ok((Vec::new(), Vec::new())) };
         let watchers = ceph.list_watchers(&manifest.current.image).await?;

@@ -35,7 +35,7 @@ const MAX_DIRECTORY_LEVELS: usize = 4;
 #[derive(Debug, Clone)]
 pub(super) struct Subvolumes {
     base: PathBuf,
-    /// Held while limits change, so that an adjustment does not bring back an earlier size.
+    /// Held while size limits change, so that an adjustment does not bring back an earlier size.
     pub(super) limits_lock: Arc<Mutex<()>>,
 }
 
@@ -118,6 +118,7 @@ impl FileSystem {
         };
         let parent_directory = File::from(parent_directory);
         let modified_at = parent_directory.metadata()?.modified()?;
+        // Clear the immutable and append-only flags.
         Node::of_file(&parent_directory)?.unprotect()?;
         match unlinkat(&parent_directory, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT) => {}
@@ -142,7 +143,7 @@ impl FileSystem {
         let top_id = call::subvolume_info(File::open(path)?)?.id;
         let nested_subvolumes = self.list_nested(top_id)?;
         for subvolume in nested_subvolumes.iter().rev() {
-            // A subvolume cannot be removed from a parent that has reached its limit.
+            // A subvolume cannot be removed from a parent that has reached its size limit. The default is unlimited.
             self.set_limit(subvolume.parent, Limit::default())?;
             self.make_writable(subvolume.parent)?;
             let parent_directory = File::from(self.open_parent_directory(subvolume)?);

@@ -41,6 +41,7 @@ impl Streams for DirStore {
     ) -> Result<(), Error> {
         let selection = Selection { point: Point::Now, snapshots: snapshots.clone() };
         let target_volume = *new_volume;
+        // A disk with qcow2 layers cannot be renamed, and is copied instead.
         if !self
             .run_blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &target_volume))
             .await?
@@ -77,8 +78,9 @@ impl Streams for DirStore {
 }
 
 impl Inner {
-    /// Creates a volume with copies of the selected snapshots. `fill_volume` fills the new volume's directory, and returns
-    /// whether the result is layered.
+    /// Creates a volume with copies of the selected snapshots. `fill_volume` fills the new volume's directory, and
+    /// returns whether the result consists of qcow2 layers. The volume is built in staging directories, and then moved
+    /// into place.
     pub(super) fn copy_with(
         &self,
         from: VolumeId,
@@ -93,6 +95,7 @@ impl Inner {
         }
         if selection.point == Point::Now {
             self.require_volume(from)?;
+            // Complete a change of the files' uids and gids that a crash has interrupted.
             shift::finish_interrupted(&self.volume_path(from).join(ROOTFS))?;
         }
         let mut staged = self.stage()?;

@@ -1,5 +1,5 @@
-//! Moves an instance or volume between Basalt and LXD or Incus as a backup file. Their migration protocol transfers
-//! neither hard links nor ACLs, so a move would lose them.
+//! Moves an instance or volume between Basalt and LXD or Incus as a backup file. The migration protocol of LXD and
+//! Incus transfers neither hard links nor ACLs, so a move by that protocol would lose them.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Error, Path, Source};
@@ -23,6 +23,7 @@ pub(crate) enum MoveDirection {
 
 impl MoveDirection {
     pub(crate) async fn detect(from: &Client, to: &Client) -> Result<MoveDirection> {
+        // Only Basalt has this API extension.
         let is_from_basalt = has_extension(from, "backup_import_volumes").await?;
         let is_to_basalt = has_extension(to, "backup_import_volumes").await?;
         if is_from_basalt == is_to_basalt {

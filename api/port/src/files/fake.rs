@@ -1,4 +1,5 @@
-//! In-memory files for tests. Links are not followed; the entries of a directory are found by their paths.
+//! In-memory files for tests. Symbolic links are not followed; the entries of a directory are found by their paths. All
+//! calls use the same files: their `Tree` argument, which selects an instance, volume or snapshot, is ignored.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -30,6 +30,8 @@ pub fn compute_etag(instance: &Instance) -> String {
     etag::of(&(&instance.name, read(instance)))
 }
 
+/// Changes the description and the keys. A `PUT` (`is_put`) replaces them, and a `PATCH` is merged into the stored
+/// ones.
 pub(super) async fn update(mut call: Call, instance: &Instance, body: Put, is_put: bool) -> Outcome {
     call.require_right(Need::Edit, &instance.project)?;
     call.check_etag(|| compute_etag(instance))?;

@@ -49,6 +49,7 @@ pub(crate) struct DeviceKind {
     pub(super) queue_count: usize,
     /// The maximum number of descriptors in each queue.
     pub(super) queue_size: u16,
+    /// The role of the device's thread, which selects its seccomp filter.
     pub(super) thread_role: Role,
 }
 
